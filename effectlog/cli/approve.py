@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from effectlog.cli.open_store import open_log, run
-from effectlog.cli.options import json_option, store_option
+from effectlog.cli.options import id_value, json_option, store_option
 from effectlog.cli.output import echo
 from effectlog.printable import one_line
 from effectlog.runs.json_output import dumps
@@ -28,6 +28,7 @@ def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--question",
             metavar="ID",
+            callback=id_value,
             help="The question that you read; may be left out where there was one only.",
         ),
         click.argument("effect_key", metavar="KEY"),

@@ -3,35 +3,48 @@
 from __future__ import annotations
 
 import inspect
-import json
+import sys
 import typing
+from contextlib import nullcontext
 from typing import Any
 
 import click
 
-from effectlog.codec import convert
+from effectlog.cli.options import usage_of
+from effectlog.codec.digits import convert_written
 from effectlog.decorators.callables.functions import plain
 from effectlog.decorators.task import spec_of
 from effectlog.decorators.task_arguments import bound
-from effectlog.errors import DecodingError
+from effectlog.errors import ConfigurationError, DecodingError
+from effectlog.inputs.json_text import read_json
+from effectlog.inputs.paths import open_file
+from effectlog.inputs.text import marked_encoding
+from effectlog.printable import shown
 
 
-def json_value(text: str, name: str, example: str = '"text"') -> Any:
-    """The value that a JSON text stands for; ``example``: a right one, for who forgot the quotes.
+def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool = True) -> Any:
+    """The value of a JSON text, of the file behind ``@``, or of standard input for ``-``; else a usage error.
 
-    Anything else is a usage error that shows where it breaks off.
+    ``example``: a right text. ``finite``: refuse NaN and infinite numbers, as an answer must.
     """
-    try:
-        return json.loads(text)
-    except ValueError as error:
-        raise click.BadParameter(
-            f"{text!r} is not JSON ({error}); quote texts, as in '{example}'", param_hint=name
-        ) from None
+    with usage_of(name):
+        if typed != "-" and not typed.startswith("@"):
+            advice = f"quote texts, as in '{example}', or give @FILE where the shell changes quotes"
+            return read_json(typed, shown(typed), finite=finite, advice=advice)
+        source = "standard input" if typed == "-" else typed[1:]
+        with nullcontext(sys.stdin.buffer) if typed == "-" else open_file(source) as file:
+            data = file.read()
+        encoding = marked_encoding(data) or "UTF-8"
+        try:
+            text = data.decode(encoding)
+        except UnicodeDecodeError:
+            raise ConfigurationError(f"{source} is no text in {encoding}; save it as UTF-8") from None
+        return read_json(text, source, finite=finite, advice=f"quote texts, as in {example}")
 
 
 def json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
     """As ``json_value``, for the two kinds that can be a task's arguments: array and object."""
-    parsed = json_value(text, name, '["text", 5]')
+    parsed = json_value(text, name, '["text", 5]', finite=False)
     if isinstance(parsed, list | dict):
         return parsed
     raise click.BadParameter(
@@ -67,10 +80,10 @@ def _annotations(task: Any) -> dict[str, Any]:
 def _converted(task: str, parameter: inspect.Parameter, value: Any, declared: Any) -> Any:
     try:
         if parameter.kind is inspect.Parameter.VAR_POSITIONAL:
-            return tuple(convert(item, declared) for item in value)
+            return tuple(convert_written(item, declared) for item in value)
         if parameter.kind is inspect.Parameter.VAR_KEYWORD:
-            return {name: convert(item, declared) for name, item in value.items()}
-        return convert(value, declared)
+            return {name: convert_written(item, declared) for name, item in value.items()}
+        return convert_written(value, declared)
     except DecodingError as error:
         raise DecodingError(
             f"argument {parameter.name!r} of task {task}: {error}",

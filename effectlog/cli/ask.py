@@ -14,6 +14,7 @@ from effectlog.cli.options import (
     json_option,
     moment,
     requested_before_option,
+    say_times,
     store_option,
 )
 from effectlog.cli.output import echo
@@ -47,9 +48,10 @@ def ask(
     """
     load(module)
     effects = looked_up(effect)
+    until = None if before is None else moment(before, "--before")
+    say_times(as_json=as_json)
 
     async def have_them_ask() -> tuple[Asked, str]:
-        until = None if before is None else moment(before, "--before")
         async with open_log(store) as log:
             told = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
             if as_json or (told.skipped and not told.asked):

@@ -8,7 +8,7 @@ import click
 
 from effectlog.cli.failure import Failure
 from effectlog.cli.open_store import check, run
-from effectlog.cli.options import json_option
+from effectlog.cli.options import checked_store, json_option
 from effectlog.cli.output import echo
 from effectlog.printable import counted, one_line
 from effectlog.runs.json_output import dumps
@@ -28,7 +28,7 @@ def check_store(url: str | None, store: str | None, as_json: bool) -> None:
     address = url or store
     if address is None:
         raise click.UsageError("name the store: effectlog check-store URL")
-    check(address, create=True)
+    check(checked_store(address), create=True)
     # The suite is for tests; no other command may need it.
     from effectlog.testing.conformance import check_store as try_guarantees  # noqa: PLC0415
 

@@ -11,6 +11,7 @@ import click
 from effectlog.cli.failure import Failure
 from effectlog.cli.once_more import ask_once_more
 from effectlog.cli.open_store import open_log, run
+from effectlog.cli.options import say_times
 from effectlog.cli.output import echo
 from effectlog.errors import EffectLogError
 from effectlog.model import RunState
@@ -18,7 +19,7 @@ from effectlog.printable import ago, counted, one_line, shell_word
 from effectlog.runs.aftermath import aftermath_among, aftermath_of
 from effectlog.runs.filters import run_filter
 from effectlog.runs.json_output import dumps
-from effectlog.runs.named import run_id_of, unknown_task
+from effectlog.runs.named import check_key, run_id_of, unknown_task
 from effectlog.runs.schedules import list_schedules
 
 if TYPE_CHECKING:
@@ -72,6 +73,7 @@ def apply_to_runs(
     given = any(value is not None for value in filters.values())
     if bool(run_ids) == given:
         raise click.UsageError("name runs, or choose them by --state or another filter")
+    say_times(as_json=as_json)
     told = Told(as_json)
     wanted: RunFilters = {**filters, "state": filters["state"] or otherwise}
     if careful and (since := run(_aftermath(run_ids, wanted, done, store))) is not None:
@@ -102,7 +104,9 @@ async def typed_filter(
     if parent is not None:
         filters = {**filters, "parent_id": await run_id_of(log, parent)}
     before = None if before is None else await run_id_of(log, before)
-    return run_filter(command, filters, before=before, limit=limit)
+    chosen = run_filter(command, filters, before=before, limit=limit)
+    await check_key(log, chosen.idempotency_key)
+    return chosen
 
 
 async def tell_why_none(log: RunService, chosen: RunFilter) -> None:

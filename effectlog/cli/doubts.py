@@ -23,6 +23,7 @@ from effectlog.cli.output import echo
 from effectlog.printable import counted, shell_word
 from effectlog.runs.decisions.doubts import count_doubts, doubt_filter
 from effectlog.runs.json_output import dumps
+from effectlog.validation import MOST
 
 if TYPE_CHECKING:
     from effectlog.cli.doubt_details import Suggested
@@ -61,16 +62,18 @@ def doubts(
     async def look() -> tuple[str, str]:
         async with open_to_read(store) as log:
             found = await log.list_doubts(
-                destination=destination, effect=effect, before=until, limit=limit, after=after
+                destination=destination, effect=effect, before=until, limit=min(limit + 1, MOST), after=after
             )
+            found, later = found[:limit], found[limit:]
             if as_json:
-                return dumps(found), ""
-            if not found:
+                text = dumps(found)
+            elif not found:
                 return "", await nothing_found(log)
-            effects = [(doubt.task, doubt.effect.name) for doubt in found]
-            commands = await suggested(log, effects, option, pasteable_modules(modules))
-            text = "\n\n".join("\n".join(_block(doubt, commands)) for doubt in found)
-            if len(found) < limit:
+            else:
+                effects = [(doubt.task, doubt.effect.name) for doubt in found]
+                commands = await suggested(log, effects, option, pasteable_modules(modules))
+                text = "\n\n".join("\n".join(_block(doubt, commands)) for doubt in found)
+            if not later:
                 return text, ""
             total = await count_doubts(log.run_service, doubt_filter(destination, effect, until))
             shown = f"{limit:,} of {counted(total.total(), 'doubt')} shown ({counted_doubts(total)})"

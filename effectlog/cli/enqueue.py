@@ -11,8 +11,10 @@ from effectlog.cli.loading import find_task
 from effectlog.cli.open_store import open_log, run
 from effectlog.cli.options import json_option, store_option
 from effectlog.cli.output import echo
+from effectlog.decorators.task import spec_of
 from effectlog.printable import shown
 from effectlog.runs.json_output import dumps
+from effectlog.runs.named import check_key
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -30,14 +32,17 @@ def enqueue(task: str, arguments: str, key: str | None, as_json: bool, store: st
     """Make a run of a task and print its id.
 
     ARGS_JSON is an array of positional or an object of keyword arguments; dates, UUIDs, dataclasses and
-    the like are given as JSON and become what the parameter is declared to be.
+    the like are given as JSON and become what the parameter is declared to be. @FILE reads them from a
+    file, and - from standard input.
     """
     given = json_arguments(arguments, "ARGS_JSON")
     found = find_task(task)
     args, kwargs = call_arguments(found, given)
+    spec = spec_of(found)
 
     async def make() -> None:
         async with open_log(store, create=True) as log:
+            await check_key(log.run_service, key, [f"task:{name}" for name in (spec.name, *spec.aliases)])
             made = await log.enqueue(found.with_options(idempotency_key=key), *args, **kwargs)
             await print_made([made], key, as_json=as_json)
 

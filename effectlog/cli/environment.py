@@ -2,10 +2,42 @@
 
 from __future__ import annotations
 
+import os
+import shlex
+from contextlib import suppress
+
 import click
+from click.types import StringParamType
 
 STORE = "EFFECTLOG_STORE"
 """The store, for every command."""
+
+
+class Files(StringParamType):
+    """Paths, which a variable separates as ``PATH`` does."""
+
+    def split_envvar_value(self, rv: str) -> list[str]:
+        return [rv] if os.path.lexists(rv) else rv.split(os.pathsep)
+
+
+class Pairs(StringParamType):
+    """``NAME=VALUE``. A variable has one, or one on each line, or several words, quoted as in a shell."""
+
+    def split_envvar_value(self, rv: str) -> list[str]:
+        return [pair for line in rv.splitlines() if line.strip() for pair in self._split(line.strip())]
+
+    def _split(self, line: str) -> list[str]:
+        words = line.split()
+        if any(word[0] in "'\"" or word.partition("=")[2][:1] in ("'", '"') for word in words):
+            with suppress(ValueError):
+                words = shlex.split(line)
+        if all("=" in word for word in words):
+            return words
+        if line.count("=") <= 1:
+            return [line]
+        raise click.BadParameter(
+            f"it is not clear where each NAME=VALUE of {line!r} ends; put each in quotes, or on its own line"
+        )
 
 
 def with_environment(command: click.Command) -> click.Command:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import re
-from contextlib import suppress
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import TYPE_CHECKING, Any
@@ -11,50 +10,87 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
+from effectlog.cli.output import echo
+from effectlog.errors import ConfigurationError
+from effectlog.inputs.text import read_id
+from effectlog.inputs.times import read_duration, read_moment
 from effectlog.model import RunState
+from effectlog.printable import moment as in_utc
 from effectlog.printable import shell_word
 from effectlog.store.postgres_url import parse_url
-from effectlog.store.store_from_url import sqlite_path
+from effectlog.store.store_from_url import check_store_name, sqlite_path
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
 STATES = click.Choice([state.value for state in RunState])
-
-_DURATION = r"(\d+(?:\.\d+)?)([smhdw])"
-_UNITS = {"s": "seconds", "m": "minutes", "h": "hours", "d": "days", "w": "weeks"}
+_TIMES = "effectlog.times"
 
 
-def duration(text: str, name: str) -> timedelta:
-    """A number with a unit: ``90s``, ``45m``, ``12h``, ``30d``, ``2w``; else a usage error."""
-    found = re.fullmatch(_DURATION, text.strip())
-    with suppress(OverflowError):
-        if found is not None:
-            return timedelta(**{_UNITS[found[2]]: float(found[1])})
-    raise click.BadParameter(
-        f"{text!r} is not a duration; write one as 90s, 45m, 12h, 30d or 2w", param_hint=name
-    )
+@contextmanager
+def usage_of(name: str | None) -> Iterator[None]:
+    """Turn a reader's refusal into a usage error of this option or argument."""
+    try:
+        yield
+    except ConfigurationError as error:
+        raise click.BadParameter(str(error), param_hint=name) from None
+
+
+def duration(text: str, name: str | None) -> timedelta:
+    """The duration that an option names; else a usage error."""
+    with usage_of(name):
+        return read_duration(text)
+
+
+def moment(text: str, name: str) -> datetime:
+    """The time that an option names, also as a duration before now; else a usage error."""
+    with usage_of(name):
+        time, remark = read_moment(text, datetime.now(UTC))
+    understood = f"{name} is {in_utc(time)}" + (f" ({remark})" if remark else "")
+    click.get_current_context().meta.setdefault(_TIMES, []).append(understood)
+    return time
+
+
+def say_times(*, as_json: bool) -> None:
+    """Say how ``moment`` read this command's times; the first line of a command that changes something."""
+    if times := click.get_current_context().meta.get(_TIMES):
+        echo("; ".join(times), err=as_json)
+
+
+def id_value(_ctx: click.Context, _option: click.Parameter, typed: str | None) -> str | None:
+    """The callback of an option that takes the id of a plan or a question, which has no dashes."""
+    return None if typed is None else read_id(typed).replace("-", "")
 
 
 class Seconds(click.FloatRange):
-    """A number of seconds, or a duration as above."""
+    """A number of seconds, or a duration."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if isinstance(value, str) and re.fullmatch(_DURATION, value.strip()):
-            value = duration(value, "").total_seconds()
-        return super().convert(value, param, ctx)
+        try:
+            seconds = float(value)
+        except ValueError:
+            seconds = duration(value, None).total_seconds()
+        return super().convert(seconds, param, ctx)
 
 
 def store_option(command: Callable[..., Any], *, required: bool = True) -> Callable[..., Any]:
-    """``--store``, or the environment's EFFECTLOG_STORE."""
+    """``--store``, or the environment's EFFECTLOG_STORE. Unless required, the command checks the name."""
     return click.option(
         "--store",
         required=required,
         metavar="URL",
+        callback=(lambda _ctx, _option, store: store and checked_store(store)) if required else None,
         help="The store: a path (orders.db), sqlite:///orders.db or postgresql://…",
     )(command)
+
+
+def checked_store(store: str) -> str:
+    """Return the store's name, after a warning if it looks like an accident. Raises ConfigurationError."""
+    if warning := check_store_name(store):
+        echo(f"effectlog: warning: {warning}", err=True)
+    return store
 
 
 def json_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -128,21 +164,6 @@ _FILTERS: dict[str, tuple[str, dict[str, Any]]] = {
     ),
     "until": ("--until", {"metavar": "WHEN", "help": "Only runs made before then; as --since."}),
 }
-
-
-def moment(text: str, name: str) -> datetime | timedelta:
-    """A duration before now, or a time in ISO 8601, in UTC where it names no zone; else a usage error."""
-    if re.fullmatch(_DURATION, text.strip()):
-        return duration(text, name)
-    try:
-        given = datetime.fromisoformat(text.strip())
-    except ValueError:
-        raise click.BadParameter(
-            f"{text!r} is neither a duration nor a time; write it as 90s, 45m, 12h, 30d or 2w (so long "
-            "ago), or as 2026-11-02 or 2026-11-02T14:30 (in UTC, unless it ends in an offset)",
-            param_hint=name,
-        ) from None
-    return given if given.tzinfo else given.replace(tzinfo=UTC)
 
 
 def pasteable_store(ctx: click.Context, store: str) -> str:

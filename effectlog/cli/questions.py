@@ -40,9 +40,10 @@ def questions(ctx: click.Context, limit: int, after: str | None, as_json: bool, 
     found = run(look())
     if as_json:
         echo(dumps(found))
-        return
-    option = pasteable_store(ctx, store)
-    echo("\n\n".join("\n".join(_block(question, option)) for question in found) or "nobody is asked anything")
+    else:
+        option = pasteable_store(ctx, store)
+        blocks = ("\n".join(_block(question, option)) for question in found)
+        echo("\n\n".join(blocks) or "nobody is asked anything")
     if len(found) == limit:
         more = f"add --after {shell_word(found[-1].place)}"
         echo(f"{limit} questions shown; for later ones {more}", err=True)

@@ -3,29 +3,34 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from effectlog.cli.doubt_details import nothing_found
+from effectlog.cli.environment import Files, Pairs
 from effectlog.cli.open_store import open_log, run
-from effectlog.cli.options import json_option, store_option
+from effectlog.cli.options import id_value, json_option, store_option, usage_of
 from effectlog.cli.output import echo
-from effectlog.errors import ActionRefused, ConfigurationError
-from effectlog.printable import counted, one_line, shown
+from effectlog.clock import utc
+from effectlog.errors import ActionRefused
+from effectlog.inputs.amounts import DECIMAL_MARKS
+from effectlog.inputs.text import visible
+from effectlog.inputs.times import DATE_ORDERS, read_time_with_offset
+from effectlog.printable import counted, moment, one_line, shown
 from effectlog.runs.decisions.doubts import doubt_filter
 from effectlog.runs.json_output import dumps
-from effectlog.runs.reconcile.export_file import read_export
-from effectlog.runs.reconcile.plan import Answer, Column, Wanted, Window
-from effectlog.runs.reconcile.reconcile import make_plan, record
+from effectlog.runs.reconcile.columns import VALUE_TYPES
+from effectlog.runs.reconcile.export_file import cell_text
+from effectlog.runs.reconcile.plan import Answer, Match, Wanted, Window
+from effectlog.runs.reconcile.reconcile import make_plan, read_journal, record
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
     from effectlog.runs.reconcile.plan import Note, Plan
-    from effectlog.runs.reconcile.reconcile import Recorded
+    from effectlog.runs.reconcile.reconcile import Journal, Recorded
 
 
 @click.command()
@@ -33,21 +38,56 @@ if TYPE_CHECKING:
     "--destination", metavar="D", help="The doubts of this contract: bank/v1/live, or the beginning of it."
 )
 @click.option("--effect", metavar="E", help="Or those of this effect: its stored name, or the end of it.")
-@click.option("--csv", "file", required=True, metavar="FILE", help="The provider's export.")
+@click.option(
+    "--csv",
+    "files",
+    required=True,
+    multiple=True,
+    type=Files(),
+    metavar="FILE",
+    help="The provider's export. Several files are read as one.",
+)
+@click.option(
+    "--encoding", metavar="NAME", help="Of the files, such as cp1250; by default UTF-8, else Windows-1252."
+)
 @click.option("--id-column", required=True, metavar="C", help="The column that holds our operation ids.")
 @click.option("--value-column", metavar="V", help="The column that holds what the effect returns.")
 @click.option(
+    "--value-type",
+    type=click.Choice(list(VALUE_TYPES)),
+    help="What the effect returns, where no earlier call shows it.",
+)
+@click.option(
     "--where",
+    type=Pairs(),
     multiple=True,
     metavar="COLUMN=VALUE",
     help="What a line says that is a payment, as status=paid. Several values of one column: any of them.",
 )
 @click.option("--any-status", is_flag=True, help="Whatever is in the file has happened.")
 @click.option(
+    "--step",
+    type=Pairs(),
+    multiple=True,
+    metavar="COLUMN=VALUE",
+    help="What a line says that is only a step of a payment and doesn't count, as status=authorised.",
+)
+@click.option(
     "--match",
+    type=Pairs(),
     multiple=True,
     metavar="PARAMETER=COLUMN",
-    help="The column must hold what the request was called with, as cents=amount, or cents=amount*100.",
+    help="The column must hold what the request was called with, as cents=amount or 'cents=amount*100'; 'cents=amount*-100' where money that was sent is negative.",
+)
+@click.option(
+    "--decimal-mark",
+    type=click.Choice(DECIMAL_MARKS),
+    help="Of amounts such as 5.000, where the file doesn't show it.",
+)
+@click.option(
+    "--date-order",
+    type=click.Choice(DATE_ORDERS),
+    help="Of dates such as 02/11/2026, where the file doesn't show it.",
 )
 @click.option(
     "--complete-from", metavar="T", help="The file holds everything from then: 2026-11-02T10:00+01:00."
@@ -61,18 +101,25 @@ if TYPE_CHECKING:
     help="For this time you have compared the file with what the destination itself shows.",
 )
 @click.option("--by", required=True, metavar="WHO", help="Who decides; stored with each answer.")
-@click.option("--apply", "plan_id", metavar="ID", help="Record the answers of the plan with this id.")
+@click.option(
+    "--apply", "plan_id", metavar="ID", callback=id_value, help="Record the answers of the plan with this id."
+)
 @json_option
 @store_option
 def reconcile(
     destination: str | None,
     effect: str | None,
-    file: str,
+    files: tuple[str, ...],
+    encoding: str | None,
     id_column: str,
     value_column: str | None,
+    value_type: str | None,
     where: tuple[str, ...],
     any_status: bool,
+    step: tuple[str, ...],
     match: tuple[str, ...],
+    decimal_mark: str | None,
+    date_order: str | None,
     complete_from: str | None,
     complete_until: str | None,
     checked: tuple[tuple[str, str], ...],
@@ -92,34 +139,44 @@ def reconcile(
         raise click.UsageError("say which lines are payments: either --where COLUMN=VALUE or --any-status")
     if not by.strip():
         raise click.UsageError("--by is empty; who decides is stored with each answer")
-    allowed: dict[str, frozenset[str]] = {}
-    for column, value in _pairs(where, "--where"):
-        allowed[column] = allowed.get(column, frozenset()) | {value}
+    if value_type and not value_column:
+        raise click.UsageError("--value-type goes with --value-column")
+    _check_encoding(encoding)
     wanted = Wanted(
-        allowed,
-        {parameter: _column(text) for parameter, text in _pairs(match, "--match")},
-        value_column,
-        _window(complete_from, complete_until),
-        tuple(_between(since, until, "--checked", "--checked") for since, until in checked),
+        where=_cells(where, "--where"),
+        steps=_cells(step, "--step"),
+        match=tuple(_match(parameter, text) for parameter, text in _pairs(match, "--match")),
+        value_column=value_column or None,
+        value_type=value_type,
+        notations=tuple(filter(None, (decimal_mark, date_order))),
+        window=_window(complete_from, complete_until),
+        checked=tuple(_between(since, until, "--checked", "--checked") for since, until in checked),
     )
-    matched = [column.name for column in wanted.match.values()]
-    others = (*wanted.where, *matched, *filter(None, [value_column]))
-    export = read_export(_bytes(file), id_column, others)
 
-    async def compare() -> tuple[Plan, Recorded | None, str]:
+    async def look() -> tuple[Journal, str]:
         async with open_log(store) as log:
-            found = await make_plan(log.run_service, doubt_filter(destination, effect, None), export, wanted)
-            if plan_id is None:
-                nothing = not (as_json or found.answers or found.left)
-                return found, None, await nothing_found(log) if nothing else ""
-            _check_id(found, plan_id)
-            return found, await record(log.run_service, found, by=by, source=Path(file).name), ""
+            journal = await read_journal(log.run_service, doubt_filter(destination, effect, None), wanted)
+            return journal, "" if as_json or plan_id or journal.doubts else await nothing_found(log)
 
-    found, recorded, nothing = run(compare())
+    async def apply(agreed: Plan) -> Recorded:
+        async with open_log(store) as log:
+            source = ", ".join(Path(file).name for file in files)
+            return await record(log.run_service, agreed, by=by, source=source)
+
+    journal, nothing = run(look())
+    # Outside of the event loop, so that Ctrl-C stops the reading of a large file at once.
+    found, recorded = make_plan(journal, files, id_column, wanted, encoding), None
+    if plan_id is not None:
+        _check_id(found, plan_id)
+        recorded = run(apply(found))
     if as_json:
         echo(dumps(_as_json(found, recorded)))
     else:
-        echo("\n".join([*(_told(found) if recorded is None else _done(recorded)), *filter(None, [nothing])]))
+        echo(
+            "\n".join(
+                [*(_told(found, wanted) if recorded is None else _done(recorded)), *filter(None, [nothing])]
+            )
+        )
 
 
 def _check_id(found: Plan, plan_id: str) -> None:
@@ -133,13 +190,29 @@ def _pairs(given: Iterable[str], option: str) -> Iterator[tuple[str, str]]:
         name, equals, value = pair.partition("=")
         if not (name.strip() and equals and value.strip()):
             raise click.BadParameter(f"{pair!r} has no two sides; write NAME=VALUE", param_hint=option)
-        yield name.strip(), value.strip()
+        yield visible(name), visible(value)
 
 
-def _column(text: str) -> Column:
-    """``amount``, or ``amount*100`` where the file has euros and the request had cents."""
-    name, _, times = text.rpartition("*")
-    return Column(name.strip(), int(times)) if name and re.fullmatch("10{0,9}", times) else Column(text)
+def _cells(given: Iterable[str], option: str) -> dict[str, frozenset[str]]:
+    cells: dict[str, frozenset[str]] = {}
+    for column, value in _pairs(given, option):
+        cells[column] = cells.get(column, frozenset()) | {cell_text(value)}
+    return cells
+
+
+def _match(parameter: str, text: str) -> Match:
+    """``amount``, or ``amount*-100`` where the file has negative euros and the request had cents."""
+    found = re.fullmatch(r"(.+?) *\* *(([+-]?)10{0,9})", text)
+    return Match(parameter, found[1], int(found[2]), bool(found[3])) if found else Match(parameter, text)
+
+
+def _check_encoding(name: str | None) -> None:
+    try:
+        "a".encode(name or "utf-8")
+    except (LookupError, ValueError):
+        raise click.BadParameter(
+            f"{name!r} is no encoding; give one such as utf-8, cp1250 or mac-roman", param_hint="--encoding"
+        ) from None
 
 
 def _window(since: str | None, until: str | None) -> Window | None:
@@ -159,29 +232,18 @@ def _between(since: str, until: str, first: str, second: str) -> Window:
 
 def _moment(text: str, option: str) -> float:
     """A time with its offset: exports are in the bank's time and servers in another, an hour apart."""
-    try:
-        given = datetime.fromisoformat(text.strip())
-    except ValueError:
-        given = None
-    if given is None or given.tzinfo is None:
-        raise click.BadParameter(
-            f"{text!r} is no time with an offset; write it as 2026-11-02T10:00+01:00, or …Z for UTC",
-            param_hint=option,
-        )
-    return given.timestamp()
-
-
-def _bytes(file: str) -> bytes:
-    try:
-        return Path(file).read_bytes()
-    except OSError as error:
-        raise ConfigurationError(f"{file} can't be read: {error.strerror}") from error
+    with usage_of(option):
+        return read_time_with_offset(text).timestamp()
 
 
 # --- output ------------------------------------------------------------------------------------
 
 
-def _told(found: Plan) -> Iterator[str]:
+def _told(found: Plan, wanted: Wanted) -> Iterator[str]:
+    said = [("complete", wanted.window)] if wanted.window else []
+    for word, time in (*said, *(("checked", time) for time in wanted.checked)):
+        yield f"the export counts as {word} from {moment(utc(time.since))} to {moment(utc(time.until))}"
+    yield from map(one_line, found.understood)
     happened = [answer for answer in found.answers if answer.applied]
     missing = [answer for answer in found.answers if not answer.applied]
     yield from _section("money that the journal doesn't know of; look into it first", found.unknown)
@@ -232,6 +294,7 @@ def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
         "left": notes(found.left),
         "unknown": notes(found.unknown),
         "warnings": found.warnings,
+        "understood": found.understood,
         "recorded": None
         if recorded is None
         else {

@@ -27,7 +27,9 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("run_id", metavar="RUN")
 @click.argument("effect_key", metavar="KEY")
-@click.option("--applied", metavar="JSON", help="It happened, with this result.")
+@click.option(
+    "--applied", metavar="JSON", help="It happened, with this result. Or @FILE, or - for standard input."
+)
 @click.option("--not-applied", is_flag=True, help="It did not happen, so it may be sent.")
 @click.option("--new-operation", is_flag=True, help="With --not-applied: send it under a new operation id.")
 @click.option("--by", required=True, metavar="WHO", help="Who decides; stored with the answer.")

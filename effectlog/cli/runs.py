@@ -74,13 +74,10 @@ def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_js
             return View(text, text)
         notes = await notes_about(service, found, short_id)
         rows = [_row(listed, notes) for listed in found]
-        more = (
-            f"{limit} runs shown; for older ones add --before {shell_word(found[-1].row.id)}" if rows else ""
-        )
         return View(
             table(_COLUMNS, rows) if rows else "no runs",
             (found, notes),
-            remark=more if len(found) == limit else "",
+            remark=_next_page(limit, found[-1].row.id) if len(found) == limit else "",
         )
 
     show_view(store, look, watch=watch)
@@ -92,13 +89,20 @@ async def _print_whole(filters: RunFilters, limit: int, before: str | None, stor
         found = await listed_runs(log.run_service, chosen)
         if not found:
             await tell_why_none(log.run_service, chosen)
+        more = _next_page(limit, found[-1].id) if len(found) == limit else ""
         try:
             for piece in dumps_each(_one_by_one(found)):
                 echo(piece, nl=False)
             echo("")
+            if more:
+                echo(more, err=True)
         except BrokenPipeError:
             # 'grep -q' has found its run, and under pipefail a script would take that for a failure.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # What is left is written at exit.
+
+
+def _next_page(shown: int, last: str) -> str:
+    return f"{shown} runs shown; for older ones add --before {shell_word(last)}"
 
 
 def _one_by_one(runs: list[RunRecord]) -> Iterator[RunRecord]:

@@ -13,7 +13,7 @@ from effectlog.cli.output import echo
 from effectlog.model import RunState
 from effectlog.printable import awaited, one_line
 from effectlog.runs.json_output import dumps
-from effectlog.runs.named import run_id_of
+from effectlog.runs.named import check_signal_key, run_id_of
 from effectlog.runs.records import run_summary
 
 if TYPE_CHECKING:
@@ -32,13 +32,14 @@ def send(run_id: str, key: str, value: str, by: str, evidence: str | None, as_js
     """Send a run the signal KEY; a run that waits for it goes on, and what comes early is kept.
 
     The first value stays: the same again is accepted, another is refused, unless the run failed because it
-    could not take the first.
+    could not take the first. JSON may be @FILE, or - for standard input.
     """
     sent = json_value(value, "JSON")
 
     async def deliver() -> tuple[str, RunState, Waiting | None]:
         async with open_log(store) as log:
             whole = await run_id_of(log.run_service, run_id)
+            await check_signal_key(log.run_service, whole, key)
             state = await log.send(whole, key, sent, by=by, evidence=evidence)
             return whole, state, run_summary(await log.run_service.summary(whole)).waiting
 

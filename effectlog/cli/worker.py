@@ -18,7 +18,10 @@ from effectlog.cli.reachable_store import open_once_reachable
 from effectlog.cli.served_log import served_log
 from effectlog.decorators.registry import registered
 from effectlog.errors import ConfigurationError
+from effectlog.inputs.times import in_words, minutes_or_months
 from effectlog.runs.json_output import dumps
+from effectlog.store.store_from_url import check_store_name
+from effectlog.user_warnings import warn
 
 
 @click.command()
@@ -73,6 +76,7 @@ def worker(
     retention: str | None,
     health: str | None,
     as_json: bool,
+    store: str | None,
     **_: Any,
 ) -> None:
     """Execute runs of the tasks that the MODULEs declare.
@@ -84,11 +88,17 @@ def worker(
     While the store can't be reached, a worker that starts waits for it.
     """
     kept = None if retention is None else duration(retention, "--retention")
+    odd_name = check_store_name(store) if store else None
     with warnings_kept():
         log = served_log(ctx)
         for module in modules:
             load(module)
     set_up()
+    if odd_name:
+        warn(odd_name)
+    if retention is not None and (ambiguity := minutes_or_months(retention)):
+        warn(f"this worker purges nothing: --retention {ambiguity}")
+        kept = None
     tasks = sorted({spec.name for spec in registered().values()})
     if not tasks:
         raise ConfigurationError(f"{' and '.join(modules)}: no task is declared there; use @durable_task")
@@ -99,6 +109,8 @@ def worker(
             serving = log.worker(concurrency=concurrency, name=name, retention=kept)
             where = log.run_service.engine.store.name
             line = f"effectlog: worker {serving.name} serves {where}: {', '.join(tasks)}"
+            if kept is not None:
+                line += f"; it purges runs {in_words(kept)} after their end"
 
             def ready() -> None:
                 announce(line)

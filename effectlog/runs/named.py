@@ -7,11 +7,16 @@ from __future__ import annotations
 
 import difflib
 import re
+import unicodedata
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from effectlog.decorators.registry import registered
-from effectlog.errors import ActionRefused, RunNotFound
-from effectlog.store.protocol import ListsNames, RunFilter
+from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
+from effectlog.inputs.text import BLANKS, read_id, stray_character, visible
+from effectlog.model import MarkKind
+from effectlog.printable import shell_word, shown
+from effectlog.store.protocol import ListsKeys, ListsNames, RunFilter
 from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
@@ -22,26 +27,115 @@ if TYPE_CHECKING:
 RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SHOWN = 5
 """Runs or tasks that a message names at most."""
+_SHORTEST = 4
+"""Characters of an id that name a run. Fewer are more likely an order's number."""
+_CANDIDATES = 10_000
 
 
 async def run_id_of(log: RunService, typed: str) -> str:
     """The id of the one run whose id begins or ends with what was typed.
 
-    Raises RunNotFound where there is none, and ActionRefused, with their ids, where there are several.
+    Raises RunNotFound where there is none. Raises ActionRefused, naming the runs, where there are several,
+    where the text is too short, and where it is another run's idempotency key.
     """
-    store = log.engine.store
-    if RUN_ID.fullmatch(typed) or not typed or not is_storable(typed) or not isinstance(store, ListsNames):
-        return typed  # A whole one, which whoever reads it looks for; or none.
-    found = await log.engine.read(store.ids_with(typed, _SHOWN + 1))
-    if typed in found or len(found) == 1:
-        return typed if typed in found else found[0]
+    part = read_id(typed)
+    if RUN_ID.fullmatch(part):
+        return part
+    if not part or not is_storable(typed) or not isinstance(log.engine.store, ListsNames):
+        return typed  # The caller looks for it, and reports that it is missing.
+    found = await ids_like(log, typed)
+    if typed in found:
+        return typed
+    key = visible(typed)
+    keyed = [run.row.id for run in await log.find(RunFilter(idempotency_key=key, limit=_SHOWN + 1))]
+    as_key = f"; it is the idempotency key of run {_some(keyed)}" if keyed else ""
     if not found:
-        raise RunNotFound(
-            f"no run {typed} is stored here, and no id begins or ends so; it may have been purged",
-            run_id=typed,
-        )
-    reason = f"{typed!r} is the beginning or end of several runs' ids: {_some(found)}; name more of it"
+        why = f"{as_key}: give that id" if keyed else "; it may have been purged"
+        raise RunNotFound(f"no run {typed} is stored here, and no id begins or ends so{why}", run_id=typed)
+    short = not may_name_a_run(typed)
+    if len(found) == 1 and not short and keyed in ([], found):
+        return found[0]
+    whose = "several runs' ids:" if len(found) > 1 else "the id of run"
+    advice = f"give at least {_SHORTEST} characters of the id" if short else "name more of the id"
+    reason = f"{typed!r} is the beginning or end of {whose} {_some(found)}{as_key}; {advice}"
     raise ActionRefused(reason, run_id=typed, reason=reason)
+
+
+def may_name_a_run(typed: str) -> bool:
+    """Whether the text is enough of an id to name a run."""
+    return bool(re.fullmatch(f"[0-9a-f-]{{{_SHORTEST},}}", read_id(typed).replace("…", "")))
+
+
+async def ids_like(log: RunService, typed: str) -> list[str]:
+    """The ids that begin or end with what was typed; with ``…`` in it, those that fit on both its sides."""
+    store = log.engine.store
+    start, gap, end = read_id(typed).partition("…")
+    if not isinstance(store, ListsNames) or not (start or end):
+        return []
+    found = await log.engine.read(store.ids_with(end or start, _CANDIDATES if gap else _SHOWN + 1))
+    if not gap or len(found) == _CANDIDATES:  # Of a cut list, one that fits need not be the only one.
+        return found
+    return [run_id for run_id in found if run_id.startswith(start) and run_id.endswith(end)]
+
+
+async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = ()) -> None:
+    """Refuse a typed idempotency key that only looks like the one that was meant.
+
+    A key that a run has is taken as it is. ``scopes``: the tasks or the event whose runs count; by default
+    all. Raises ConfigurationError, naming the character.
+    """
+    if not typed or not is_storable(typed) or await _run_with(log, typed, scopes):
+        return
+    for other in await keys_like(log, typed):
+        if other != typed and (run_id := await _run_with(log, other, scopes)):
+            raise _look_alike(typed, other, f"run {run_id} has")
+    _refuse_stray(typed, "no run has that very key")
+
+
+async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
+    """As ``check_key``, for a signal: one under a look-alike key would never reach its run."""
+    run = await log.stored(run_id)
+    keys = [one.key for one in (run.row.waiting, *run.marks) if one and one.kind == MarkKind.SIGNAL]
+    if typed in keys:
+        return
+    for other in keys:
+        if visible(other) == visible(typed):
+            raise _look_alike(typed, other, f"a signal of run {run_id} has")
+    _refuse_stray(typed, f"run {run_id} does not wait for that very key")
+
+
+async def keys_like(log: RunService, typed: str) -> list[str]:
+    """The idempotency keys that look like this text, and that runs may have."""
+    store, key = log.engine.store, visible(typed)
+    found = [key, unicodedata.normalize("NFD", key)]
+    if key and isinstance(store, ListsKeys):
+        found += await log.engine.read(store.keys_like(key, BLANKS))
+    return [other for other in dict.fromkeys(found) if visible(other) == key]
+
+
+async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | None:
+    for run in await log.find(RunFilter(idempotency_key=key, limit=_CANDIDATES)):
+        with suppress(RunNotFound):  # Purged meanwhile.
+            if not scopes or (await log.stored(run.row.id)).scope in scopes:
+                return run.row.id
+    return None
+
+
+def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
+    odd = typed if stray_character(typed) else stored
+    cause = stray_character(odd) or "encodes its accents differently"
+    return ConfigurationError(
+        f"the key {shown(typed)} only looks like {shown(stored)}, which {owner}: {shown(odd)} {cause}. "
+        f"Nothing was done; to name that key, write {shell_word(stored)}"
+    )
+
+
+def _refuse_stray(typed: str, fact: str) -> None:
+    if stray := stray_character(typed):
+        raise ConfigurationError(
+            f"the key {shown(typed)} {stray}, and {fact}. Nothing was done; write "
+            f"{shell_word(visible(typed))}"
+        )
 
 
 async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:

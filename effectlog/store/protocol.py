@@ -274,6 +274,18 @@ class ListsNames(Protocol):
 
 
 @runtime_checkable
+class ListsKeys(Protocol):
+    """A store that finds idempotency keys which differ from a typed one in blanks alone."""
+
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        """The keys that are ``key`` with any of ``blanks`` around it, or in the place of its own blanks.
+
+        May return others too, and may read all keys.
+        """
+        ...
+
+
+@runtime_checkable
 class ListsWholeRuns(Protocol):
     """A store that reads many runs whole in one read, and knows before how many bytes that takes.
 

@@ -8,6 +8,8 @@ from typing import Any
 from urllib.parse import unquote
 
 from effectlog.errors import ConfigurationError
+from effectlog.inputs.paths import check_store_path
+from effectlog.inputs.text import BLANKS, QUOTES, stray_character
 
 
 def resolve_store(store: Any) -> Any:
@@ -23,8 +25,16 @@ def resolve_store(store: Any) -> Any:
         raise ConfigurationError(
             f"EffectLog({store!r}): give a path such as 'orders.db', a URL, or a store object"
         )
+    if store == os.environ.get("EFFECTLOG_STORE"):
+        check_store_name(store)  # An application that shares the worker's env file shares its accidents.
     path = sqlite_path(store)
     return _postgres(store) if path is None else _sqlite(path)
+
+
+def check_store_name(store: str) -> str | None:
+    """As ``check_store_path``, for a path or a URL that a person has set."""
+    path = sqlite_path(store)
+    return None if path is None else check_store_path(path)
 
 
 def sqlite_path(store: str) -> str | None:
@@ -39,6 +49,9 @@ def sqlite_path(store: str) -> str | None:
             f"a store's URL begins with {mistyped[1]}:// (two slashes); the one given does not, and is not "
             "repeated here because it may hold a password"
         )
+    if scheme != scheme.lstrip(BLANKS + QUOTES):
+        cause = stray_character(scheme) or "has quotes that no shell took away"
+        raise ConfigurationError(f"the store's URL {cause}; correct it where it is set")
     if "+" in scheme and scheme.partition("+")[0] in ("sqlite", "postgres", "postgresql"):
         raise ConfigurationError(
             f"a store's URL names no driver: write {scheme.partition('+')[0]}://… instead of {scheme}://…"

@@ -12,6 +12,8 @@ from urllib.parse import parse_qsl
 
 from starlette.exceptions import HTTPException
 
+from effectlog.errors import ConfigurationError
+from effectlog.inputs.json_text import read_json
 from effectlog.runs.decisions.expected_answers import Kind
 from effectlog.validation import is_storable
 
@@ -78,11 +80,9 @@ def json_value(text: str) -> Any:
     if not text.strip():
         raise FormError("Type the answer, or null if it returned nothing: the run goes on with it.")
     try:
-        value = json.loads(text)
-    except RecursionError:
-        raise FormError("The answer is nested too deeply to be stored.") from None
-    except ValueError as error:
-        raise FormError(f'The answer is not JSON: {error}. A text needs quotes, as in "ch_123".') from error
+        value = read_json(text, "The answer", finite=True, advice='a text needs quotes, as in "ch_123"')
+    except ConfigurationError as error:
+        raise FormError(f"{error}.") from error
     if value == json.loads(Kind.TEXT.example):
         raise FormError("Type the answer in the place of the three dots.")
     return value

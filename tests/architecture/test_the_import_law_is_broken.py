@@ -22,7 +22,7 @@ MODULES = sorted(PACKAGE.rglob("*.py"))
 
 FLOORS: tuple[tuple[str, ...], ...] = (
     ("errors", "model", "clock", "printable", "earlier_paths"),
-    ("validation", "user_warnings", "error_info", "codec", "contract"),
+    ("validation", "user_warnings", "error_info", "codec", "contract", "inputs"),
     (
         "store.commands",
         "store.declarations",

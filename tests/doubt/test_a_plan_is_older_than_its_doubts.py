@@ -12,9 +12,8 @@ from support.terminal import Done, Terminal
 
 from effectlog import Applied, EffectLog, Retry, durable_task, effect
 from effectlog.runs.decisions.doubts import DoubtFilter
-from effectlog.runs.reconcile.export_file import read_export
 from effectlog.runs.reconcile.plan import Wanted
-from effectlog.runs.reconcile.reconcile import Recorded, make_plan, record
+from effectlog.runs.reconcile.reconcile import Recorded, make_plan, read_journal, record
 
 
 class LostError(Exception):
@@ -46,11 +45,15 @@ def export_of(ids: list[str]) -> bytes:
     return "\n".join(["reference,id,status", *lines, ""]).encode()
 
 
-async def test_answers_are_for_the_rows_that_the_plan_saw(each_store: str, until: Any) -> None:
+async def test_answers_are_for_the_rows_that_the_plan_saw(
+    each_store: str, until: Any, tmp_path: Path
+) -> None:
     async with EffectLog(each_store, check_store=False) as log:
         ids = await enqueue(log, until, 4)
-        export = read_export(export_of(ids), "reference", ["id"])
-        plan = await make_plan(log.run_service, DoubtFilter("bank/v1"), export, Wanted(value_column="id"))
+        (export := tmp_path / "export.csv").write_bytes(export_of(ids))
+        wanted = Wanted(value_column="id")
+        journal = await read_journal(log.run_service, DoubtFilter("bank/v1"), wanted)
+        plan = make_plan(journal, [str(export)], "reference", wanted)
         assert [answer.value for answer in plan.answers] == [1, 2, 3], "numbers, as it returns"
         await log.resolve(operation_id=ids[2], answer=Applied(99), by="webhook")
         told = await record(log.run_service, plan, by="ann", source="export.csv")

@@ -3,6 +3,8 @@ or taken for paid."""
 
 import codecs
 from dataclasses import dataclass, field
+from functools import partial
+from tempfile import NamedTemporaryFile
 from typing import Any
 
 import pytest
@@ -11,9 +13,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from effectlog import ConfigurationError
-from effectlog.runs.reconcile.cell_values import readings
-from effectlog.runs.reconcile.export_file import read_export
-from effectlog.runs.reconcile.plan import Case, Column, Known, Plan, Wanted, Window, plan
+from effectlog.runs.reconcile.columns import Columns, Payment
+from effectlog.runs.reconcile.export import Export
+from effectlog.runs.reconcile.plan import Case, Known, Match, Plan, Wanted, Window, plan
 
 DOUBT = "0b9dd3a1-7c1e-5b7c-9d3e-3f0f5a6b7c81"
 SECOND = "5e1f0c22-1111-5aaa-8bbb-0123456789ab"
@@ -24,6 +26,12 @@ BANK = ("bank", "live")
 HOUR = 3600.0
 WINDOW = Window(10 * HOUR, 20 * HOUR)
 HEADER = "reference,status,amount,id,text"
+
+
+def read_export(data: bytes, id_column: str, others: Any = (), doubts: Any = (DOUBT,)) -> Export:
+    with NamedTemporaryFile(buffering=0) as file:
+        file.write(data)
+        return Export([file.name], [id_column, *others], doubts=doubts, others=[PAID, ALSO_PAID, SECOND])
 
 
 def case(**changes: Any) -> Case:
@@ -38,8 +46,7 @@ def case(**changes: Any) -> Case:
         first=12 * HOUR,
         last=13 * HOUR,
         settle=2.0,
-        agrees=lambda parameter, cell: parameter == "cents" and 1999 in readings(cell),
-        results=lambda cell: [cell] if cell else [],
+        answer=None,
     )
     return replace(usual, **changes)
 
@@ -61,19 +68,18 @@ class Told:
     def plan(self) -> Plan:
         usual: dict[str, Any] = {
             "where": {"status": frozenset({"paid"})},
-            "match": {"cents": Column("amount")},
+            "match": (Match("cents", "amount"),),
             "value_column": "id",
             "window": WINDOW,
             "checked": (WINDOW,),
         }
         wanted = Wanted(**usual | self.wanted)
-        others = [
-            *wanted.where,
-            *(column.name for column in wanted.match.values()),
-            *filter(None, [wanted.value_column]),
-        ]
         text = "\n".join([HEADER, f"{PAID},paid,5,p-1,", *self.lines])
-        return plan(self.cases, self.known, read_export(text.encode(), self.id_column, others), wanted)
+        ids = [one for case in self.cases for one in (case.operation_id, *case.earlier_ids)]
+        export = read_export(text.encode(), self.id_column, wanted.columns, ids)
+        doubt = Payment("run", "pay", ids[0], ["cents"], lambda _, value: value == 1999)
+        answer = partial(Columns("pay", [doubt], [], ["p-1"], export, wanted).answer, doubt)
+        return plan([replace(case, answer=answer) for case in self.cases], self.known, export, wanted)
 
 
 def test_one_line_that_says_all_that_was_asked_for_is_proof() -> None:
@@ -82,7 +88,7 @@ def test_one_line_that_says_all_that_was_asked_for_is_proof() -> None:
 
 
 def test_an_amount_in_euros_is_compared_with_cents() -> None:
-    matched = {"match": {"cents": Column("amount", 100)}}
+    matched = {"match": (Match("cents", "amount", 100),)}
     (answer,) = Told([f"{DOUBT},paid,19.99,p-2,"], wanted=matched).plan().answers
     assert answer.applied
     (note,) = Told([f"{DOUBT},paid,1999,p-2,"], wanted=matched).plan().left
@@ -101,7 +107,7 @@ NO_ANSWER = {
     "another amount": (Told([f"{DOUBT},paid,199900,p-2,"]), "amount '199900' is not the cents"),
     "an amount in euros": (
         Told([f"{DOUBT},paid,19.99,p-2,"]),
-        "a hundred times as much is: write --match cents=amount*100",
+        "write --match 'cents=amount*100'",
     ),
     "an amount with a comma": (Told([f'{DOUBT},paid,"19,99",p-2,']), "is not the cents"),
     "a payment and its return": (
@@ -118,9 +124,9 @@ NO_ANSWER = {
         "no value can't be",
     ),
     # Sent again, though it is paid.
-    "a wrong column": (Told([f"p-2,paid,1999,{DOUBT},"]), "not by itself in column 'reference'"),
-    "an id among other words": (Told([f"ref {DOUBT} X,paid,1999,p-2,"]), "not by itself"),
-    "an id that was cut at 35 places": (Told([f"{DOUBT[:35]},paid,1999,p-2,"]), "not by itself"),
+    "a wrong column": (Told([f"p-2,paid,1999,{DOUBT},"]), "outside of column 'reference'"),
+    "an id without its beginning": (Told([f"{DOUBT[4:]},paid,1999,p-2,"]), "only in part"),
+    "an id over two cells": (Told([f"x,paid,1999,{DOUBT[:18]},{DOUBT[18:]}"]), "outside of column"),
     "an earlier id of it": (
         Told([f"{EARLIER},paid,1999,p-2,"], [case(earlier_ids=(EARLIER,))]),
         "it is an earlier one",
@@ -239,6 +245,7 @@ WHOLE = {
     "UTF-8": PLAIN.encode(),
     "UTF-8 with a mark": codecs.BOM_UTF8 + PLAIN.encode(),
     "UTF-16": PLAIN.encode("utf-16"),
+    "UTF-16 without a mark": PLAIN.encode("utf-16-le"),
     "Windows": PLAIN.encode("cp1252"),
     "commas": PLAIN.replace(";", ",").encode(),
     "tabs": PLAIN.replace(";", "\t").encode(),
@@ -255,20 +262,20 @@ WHOLE = {
 @pytest.mark.parametrize("form", WHOLE)
 def test_an_id_is_found_in_whatever_form_the_file_has(form: str) -> None:
     export = read_export(WHOLE[form], "Referenz", ["Zustand"])
-    assert len(export.with_id(DOUBT)) == 1
+    assert [line.cells["Zustand"] for line in export.naming(DOUBT) if line.owns] == ["bezahlt für Müller"]
 
 
 REFUSED = {
     "an empty one": (b"", "is empty"),
     "one without the column": (b"id;state\n1;2\n", "no column 'Referenz'"),
-    "one with the column twice": (b"Referenz;Referenz\n1;2\n", "twice"),
-    "a last line that was cut": (PLAIN.encode() + b"5e1f", "line 3 of the file has 1 cells"),
+    "one with the column twice": (b"Referenz;Referenz;Zustand\n1;2;3\n", "twice"),
+    "a last line that was cut": (PLAIN.encode() + b"5e1f", "line 3 of the file has 1 cell"),
     "a cut line in a file with a break in a cell": (
         PLAIN.replace("bezahlt ", "bezahlt\r").encode() + b"5e1f",
-        "cells",
+        "has 1 cell",
     ),
     "a quote that never ends": (PLAIN.encode() + b'"5e1f;x\n1;2\n', "can't be read"),
-    "UTF-16 without a mark": (PLAIN.encode("utf-16-le"), "no text in UTF-8"),
+    "UTF-32 without a mark": (PLAIN.encode("utf-32-le"), "name its encoding"),
     "no ids at all": (b"Referenz;Zustand\n;paid\n", "no line with anything"),
     "a picture": (codecs.BOM_UTF16_LE + b"\x00\xd8\x00", "save it anew"),
 }
@@ -288,7 +295,7 @@ def test_no_bytes_break_the_reader(noise: bytes) -> None:
             export = read_export(data, "Referenz")
         except ConfigurationError:
             continue
-        assert export.mentions(DOUBT)
+        assert export.naming(DOUBT)
 
 
 @pytest.mark.slow
@@ -300,17 +307,4 @@ def test_an_id_between_any_noise_is_never_missing(noise: str) -> None:
         export = read_export(data, "Referenz")
     except ConfigurationError:
         return
-    assert export.mentions(DOUBT)
-
-
-def test_a_cell_is_read_as_text_or_as_the_very_same_number() -> None:
-    assert {repr(value) for value in readings("19.9")} >= {
-        "'19.9'",
-        "19.9",
-        "Decimal('19.9')",
-        "Decimal('19.90')",
-    }
-    for whole in ("1999", "1999.00", "+1999"):
-        assert 1999 in list(readings(whole))
-    for text in ("1,999", "1_999", "1.999,00", "1e3", "NaN", "٣", ""):
-        assert list(readings(text)) == [text]
+    assert export.naming(DOUBT)

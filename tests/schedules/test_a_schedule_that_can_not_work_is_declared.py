@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from effectlog import ConfigurationError, durable_task
+from effectlog import ConfigurationError, EffectLogWarning, durable_task
 
 REFUSED: dict[str, tuple[dict[str, Any], str]] = {
     "no cron": ({"every": "nightly"}, "five fields"),
-    "a macro": ({"every": "@daily"}, "five fields"),
+    "a macro without a time": ({"every": "@reboot"}, "five fields"),
     "seconds": ({"every": "0 30 2 * * *"}, "five fields"),
     "a wrong field": ({"every": "61 2 * * *"}, "Bad minute"),
     "never": ({"every": "0 0 31 4 *"}, "can't be read|never comes true"),
@@ -50,3 +50,38 @@ def test_a_task_that_takes_something_else_is_refused() -> None:
     for function in (nothing, another, more):
         with pytest.raises(ConfigurationError, match=r"def \w+\(tick: datetime\)"):
             durable_task(every="0 2 * * *")(function)
+
+
+def declared(every: str, timezone: str | None = None) -> Any:
+    @durable_task(name="spelled", every=every, timezone=timezone)
+    def report(tick: datetime) -> None: ...
+
+    return report
+
+
+@pytest.mark.parametrize(
+    ("every", "timezone", "words"),
+    [
+        ("*/90 * * * *", None, r"every hour, not every 90 minutes.*timedelta\(minutes=90\)"),
+        ("0 */36 * * *", None, "every day, not every 36 hours"),
+        ("0 9 * * *", "EST", "no summer time.*America/New_York"),
+    ],
+)
+def test_one_that_runs_at_other_times_than_it_seems_is_warned_of(every, timezone, words) -> None:
+    with pytest.warns(EffectLogWarning, match=words) as warned:
+        declared(every, timezone)
+    assert [warning.filename for warning in warned] == [__file__]
+
+
+@pytest.mark.parametrize(
+    ("every", "timezone", "first"),
+    [
+        ("@daily", "utc", "2030-01-06T00:00Z"),
+        ("@Monthly", "europe/paris", "2030-01-31T23:00Z"),
+        ("0 9 * * mon-Fri", None, "2030-01-07T09:00Z"),
+        ("*/60 * * * *", None, "2030-01-05T13:00Z"),
+    ],
+)
+async def test_ordinary_spellings_are_taken(days, every, timezone, first) -> None:
+    days.set(datetime.fromisoformat("2030-01-05T12:30Z"))
+    assert (await days.work(declared(every, timezone))).next_at == datetime.fromisoformat(first)

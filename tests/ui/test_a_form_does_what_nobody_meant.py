@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 import pytest
+import shop_app
 from support.page_shop import GatewayError, finish, fulfil, greet
 
 from effectlog import Retry, durable_task
@@ -167,3 +168,27 @@ async def test_an_odd_link_breaks_the_page(log: EffectLog, desk: Desk) -> None:
         for odd in ("%00", "%ED%A0%80", "x" * 3000, "'%22%3C", "%E2%80%AE", "%25", "%0D%0A"):
             answer = await client.get(path + odd)
             assert answer.status_code in (200, 303, 404, 409, 422), path + odd
+
+
+async def test_the_page_reads_json_as_commands_do(log: EffectLog, desk: Desk) -> None:
+    run = await log.enqueue(shop_app.sell, "A-1")
+    await finish(log, run)
+    client = desk()
+    page = await client.get(f"/runs/{run.id}/resolve", params={"key": "charge:A-1"})
+    for typed, cause in (('{"a": 1, "a": 2}', "twice"), ("NaN", "no finite number")):
+        done = await client.post(page.url, data=as_sent(page, choice="applied", value=typed))
+        assert (done.status_code, cause in done.text) == (422, True)
+    await client.post(page.url, data=as_sent(page, choice="applied", value="19.90"))
+    async with log.worker():
+        assert await run.result(20) == "Decimal('19.90')"
+
+
+async def test_the_page_reads_ids_and_keys_as_commands_do(log: EffectLog, desk: Desk) -> None:
+    run = await log.enqueue(break_down.with_options(idempotency_key="R-1\r"), "silent")
+    client = desk()
+    for typed in (f"…{run.id[-6:].upper()} ", "R-1"):
+        assert (await client.get("/runs", params={"find": typed})).headers["location"].endswith(run.id)
+    assert (await client.get("/runs", params={"find": run.id[-1]})).status_code == 200
+    keyed = await log.enqueue(break_down.with_options(idempotency_key=run.id[-6:]), "silent")
+    both = await client.get("/runs", params={"find": run.id[-6:]})
+    assert (run.id in both.text, keyed.id in both.text) == (True, True)

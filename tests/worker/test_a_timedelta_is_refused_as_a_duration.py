@@ -114,7 +114,7 @@ def test_the_command_line_takes_seconds_and_units(given: str, seconds: float | N
     if seconds is None:
         refused = CliRunner().invoke(worker, arguments)
         assert refused.exit_code == 2
-        assert "range" in refused.output or "'soon' is not a valid duration" in refused.output
+        assert "range" in refused.output or "'soon' is not a duration" in refused.output
     else:
         context = worker.make_context("worker", arguments)
         assert (context.params["lease"], context.params["drain"]) == (seconds, seconds)

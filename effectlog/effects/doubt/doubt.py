@@ -7,6 +7,7 @@ earlier owner's request had time to settle, and no look-up's miss counts while i
 from __future__ import annotations
 
 import json
+from functools import lru_cache
 from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
@@ -130,12 +131,18 @@ def named(contract: Destination) -> str:
     return contract.name if contract.account is None else f"{contract.name} (account {contract.account})"
 
 
+@lru_cache
+def _contract(stored: str) -> Destination:
+    """Cached, because a scan meets the same few texts in every row."""
+    return Destination.from_json(json.loads(stored))
+
+
 def stored_contract(effect: EffectRow) -> Destination | None:
     """The contract that the first request was sent under. Raises DecodingError for one that can't be read."""
     if effect.destination is None:
         return None
     try:
-        return Destination.from_json(json.loads(effect.destination))
+        return _contract(effect.destination)
     except (ValueError, TypeError, AttributeError, ConfigurationError) as error:
         raise DecodingError(
             f"the contract of effect {effect.key!r} of run {effect.run_id} is damaged in the store: {error}",

@@ -11,6 +11,7 @@ import typing
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
+from effectlog.codec.digits import as_floats
 from effectlog.decorators.registry import effects_named
 from effectlog.errors import DecodingError
 from effectlog.model import Applied, EffectState, RunState
@@ -87,7 +88,7 @@ def compared(
     async def look(run: StoredRun, effect: EffectRow | None) -> None:
         if not isinstance(answer, Applied) or effect is None or effects_named(effect.name):
             return
-        given = _KINDS.get(type(answer.value), Kind.ANY)
+        given = _KINDS.get(type(as_floats(answer.value)), Kind.ANY)
         earlier = _kinds(await earlier_results(log, run.row.task, effect.name))
         if earlier and given is not Kind.ANY and not earlier & {given, Kind.ANY}:
             returned = " or ".join(sorted(kind.value[0] for kind in earlier))

@@ -1,35 +1,122 @@
-"""What a cell of an export may stand for: the text, or the number that it is written as. Pure."""
+"""What the cells of a column stand for: texts, amounts, dates, or ids that a spreadsheet spoiled. Pure."""
 
 from __future__ import annotations
 
 import re
-from decimal import Decimal
+import unicodedata
+from contextlib import suppress
+from datetime import date, datetime
+from decimal import Context, Decimal
 from typing import TYPE_CHECKING, Any
+from uuid import UUID
+
+from effectlog.inputs.amounts import DECIMAL_MARKS, amounts, currency
+from effectlog.inputs.times import DATE_ORDERS, dates
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Collection, Iterable, Iterator
 
-_DECIMAL = re.compile(r"[+-]?[0-9]{1,18}(\.[0-9]{1,9})?")
 _PLACES = 10
+_EXACT = Context(prec=100)
+_IBAN = re.compile(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
+_RUINS = {
+    r"(?i)[+-]?(nan|inf|infinity|\de\+?\d{3})": "is no finite number",
+    r"(?i)[+-]?\d([.,]\d+e[+-]?|e[+-])\d+": "is a long id that a spreadsheet has rounded",
+    r"#{3,}|#N/?[AV]|#[A-Z/0]+[!?]": "is a spreadsheet's error message",
+}
+DOWNLOAD_AGAIN = "download the export again, and don't save it with a spreadsheet"
 
 
-def readings(cell: str) -> Iterator[Any]:
-    """The text, the whole number, and the decimal with however many places a program may have given it.
+class Notation:
+    """How one column of one file writes amounts and dates.
 
-    A number with separators for thousands, or with a comma, is none: who guesses may guess a hundredfold.
+    What the user has ``said`` holds. Otherwise the column's ``cells`` decide, and the cells of ``known``
+    payments, each with a test of its value. Where they show nothing or disagree, all notations stay possible.
     """
-    yield cell
-    if _DECIMAL.fullmatch(cell):
-        number = Decimal(cell)
+
+    def __init__(
+        self,
+        cells: Collection[str],
+        known: Iterable[tuple[str, Callable[[Decimal | date], bool]]],
+        said: Collection[str],
+    ) -> None:
+        shown = [set(_values(cell)) for cell in cells]
+        shown += [{way for way, value in _values(cell).items() if fits(value)} for cell, fits in known]
+        self._ways: set[str] = set()
+        for ways in (set(DECIMAL_MARKS), set(DATE_ORDERS)):
+            agreed = ways.intersection(*(some for some in shown if some & ways))
+            self._ways |= ways.intersection(said) or agreed or ways
+
+    def __str__(self) -> str:
+        marks = [f"decimal mark {mark!r}" for mark in DECIMAL_MARKS if mark in self._ways]
+        orders = [f"date order {order}" for order in DATE_ORDERS if order in self._ways]
+        return ", ".join(ways[0] for ways in (marks, orders) if len(ways) == 1)
+
+    def values(self, cell: str) -> list[Decimal | date]:
+        """The amount and the date that the cell surely stands for."""
+        return [found[0] for found in self._possible(cell) if len(found) == 1]
+
+    def ambiguity(self, cell: str) -> str | None:
+        """What else the cell may stand for, and how to settle it."""
+        options = ("--decimal-mark", "--date-order")
+        for found, option in zip(self._possible(cell), options, strict=True):
+            if len(found) > 1:
+                each = (f"{one.normalize():f}" if isinstance(one, Decimal) else str(one) for one in found)
+                return f"is ambiguous: it may be {' or '.join(each)}; say which with {option}"
+        return None
+
+    def _possible(self, cell: str) -> list[list[Decimal | date]]:
+        return [
+            list(dict.fromkeys(value for way, value in found.items() if way in self._ways))
+            for found in (amounts(cell), dates(cell))
+        ]
+
+
+def _values(cell: str) -> dict[str, Decimal | date]:
+    return {**amounts(cell), **dates(cell)}
+
+
+def text_forms(cell: str) -> Iterator[Any]:
+    """The arguments that an export may show as this text. Case counts, except in currencies and IBANs."""
+    yield from (cell, unicodedata.normalize("NFD", cell), f"'{cell}", cell.replace(" ", "\u00a0"))
+    code = currency(cell) or cell.replace(" ", "").upper()
+    if re.fullmatch("[A-Z]{3}", code) or _IBAN.fullmatch(code):
+        grouped = " ".join(re.findall(".{1,4}", code))
+        yield from (code, code.lower(), grouped, grouped.lower())
+    with suppress(ValueError):
+        yield UUID(cell)
+
+
+def value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
+    """The value in each type and with each number of places that a program may have given it."""
+    if isinstance(value, datetime):
+        yield from (value, value.isoformat(), *value_forms(value.date()))
+    elif isinstance(value, date):
+        yield from (value, value.isoformat(), f"{value:%d.%m.%Y}", f"{value:%Y%m%d}")
+    else:
+        number = _EXACT.multiply(value, times) or abs(value)
         if number == int(number):
             yield int(number)
-        yield float(cell)
-        for places in range(_PLACES):
-            same = round(number, places)
-            if same == number:
-                yield same
+        if Decimal(repr(float(number))) == number:
+            yield float(number)
+        rounded = (_EXACT.quantize(number, Decimal(f"1e-{places}")) for places in range(_PLACES))
+        for same in (number, *(one for one in rounded if one == number)):
+            yield from (same, f"{same:f}")
 
 
-def scaled(cell: str, times: int) -> str:
-    """The cell with its number multiplied, as an amount in euros is one in cents; other text as it is."""
-    return f"{Decimal(cell) * times:f}" if times != 1 and _DECIMAL.fullmatch(cell) else cell
+def ruin(cell: str, column: Iterable[str], returned: Collection[str]) -> str | None:
+    """Why a cell is no trustworthy id, judged by its column and by the texts that payments returned."""
+    for form, cause in _RUINS.items():
+        if re.fullmatch(form, cell):
+            return f"{cause}; {DOWNLOAD_AGAIN}"
+    if "\ufffd" in cell:
+        return "has a character that could not be read; name the file's encoding with --encoding"
+    if re.fullmatch(r"[1-9]\d{14}0+", cell) and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column):
+        return f"may be an id of which a spreadsheet has kept 15 digits; {DOWNLOAD_AGAIN}"
+    ids = [one for one in returned if one.isdigit()] if re.fullmatch(r"[1-9]\d*", cell) else []
+    lengths = set(map(len, ids))
+    if ids and len(cell) < min(lengths) and (len(lengths) == 1 or min(ids).startswith("0")):
+        return (
+            f"is shorter than ids such as {min(ids)!r}, so it may have lost leading zeros; {DOWNLOAD_AGAIN}"
+        )
+    return None

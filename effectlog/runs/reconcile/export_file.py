@@ -1,6 +1,6 @@
-"""A provider's export, read so that no fault of the file can pass for an answer. Pure.
+"""One CSV file, read row by row: what kind of file it is, its encoding, its header, and its cells.
 
-The invariant: whatever could hide a line is refused, and an id that stands anywhere in the file can be found.
+The invariant: the caller sees all text of the file, and a row that may be a damaged payment is refused.
 """
 
 from __future__ import annotations
@@ -9,156 +9,263 @@ import codecs
 import csv
 import io
 import re
-from contextlib import suppress
-from typing import TYPE_CHECKING
-
-from msgspec import Struct
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from itertools import chain, islice
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 from effectlog.errors import ConfigurationError
+from effectlog.inputs.paths import open_file
+from effectlog.inputs.text import marked_encoding, visible
+from effectlog.printable import counted, shortened, size
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+LARGEST = 1024**3
+"""Bytes of one file."""
+_LONGEST_LINE = _BLOCK = 1024**2
+_AROUND = 100
+"""Title lines before the header, and closing lines after the last id."""
 _SEPARATORS = ",;\t|"
-_IGNORED = re.compile(r"[\s\-\u00ad\u2010-\u2015\u2212\ufeff\u200b]+")
-"""Blanks and dashes, those that can't be seen as well."""
-_BREAK = re.compile(r"\r\n|\r|\n")
-_QUOTED_OR_BREAK = re.compile(rf'"[^"]*"|{_BREAK.pattern}')
-_TRACE = 20
-"""Digits of an id that nothing else begins with; whatever cuts ids leaves more of them."""
-_BOMS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
+_OTHER_KINDS = {
+    rb"PK\x03\x04.*(xl/|\[Content_Types\])|\xd0\xcf\x11\xe0": "an Excel workbook",
+    rb"PK\x03\x04.*opendocument\.spreadsheet": "an OpenDocument spreadsheet",
+    rb"PK\x03\x04": "a ZIP archive",
+    rb"\x1f\x8b": "a gzip archive",
+    rb"%PDF-": "a PDF document",
+    rb"<.*camt\.053": "a CAMT.053 statement",
+    rb"<.*camt\.05": "a CAMT report",
+    rb"(?i)<(\?xml|!doctype|html|table)": "an XML or HTML document",
+    rb"(.{0,300}\n)?:20:.*\n:25:": "an MT940 statement",
+    rb'(\[\s*)?\{\s*"': "a JSON document",
 }
+_AN_ID = re.compile(r"(?=[0-9-]*[a-f])(?:[0-9a-f]-?){20}", re.IGNORECASE)
+_START_OF_AN_ID = re.compile(r"(?=.*[0-9])(?=.*[a-f])[0-9a-f-]{4,}", re.IGNORECASE)
 
 
-class Line(Struct, frozen=True):
-    """One line of the export: its number in the file, and its cells by their columns."""
-
-    number: int
-    cells: dict[str, str]
-
-
-class Export(Struct, frozen=True):
-    """The lines by the id that each has in the column of ids, and the whole text in the form of ids."""
-
-    id_column: str
-    lines: dict[str, list[Line]]
-    text: str
-
-    def with_id(self, operation_id: str) -> list[Line]:
-        """The lines that have this id as a whole cell, in the column of ids."""
-        return self.lines.get(plain(operation_id), [])
-
-    def has_elsewhere(self, operation_id: str, line: Line) -> bool:
-        """Whether the id stands in another line as well, in whatever column."""
-        wanted = plain(operation_id)
-        return self.text.count(wanted) > sum(plain(cell).count(wanted) for cell in line.cells.values())
-
-    def mentions(self, operation_id: str) -> bool:
-        """Whether the id, or most of it, stands anywhere in the file."""
-        return plain(operation_id)[:_TRACE] in self.text
+def cell_text(raw: str) -> str:
+    """A cell without the ``="…"`` or apostrophe that keeps a spreadsheet from taking it for a number."""
+    text = visible(raw)
+    if text.startswith('="') and text.endswith('"'):
+        return text[2:-1].strip()
+    return text[1:].removesuffix("'").strip() if text.startswith("'") else text
 
 
-def plain(text: str) -> str:
-    """An id as it is compared: without case, blanks and dashes, of which exports change or drop some."""
-    return _IGNORED.sub("", text).lower()
+@contextmanager
+def open_table(path: str, columns: Sequence[str], encoding: str | None) -> Iterator[Table]:
+    """The file as a table with these columns, of which the first holds the ids.
 
-
-def read_export(data: bytes, id_column: str, others: Iterable[str] = ()) -> Export:
-    """The export in these bytes, which has at least these columns.
-
-    Encoding and separator are found out. Raises ConfigurationError for a file that isn't whole or lacks a
-    column, and says what is wrong with it.
+    Raises ConfigurationError with the file's name and what is wrong with it, also while it is being read.
     """
-    text = _text(data)
-    columns = list(dict.fromkeys((id_column, *others)))
-    try:
-        return Export(id_column, _lines(text, id_column, columns), plain(text))
-    except ConfigurationError:
-        if (mended := _without_breaks(text)) != text:
-            with suppress(ConfigurationError):
-                return Export(id_column, _lines(mended, id_column, columns), plain(text))
-        raise  # What is wrong with the file as it is.
-
-
-def _lines(text: str, id_column: str, columns: Sequence[str]) -> dict[str, list[Line]]:
-    """The lines by their ids. Raises ConfigurationError where one has more or fewer cells than the first."""
-    rows = _rows(text, _separator(text, columns))
-    _, header = next(rows)
-    lines: dict[str, list[Line]] = {}
-    for number, row in rows:
-        if len(row) != len(header):
-            raise ConfigurationError(
-                f"line {number} of the file has {len(row)} cells, and its first line {len(header)}: it may be "
-                "cut, or is no line of the export; mend the file, and nothing is left out"
-            )
-        line = Line(number, dict(zip(header, row, strict=True)))
-        if found := plain(line.cells[id_column]):
-            lines.setdefault(found, []).append(line)
-    if not lines:
-        raise ConfigurationError(f"the file has no line with anything in its column {id_column!r}")
-    return lines
-
-
-def _without_breaks(text: str) -> str:
-    """The text without line breaks of another kind than the first: they stand inside a cell without quotes.
-
-    Where one did end a line, that line and the next have too many cells together, and are refused.
-    """
-    first = _BREAK.search(text)
-    ends = {"\r\n"} if first is None or first[0] == "\r\n" else {"\n", "\r\n"}
-    return _QUOTED_OR_BREAK.sub(
-        lambda found: found[0] if found[0][0] == '"' or found[0] in ends else " ", text
-    )
-
-
-def _text(data: bytes) -> str:
-    encoding = next((name for bom, name in _BOMS.items() if data.startswith(bom)), "utf-8")
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError:
-        if encoding != "utf-8":
-            raise ConfigurationError(f"the file is no {encoding}, as which it begins; save it anew") from None
-        text = data.decode("latin-1")  # Ids are ASCII, and so they are the same in every such encoding.
-    if "\0" in text:
-        raise ConfigurationError("the file is no text in UTF-8; save it as that")
-    return text
-
-
-def _rows(text: str, separator: str) -> Iterator[tuple[int, list[str]]]:
-    """The lines that are not blank, each with its number."""
-    reader = csv.reader(io.StringIO(text, newline=""), delimiter=separator, strict=True)
-    try:
-        for row in reader:
-            cells = [cell.strip() for cell in row]
-            if any(cells):
-                yield reader.line_num, cells
-    except csv.Error as error:
-        raise ConfigurationError(f"the file can't be read after line {reader.line_num}: {error}") from None
-
-
-def _separator(text: str, columns: Sequence[str]) -> str:
-    """The separator by which the first line has all these columns, each once."""
-    headers = []
-    for separator in _SEPARATORS:
+    with ExitStack() as stack:
+        file = stack.enter_context(open_file(path))
+        if not file.seekable():  # A pipe.
+            pipe, file = file, stack.enter_context(TemporaryFile())
+            file.writelines(islice(_blocks(pipe), LARGEST // _BLOCK + 1))
         try:
-            _, header = next(_rows(text, separator))
-        except StopIteration:
-            raise ConfigurationError("the file is empty") from None
-        except ConfigurationError:
-            continue
-        if all(header.count(column) == 1 for column in columns):
-            return separator
-        headers.append(header)
-    header = max(headers, key=len, default=[])
-    twice = [column for column in columns if header.count(column) > 1]
-    missing = [column for column in columns if column not in header]
-    raise ConfigurationError(
-        f"the first line of the file names {' and '.join(map(repr, twice))} twice"
-        if twice
-        else f"the file has no column {' or '.join(map(repr, missing))}; its first line is {header}"
-    )
+            taken = _encoding(file, encoding)
+            file.seek(0)
+            # Windows-1252 leaves five bytes undefined, which a file in yet another encoding may have.
+            errors = "replace" if taken == "Windows-1252" else "strict"
+            text = stack.enter_context(io.TextIOWrapper(file, taken, errors, newline=""))
+            yield Table(iter(partial(text.readline, _LONGEST_LINE), ""), columns, taken)
+        except UnicodeError:
+            raise ConfigurationError(
+                f"{path}: the file is no text in {taken}; save it anew, or name its encoding with --encoding"
+            ) from None
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{path}: {error}") from None
+
+
+def _blocks(file: BinaryIO) -> Iterator[bytes]:
+    return iter(partial(file.read, _BLOCK), b"")
+
+
+def _encoding(file: BinaryIO, named: str | None) -> str:
+    """The encoding to read the file in. Raises ConfigurationError if it is too large, or no CSV file."""
+    if (length := file.seek(0, io.SEEK_END)) > LARGEST:
+        raise ConfigurationError(
+            f"the file has {size(length)}, more than the limit of {size(LARGEST)}; export a shorter time, or "
+            "split it and give each part with its own --csv"
+        )
+    file.seek(0)
+    start = file.read(65_536)
+    for form, kind in _OTHER_KINDS.items():
+        if re.match(form, start.removeprefix(codecs.BOM_UTF8).lstrip(), re.DOTALL):
+            advice = "unpack it" if "archive" in kind else "download the export as CSV"
+            raise ConfigurationError(f"this is {kind}, not a CSV file; {advice}")
+    if known := marked_encoding(start) or named:
+        return known
+    if re.match(rb"([^\0]\0){8}", start):
+        return "UTF-16LE"
+    file.seek(0)
+    try:
+        for _ in codecs.iterdecode(_blocks(file), "utf-8"):
+            pass
+    except UnicodeDecodeError:
+        return "Windows-1252"  # Ids and amounts are ASCII, so a wrong choice can't change them.
+    return "UTF-8"
+
+
+class Table:
+    """The rows of one file. ``places``: where each named column stands in the row that was read last."""
+
+    def __init__(self, lines: Iterable[str], columns: Sequence[str], encoding: str) -> None:
+        self._columns, self._encoding = columns, encoding
+        self._line = ""
+        self.may_be_cut = False
+        """The file ends in a short line without a line end: a closing line, or what a download left."""
+        rest = self._checked(lines)
+        start = list(islice(rest, _AROUND + 1))
+        self._titles, self._separator = self._find_header(start)
+        self._lines = chain(start[len(self._titles) :], rest)
+        self.header: list[str] = []
+        self.places: dict[str, int] = {}
+
+    def __str__(self) -> str:
+        return f"{self._encoding}, separated by {self._separator!r}, header in line {len(self._titles) + 1}"
+
+    def rows(self) -> Iterator[tuple[int, list[str], bool]]:
+        """Each row with its line's number, and whether it has the header's columns or is only text."""
+        yield from ((number, [title], False) for number, title in enumerate(self._titles, 1))
+        closing: list[tuple[int, int]] = []
+        shapes: set[int] = set()
+        id_heading = None
+        for number, row, ended in self._joined():
+            # Exports that were joined into one file each bring their header.
+            if (id_heading is None or id_heading in row) and (places := _places(row, self._columns)):
+                self.header, self.places, shapes = list(map(cell_text, row)), places, set()
+                id_heading = row[places[self._columns[0]]]
+                continue
+            fits = self._fits(row, shapes, ended=ended)
+            if not fits:
+                closing.append((number, len(row)))
+                self.may_be_cut = not ended
+            if closing and (len(closing) > _AROUND or self._has_id(row)):
+                raise ConfigurationError(
+                    f"line {closing[0][0]} of the file has {counted(closing[0][1], 'cell')}, and its header "
+                    f"{len(self.header)}: it may be cut, have a {self._separator!r} in a cell without quotes, "
+                    "or be no line of the export; correct the file, so that no payment is left out"
+                )
+            if fits and len(row) < len(self.header):
+                row.append("")
+            yield number, row, fits
+
+    def _fits(self, row: list[str], shapes: set[int], *, ended: bool) -> bool:
+        """Whether the row has the header's cells, but for empty ones at its end.
+
+        ``shapes`` collects by how many cells the rows with an empty end differ from the header.
+        """
+        more = len(row) - len(self.header)
+        if more == 0 and row[-1]:
+            return True
+        if more < -1 or any(cell.strip() for cell in row[len(self.header) :]):
+            return False
+        if more == -1:
+            if not ended and more not in shapes:
+                return False
+        elif shapes - {-1, more}:
+            return False  # A separator inside a cell has pushed the empty cell of one of them further.
+        shapes.add(more)
+        return True
+
+    def _has_id(self, row: list[str]) -> bool:
+        place = self.places[self._columns[0]]
+        return bool(
+            _AN_ID.search(",".join(row)) or _START_OF_AN_ID.fullmatch("".join(row[place : place + 1]))
+        )
+
+    def _joined(self) -> Iterator[tuple[int, list[str], bool]]:
+        """The rows that aren't blank, and whether each has a line end.
+
+        A line break of another kind than the header's stands inside a cell if the pieces make one whole row.
+        """
+        usual = ""
+        pieces: list[tuple[int, list[str], bool]] = []
+        for number, row in self._parsed():
+            ended = self._line.endswith(("\n", "\r"))
+            usual = usual or ("\r\n" if self._line.endswith("\r\n") else self._line[-1:])
+            if "".join(row).strip():
+                pieces.append((number, row, ended))
+            while len(pieces) > 1 and (not 1 < _width(pieces) <= len(self.header) or len(pieces) > _AROUND):
+                yield pieces.pop(0)
+            if self._line.endswith(usual) or not ended:
+                if len(pieces) > 1 and _width(pieces) == len(self.header):
+                    pieces = [(number, " ".join("\0".join(one[1]) for one in pieces).split("\0"), ended)]
+                yield from pieces
+                pieces = []
+        yield from pieces
+
+    def _parsed(self) -> Iterator[tuple[int, list[str]]]:
+        reader = self._reader(self._lines, self._separator)
+        number = before = len(self._titles)
+        try:
+            for row in reader:
+                number = before + reader.line_num
+                yield number, row
+        except csv.Error as error:
+            raise ConfigurationError(
+                f"the file can't be read from line {number + 1} on ({error}); look for a stray quote there"
+            ) from None
+
+    def _reader(self, lines: Iterable[str], separator: str) -> Any:
+        between = re.escape(separator)
+        formula = re.compile(rf'(^|{between}) *=("[^"]*")(?={between}|\s*$)')
+
+        def noted() -> Iterator[str]:
+            for line in lines:
+                self._line = line
+                yield formula.sub(r"\1\2", line) if '="' in line else line
+
+        return csv.reader(noted(), delimiter=separator, skipinitialspace=True, strict=True)
+
+    def _checked(self, lines: Iterable[str]) -> Iterator[str]:
+        for number, line in enumerate(lines, 1):
+            if "\0" in line:
+                raise UnicodeError
+            if len(line) >= _LONGEST_LINE:
+                raise ConfigurationError(f"line {number} is longer than the limit of {size(_LONGEST_LINE)}")
+            yield line.removeprefix("\ufeff")
+
+    def _find_header(self, lines: list[str]) -> tuple[list[str], str]:
+        """The lines before the first one that has all named columns, and its separator."""
+        if not any(map(str.strip, lines)):
+            raise ConfigurationError("the file is empty")
+        named = re.match(r'"?sep=([^"\r\n ])', lines[0], re.IGNORECASE)
+        nearest: tuple[int, int, list[str]] = (0, 0, [])
+        for index in range(len(lines)):
+            for separator in (named[1] if named else "") + _SEPARATORS:
+                with suppress(csv.Error):
+                    row = next(self._reader(lines[index:], separator))
+                    if _places(row, self._columns):
+                        return lines[:index], separator
+                    score = sum(bool(_named(row, column)) for column in self._columns), len(row)
+                    nearest = (*score, row) if score > nearest[:2] else nearest
+        missing = [repr(column) for column in self._columns if not _named(nearest[2], column)]
+        raise ConfigurationError(
+            f"the file has no column {' or '.join(missing)} in its first {_AROUND} lines; the likeliest header "
+            f"is {shortened(str(nearest[2]), 2000)}. It was read as {self._encoding}; --encoding names another"
+        )
+
+
+def _width(pieces: list[tuple[int, list[str], bool]]) -> int:
+    return 1 + sum(len(row) - 1 for _, row, _ in pieces)
+
+
+def _places(row: list[str], columns: Sequence[str]) -> dict[str, int] | None:
+    """Where each column stands, if the row is a header with all of them."""
+    found = {column: _named(row, column) for column in columns}
+    if not all(found.values()):
+        return None
+    if twice := [repr(column) for column, places in found.items() if len(places) > 1]:
+        raise ConfigurationError(f"the header names {' and '.join(twice)} twice; rename or remove one")
+    return {column: places[0] for column, places in found.items()}
+
+
+def _named(row: list[str], column: str) -> list[int]:
+    """The cells with this name; in any case where none has it to the letter."""
+    wanted, *names = (" ".join(cell_text(text).split()) for text in (column, *row))
+    alike = [place for place, name in enumerate(names) if name.casefold() == wanted.casefold()]
+    return [place for place in alike if names[place] == wanted] or alike

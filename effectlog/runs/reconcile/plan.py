@@ -7,6 +7,7 @@ proven to hold whatever was done in a time in which all requests lie. Anything e
 from __future__ import annotations
 
 import math
+import re
 from bisect import bisect
 from hashlib import blake2b
 from itertools import groupby
@@ -15,13 +16,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from msgspec import Struct
 
 from effectlog.clock import utc
-from effectlog.printable import counted, moment
-from effectlog.runs.reconcile.cell_values import scaled
+from effectlog.printable import counted, moment, shell_word, shown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
-    from effectlog.runs.reconcile.export_file import Export, Line
+    from effectlog.model import Applied
+    from effectlog.runs.reconcile.export import Export, Line
 
 SHORTEST_SETTLE = 3600.0
 """Seconds that an export may lag behind, where the contract says less."""
@@ -41,33 +42,66 @@ class Window(Struct, frozen=True):
     until: float
 
 
-class Column(NamedTuple):
-    """A column, and by what its numbers are multiplied before they are compared."""
+class Match(NamedTuple):
+    """A parameter, its column, and the factor of the column's numbers. ``signed``: the user wrote a sign."""
 
-    name: str
+    parameter: str
+    column: str
     times: int = 1
+    signed: bool = False
+
+    def __str__(self) -> str:
+        factor = f"*{self.times:+}" if self.signed else "" if self.times == 1 else f"*{self.times}"
+        return f"--match {shell_word(f'{self.parameter}={self.column}{factor}')}"
 
 
 class Wanted(Struct, frozen=True):
     """What a line must say to prove a payment, beside its id.
 
-    ``where``: the cells that a column may have. ``match``: the column that holds a parameter's value.
-    ``checked``: the times for which somebody has compared the file with what the destination itself shows.
+    ``where``: the cells that a column may have. ``steps``: the cells that mark a line as a mere step of a
+    payment. ``notations``: decimal mark and date order, where the user has said them. ``checked``: the times
+    for which the user has compared the file with what the destination itself shows.
     """
 
     where: Mapping[str, frozenset[str]] = {}
-    match: Mapping[str, Column] = {}
+    steps: Mapping[str, frozenset[str]] = {}
+    match: tuple[Match, ...] = ()
     value_column: str | None = None
+    value_type: str | None = None
+    notations: tuple[str, ...] = ()
     window: Window | None = None
     checked: tuple[Window, ...] = ()
+
+    @property
+    def columns(self) -> list[str]:
+        """The columns that it names."""
+        matched = (match.column for match in self.match)
+        return [*self.where, *self.steps, *matched, *filter(None, [self.value_column])]
+
+    def is_step(self, line: Line) -> bool:
+        """Whether the line neither proves nor contradicts its payment."""
+        return any(line.cells.get(column) in cells for column, cells in self.steps.items())
+
+    def objection(self, line: Line) -> str | None:
+        """What the line says against a payment, such as that it failed."""
+        for column, allowed in self.where.items():
+            cell = line.cells[column]
+            if cell in allowed:
+                continue
+            problem = (
+                f"{column} is {shown(cell)}, and --where asks for {' or '.join(map(shown, sorted(allowed)))}"
+            )
+            parts = [part.strip() for one in sorted(allowed) for part in re.split("[,;|]", one)]
+            each = " ".join(f"--where {shell_word(f'{column}={part}')}" for part in parts)
+            return f"{problem}; for several values write {each}" if cell in parts else problem
+        return None
 
 
 class Case(Struct, frozen=True):
     """An effect in doubt, with what decides about it.
 
     ``first`` and ``last``: between these its requests were made; ``last`` is None where there may be more.
-    ``agrees``: whether a parameter had the value that a cell shows. ``results``: what the cell of the value may
-    be as a result, the likeliest first; none where it can't be what the effect returns.
+    ``answer``: what the effect returned by its line, or why that line is no proof.
     """
 
     run_id: str
@@ -79,8 +113,7 @@ class Case(Struct, frozen=True):
     first: float
     last: float | None
     settle: float
-    agrees: Callable[[str, str], bool]
-    results: Callable[[str | None], list[Any]]
+    answer: Callable[[Line], Applied | str]
 
 
 class Known(Struct, frozen=True):
@@ -133,12 +166,16 @@ class Note(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """What an export leads to. ``unknown``: money that the journal doesn't know of. ``warnings`` are told."""
+    """What an export leads to.
+
+    ``unknown``: money that the journal doesn't know of. ``understood``: how files and options were read.
+    """
 
     answers: tuple[Answer, ...]
     left: tuple[Note, ...]
     unknown: tuple[Note, ...]
     warnings: tuple[str, ...] = ()
+    understood: tuple[str, ...] = ()
 
     @property
     def id(self) -> str:
@@ -154,7 +191,9 @@ def plan(cases: Iterable[Case], known: Iterable[Known], export: Export, wanted: 
     """What to record about each doubt, what to leave, and what a person should look into first."""
     cases, known = list(cases), list(known)
     completed = _completed(known, wanted.window)
-    why_not = {case.scope: _why_incomplete(completed.get(case.scope, []), export) for case in cases}
+    why_not = {
+        scope: _why_incomplete(completed.get(scope, []), export) for scope in {one.scope for one in cases}
+    }
     answers, left = [], []
     for case in cases:
         found = _judge(case, export, wanted, why_not[case.scope])
@@ -175,13 +214,10 @@ def plan(cases: Iterable[Case], known: Iterable[Known], export: Export, wanted: 
 
 def _judge(case: Case, export: Export, wanted: Wanted, why_incomplete: str | None) -> Answer | str:
     """The answer to one doubt, or why there is none."""
-    lines = export.with_id(case.operation_id)
-    if len(lines) > 1:
-        return f"{_numbers(lines)} have its id: it may have been returned, or paid twice"
-    if lines:
-        return _listed(case, lines[0], export, wanted)
-    if any(map(export.mentions, (case.operation_id, *case.earlier_ids))):
-        return f"its id is in the file, but not by itself in column {export.id_column!r}, or it is an earlier one"
+    if lines := export.naming(case.operation_id):
+        return _listed(case, lines, export, wanted)
+    if earlier := [line for one in case.earlier_ids for line in export.naming(one)]:
+        return f"{export.place(*earlier)}: an id of it is there, but it is an earlier one"
     reason = _why_not_missing(case, wanted.window) or why_incomplete
     if reason is not None:
         return f"it is not in the file, which proves nothing: {reason}"
@@ -195,45 +231,33 @@ def _judge(case: Case, export: Export, wanted: Wanted, why_incomplete: str | Non
     )
 
 
-def _listed(case: Case, line: Line, export: Export, wanted: Wanted) -> Answer | str:
-    if problem := _contradiction(line, wanted):
-        return problem
-    if export.has_elsewhere(case.operation_id, line):
-        return f"line {line.number} has its id, and another line names it too: it may have been returned"
-    for parameter, column in wanted.match.items():
-        if problem := _mismatch(case, line, parameter, column):
-            return problem
-    value = None if wanted.value_column is None else line.cells[wanted.value_column]
-    if value == "":
-        return f"line {line.number}: {wanted.value_column} is empty"
-    results = case.results(value)
-    if not results:
-        shown = "no value" if value is None else repr(value)
-        return f"line {line.number}: {shown} can't be what the effect returns; see --value-column"
-    return Answer(
-        case.run_id, case.key, case.version, applied=True, value=results[0], because=f"line {line.number}"
-    )
-
-
-def _mismatch(case: Case, line: Line, parameter: str, column: Column) -> str | None:
-    """How the line differs from what the request was called with."""
-    name, times = column
-    cell = line.cells[name]
-    if case.agrees(parameter, scaled(cell, times)):
-        return None
-    given = repr(cell) if times == 1 else f"{cell!r} times {times}"
-    told = f"line {line.number}: {name} {given} is not the {parameter} of the request"
-    if times == 1 and case.agrees(parameter, scaled(cell, 100)):
-        told += f", and a hundred times as much is: write --match {parameter}={name}*100"
-    return told
-
-
-def _contradiction(line: Line, wanted: Wanted) -> str | None:
-    """What the line says against a payment, such as that it failed."""
-    for column, allowed in wanted.where.items():
-        if line.cells[column] not in allowed:
-            return f"line {line.number}: {column} is {line.cells[column]!r}"
-    return None
+def _listed(case: Case, lines: list[Line], export: Export, wanted: Wanted) -> Answer | str:
+    counting = [line for line in lines if not wanted.is_step(line)]
+    own, others = ([line for line in counting if line.owns is owns] for owns in (True, False))
+    if not counting:
+        return f"{export.place(*lines)}: there are only steps of it, and no line that counts"
+    if not own:
+        return (
+            f"{export.place(*others)}: its id is there, but outside of column {export.id_column!r}, beside "
+            "another id, or only in part"
+        )
+    if len(own) > 1:
+        said = "".join(
+            f", with {name} {', '.join(shown(one.cells[name]) for one in own)}" for name in wanted.where
+        )
+        return (
+            f"{export.place(*own)} have its id{said}: it may have been returned, or paid twice. If all but "
+            "one are steps on the way to the payment, name those with --step COLUMN=VALUE"
+        )
+    (line,) = own
+    place = export.place(line)
+    if others:
+        return f"{place} has its id, and another line names it too ({export.place(*others)}): it may have been returned"
+    found = wanted.objection(line) or case.answer(line)
+    if isinstance(found, str):
+        return f"{place}: {found}"
+    because = f"{place}, with the id beside {shown(line.words)}" if line.words else place
+    return Answer(case.run_id, case.key, case.version, applied=True, value=found.value, because=because)
 
 
 def _why_not_missing(case: Case, window: Window | None) -> str | None:
@@ -265,7 +289,7 @@ def _completed(known: Iterable[Known], window: Window | None) -> dict[Scope, lis
 
 def _why_incomplete(completed: list[Known], export: Export) -> str | None:
     """Why the file can't be taken for complete; None where it holds all that is known to be done."""
-    absent = [payment for payment in completed if not export.with_id(payment.operation_id)]
+    absent = [payment for payment in completed if not export.lists(payment.operation_id)]
     if not completed:
         return "no payment is known that was completed in that time, and would have to be in it"
     if absent:
@@ -274,7 +298,7 @@ def _why_incomplete(completed: list[Known], export: Export) -> str | None:
             f"{counted(len(absent), 'payment')} of {len(completed)} that are known to be completed in that time "
             f"are missing too, such as {first.key!r} of run {first.run_id}"
         )
-    return None
+    return export.flaw
 
 
 _UNPROVEN = "it is not in the file, which proves nothing: the file may leave out the very time of it"
@@ -306,8 +330,7 @@ def _stretches(
         last = max(case.last or case.first for case in absent)
         until = next((time for time in times[scope] if time >= last), window.until)
         rows = [
-            (found, len(list(row)))
-            for found, row in groupby(bool(export.with_id(c.operation_id)) for c in doubts)
+            (found, len(list(row))) for found, row in groupby(export.lists(c.operation_id) for c in doubts)
         ]
         yield Stretch(
             scope,
@@ -350,7 +373,7 @@ def _whole_seconds(time: Window) -> tuple[float, float]:
 
 def _unknown(known: Iterable[Known], export: Export, wanted: Wanted) -> list[Note]:
     return [
-        Note(effect.run_id, effect.key, f"{_numbers(lines)}, and it is recorded as not done")
+        Note(effect.run_id, effect.key, f"{export.place(*lines)}, and it is recorded as not done")
         for effect in known
         if (lines := _paid(effect.undone, export, wanted))
     ]
@@ -358,17 +381,16 @@ def _unknown(known: Iterable[Known], export: Export, wanted: Wanted) -> list[Not
 
 def _earlier(cases: Iterable[Case], export: Export, wanted: Wanted) -> list[Note]:
     return [
-        Note(case.run_id, case.key, f"{_numbers(lines)}, under an earlier id that was recorded as not done")
+        Note(
+            case.run_id,
+            case.key,
+            f"{export.place(*lines)}, under an earlier id that was recorded as not done",
+        )
         for case in cases
         if (lines := _paid(case.earlier_ids, export, wanted))
     ]
 
 
 def _paid(ids: Iterable[str], export: Export, wanted: Wanted) -> list[Line]:
-    lines = [line for operation_id in ids for line in export.with_id(operation_id)]
-    return [line for line in lines if _contradiction(line, wanted) is None]
-
-
-def _numbers(lines: list[Line]) -> str:
-    numbers = ", ".join(str(line.number) for line in lines)
-    return f"line{'' if len(lines) == 1 else 's'} {numbers}"
+    lines = [line for operation_id in ids for line in export.naming(operation_id)]
+    return [line for line in lines if line.owns and not wanted.is_step(line) and not wanted.objection(line)]

@@ -3,28 +3,32 @@
 from __future__ import annotations
 
 import asyncio
-from decimal import Decimal
+import math
+from functools import partial
+from heapq import heappush, heappushpop
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from effectlog.codec import fingerprint
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.keys import operation_id
-from effectlog.model import EffectState
-from effectlog.printable import shown
+from effectlog.keys.seals import OtherSecretError
+from effectlog.model import Applied, EffectState
 from effectlog.runs.decisions.doubts import contract_of, doubts
 from effectlog.runs.decisions.expected_answers import earlier_results
-from effectlog.runs.reconcile.cell_values import readings
+from effectlog.runs.reconcile.columns import Columns, Payment
+from effectlog.runs.reconcile.export import Export
 from effectlog.runs.reconcile.plan import Case, Known, Plan, Window, plan
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsOutcomes
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Iterator
+    from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
     from effectlog.runs.decisions.doubts import DoubtFilter
-    from effectlog.runs.reconcile.export_file import Export
+    from effectlog.runs.reconcile.export import Line
     from effectlog.runs.reconcile.plan import Answer, Scope, Wanted
     from effectlog.runs.service import RunService
     from effectlog.store.rows import EffectRow, StoredDoubt
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
 _AT_A_TIME = 200
 _PAGE = 5000
 _WEEK = 7 * 86_400.0
+_TRIED = 1000
+"""Known payments of each effect on which the columns are tried."""
 
 
 class Recorded(Struct):
@@ -42,37 +48,87 @@ class Recorded(Struct):
     changed: int = 0
 
 
-async def make_plan(log: RunService, which: DoubtFilter, export: Export, wanted: Wanted) -> Plan:
-    """What the export says about the doubts that meet the filter; records nothing.
+class Journal(Struct, frozen=True):
+    """What the store knows: the doubts, each with the end of its last request, and the effects around them.
+
+    By the effect's name, ``good`` has payments to try the columns on, and ``returned`` has known results.
+    """
+
+    which: DoubtFilter
+    doubts: list[tuple[EffectRow, Payment, float | None]]
+    known: list[Known]
+    good: dict[str, list[Payment]]
+    returned: dict[str, list[Any]]
+
+
+async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> Journal:
+    """All that an export is compared with, for the doubts that meet the filter.
 
     Raises ConfigurationError for a time that is yet to come, a parameter that no request had, and a store
-    that can't list what became of its effects; and where the column of the value contradicts what known
-    payments have returned.
+    that can't list what became of its effects.
     """
     now = log.engine.store.clock.wall()
     if wanted.window is not None and max(wanted.window.since, wanted.window.until) > now:
         raise ConfigurationError("a file can't be complete for a time that is yet to come")
     found = [doubt async for doubt in doubts(log, which)]
     _check_parameters(found, wanted)
-    # Without a window, earlier payments still show what the effect returns.
-    window = wanted.window or Window(min((d.effect.started_at for d in found), default=now) - _WEEK, now)
-    settled = [effect async for effect in _outcomes(log, window) if which.takes(effect)]
-    names = {doubt.effect.name for doubt in found}
-    returned = [(effect, value) for effect, value in _returned(log, settled) if effect.name in names]
-    if wanted.value_column is not None:
-        _check_value_column(returned, export, wanted.value_column)
-    kinds: dict[str, set[type]] = {}
-    for effect, value in returned:
-        kinds.setdefault(effect.name, set()).add(type(value))
-    for doubt in found:
-        if (name := doubt.effect.name) not in kinds:  # None in that time, perhaps some before it.
-            kinds[name] = set(map(type, await earlier_results(log, doubt.run.task, name)))
-    cases = []
+    began = min((doubt.effect.started_at for doubt in found), default=now)
+    window = wanted.window or Window(began - _WEEK, now)
+    tasks = {doubt.effect.name: doubt.run.task for doubt in found}
+    nearest = _Nearest(tasks, began)
+    known: list[Known] = []
+    async for effect in _outcomes(log, which, window):
+        nearest.add(effect)
+        one = _known(effect, which)
+        if not effect.unsettled and (one.undone or wanted.window is not None):
+            known.append(one)
+    if (wanted.match or wanted.value_column) and any(len(nearest.of(name)) < _TRIED for name in tasks):
+        nearest = _Nearest(tasks, began)
+        async for effect in _outcomes(log, which, Window(0, math.inf)):
+            nearest.add(effect)
+    good = {name: [_good(log, effect, window) for effect in nearest.of(name)] for name in tasks}
+    returned = {
+        name: [one.result for one in [one for one in good[name] if one.recent] or good[name]]
+        or await earlier_results(log, task, name)  # Those under another contract show the type as well.
+        for name, task in tasks.items()
+    }
+    ends: list[float | None] = []
     for start in range(0, len(found), _AT_A_TIME):
-        page = found[start : start + _AT_A_TIME]
-        cases += await asyncio.gather(*(_case(log, doubt, which, kinds) for doubt in page))
-    known = [_known(effect, which) for effect in settled if not effect.unsettled]
-    return plan(cases, known, export, wanted)
+        ends += await asyncio.gather(*(_last_request(log, one) for one in found[start : start + _AT_A_TIME]))
+    listed = [(one.effect, _payment(log, one.effect), end) for one, end in zip(found, ends, strict=True)]
+    return Journal(which, listed, known, good, returned)
+
+
+def make_plan(
+    journal: Journal, paths: Sequence[str], id_column: str, wanted: Wanted, encoding: str | None = None
+) -> Plan:
+    """Read the files, and return what they say about the doubts; records nothing.
+
+    Raises ConfigurationError as ``Export`` and ``Columns`` do.
+    """
+    export = Export(
+        paths,
+        [id_column, *wanted.columns],
+        doubts=[one for effect, *_ in journal.doubts for one in (effect.operation_id, *_earlier_ids(effect))],
+        others=[
+            *(one for known in journal.known for one in known.undone),
+            *(one.operation_id for good in journal.good.values() for one in good),
+        ],
+        expected=(known.operation_id for known in journal.known),
+        encoding=encoding,
+    )
+    columns = {}
+    for name, good in journal.good.items():
+        in_doubt = [payment for effect, payment, _ in journal.doubts if effect.name == name]
+        columns[name] = Columns(name, in_doubt, good, journal.returned[name], export, wanted)
+    cases = [
+        _case(effect, last, journal.which, partial(columns[effect.name].answer, payment))
+        for effect, payment, last in journal.doubts
+    ]
+    found = plan(cases, journal.known, export, wanted)
+    warnings = dict.fromkeys(text for one in columns.values() for text in one.warnings)
+    understood = dict.fromkeys(text for one in columns.values() for text in one.understood)
+    return replace(found, warnings=(*found.warnings, *warnings), understood=(*export.read, *understood))
 
 
 async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Recorded:
@@ -110,8 +166,10 @@ def _command(log: RunService, answer: Answer, by: str, source: str, dead: frozen
 # --- what is known -----------------------------------------------------------------------------
 
 
-async def _case(log: RunService, doubt: StoredDoubt, which: DoubtFilter, kinds: dict[str, set[type]]) -> Case:
-    effect, contract = doubt.effect, contract_of(doubt.effect)
+def _case(
+    effect: EffectRow, last: float | None, which: DoubtFilter, answer: Callable[[Line], Applied | str]
+) -> Case:
+    contract = contract_of(effect)
     sent_at = effect.started_at if effect.first_request is None else effect.first_request.wall
     return Case(
         effect.run_id,
@@ -121,10 +179,9 @@ async def _case(log: RunService, doubt: StoredDoubt, which: DoubtFilter, kinds: 
         effect.operation_id,
         _earlier_ids(effect),
         first=min(effect.started_at, sent_at),
-        last=await _last_request(log, doubt),
+        last=last,
         settle=0.0 if contract is None else contract.settle.total_seconds(),
-        agrees=lambda parameter, cell: _agrees(log, effect, parameter, cell),
-        results=lambda cell: _results(cell, kinds.get(effect.name)),
+        answer=answer,
     )
 
 
@@ -142,15 +199,18 @@ async def _last_request(log: RunService, doubt: StoredDoubt) -> float | None:
     )
 
 
+def _by_itself(effect: EffectRow) -> bool:
+    return effect.state is EffectState.COMPLETED and effect.resolved_by is None
+
+
 def _known(effect: EffectRow, which: DoubtFilter) -> Known:
-    by_itself = effect.state is EffectState.COMPLETED and effect.resolved_by is None
     undone = (effect.operation_id,) if effect.state is EffectState.FAILED else ()
     return Known(
         effect.run_id,
         effect.key,
         _scope(effect, which),
         effect.operation_id,
-        effect.finished_at if by_itself else None,
+        effect.finished_at if _by_itself(effect) else None,
         (*_earlier_ids(effect), *undone),
     )
 
@@ -165,7 +225,7 @@ def _earlier_ids(effect: EffectRow) -> tuple[str, ...]:
     return tuple(operation_id(effect.run_id, effect.key, earlier) for earlier in range(effect.generation))
 
 
-async def _outcomes(log: RunService, window: Window) -> AsyncIterator[EffectRow]:
+async def _outcomes(log: RunService, which: DoubtFilter, window: Window) -> AsyncIterator[EffectRow]:
     store = log.engine.store
     if not isinstance(store, ListsOutcomes):
         raise ConfigurationError(
@@ -174,17 +234,34 @@ async def _outcomes(log: RunService, window: Window) -> AsyncIterator[EffectRow]
         )
     after = ("", "")
     while page := await log.engine.read(store.outcomes(_PAGE, window.since, window.until, after=after)):
-        for effect in page:
+        for effect in filter(which.takes, page):
             yield effect
         after = page[-1].run_id, page[-1].key
 
 
-# --- what a cell says --------------------------------------------------------------------------
+# --- payments to compare cells with ------------------------------------------------------------
+
+
+class _Nearest:
+    """For each of these effects, the calls that returned by themselves nearest to a time."""
+
+    def __init__(self, names: Iterable[str], time: float) -> None:
+        self._time = time
+        self._heaps: dict[str, list[tuple[float, str, EffectRow]]] = {name: [] for name in names}
+
+    def add(self, effect: EffectRow) -> None:
+        heap = self._heaps.get(effect.name)
+        if heap is not None and _by_itself(effect) and effect.result is not None:
+            push = heappush if len(heap) < _TRIED else heappushpop
+            push(heap, (-abs(effect.started_at - self._time), effect.operation_id, effect))
+
+    def of(self, name: str) -> list[EffectRow]:
+        return [effect for *_, effect in sorted(self._heaps[name], reverse=True)]
 
 
 def _check_parameters(found: list[StoredDoubt], wanted: Wanted) -> None:
     known = sorted({name for doubt in found for name in doubt.effect.fingerprints if name})
-    for parameter in wanted.match:
+    for parameter, *_ in wanted.match:
         if found and parameter not in known:
             raise ConfigurationError(
                 f"no request in doubt had a parameter {parameter!r} that can be compared; there are "
@@ -192,47 +269,25 @@ def _check_parameters(found: list[StoredDoubt], wanted: Wanted) -> None:
             )
 
 
-def _agrees(log: RunService, effect: EffectRow, parameter: str, cell: str) -> bool:
-    """Whether the parameter had a value that the cell stands for: it isn't stored, its fingerprint is."""
-    stored = effect.fingerprints.get(parameter)
-    prints = ({parameter: fingerprint(value)} for value in readings(cell))
-    return stored is not None and any(
-        log.seals.like(effect.fingerprints, given, effect.run_id)[parameter] == stored for given in prints
-    )
+def _payment(log: RunService, effect: EffectRow) -> Payment:
+    stored, run_id = effect.fingerprints, effect.run_id
+
+    def had(parameter: str, value: Any) -> bool:
+        """Arguments aren't stored, but their fingerprints are."""
+        given = log.seals.like(stored, {parameter: fingerprint(value)}, run_id)
+        return given[parameter] == stored.get(parameter)
+
+    return Payment(run_id, effect.key, effect.operation_id, list(filter(None, stored)), had)
 
 
-def _returned(log: RunService, settled: list[EffectRow]) -> Iterator[tuple[EffectRow, Any]]:
-    """The effects that were completed by their own answer, each with what it returned."""
-    for effect in settled:
-        if effect.state is EffectState.COMPLETED and effect.resolved_by is None and effect.result is not None:
-            try:
-                yield effect, log.codec.decode(effect.result)
-            except DecodingError:
-                yield (
-                    effect,
-                    object(),
-                )  # Of a class that is not known here, and so nothing that a cell can be.
-
-
-def _check_value_column(returned: list[tuple[EffectRow, Any]], export: Export, column: str) -> None:
-    """Refuse a column that holds something else: a refund would use it as the payment's id."""
-    for effect, value in returned:
-        lines = export.with_id(effect.operation_id)
-        if len(lines) != 1 or not isinstance(value, str | int | float | Decimal):
-            continue
-        cell = lines[0].cells[column]
-        if value not in readings(cell):
-            raise ConfigurationError(
-                f"column {column!r} does not hold what {effect.name} returns: line {lines[0].number} has "
-                f"{shown(cell)}, and effect {effect.key!r} of run {effect.run_id} returned {shown(value)}; name "
-                "the right column with --value-column, or only the doubts that it is right for with --effect"
-            )
-
-
-def _results(cell: str | None, kinds: set[type] | None) -> list[Any]:
-    """The cell as a result like those that the effect has returned.
-
-    Where none is known it is the text, and the worker reads a number from that if one is declared.
-    """
-    values: list[Any] = [None] if cell is None else list(readings(cell))
-    return [value for value in values if not kinds or type(value) in kinds]
+def _good(log: RunService, effect: EffectRow, window: Window) -> Payment:
+    try:
+        result = log.codec.decode(effect.result or b"")
+    except DecodingError:
+        result = object()  # Of a class that is not known here, and so nothing that a cell can be.
+    try:
+        log.seals.like(effect.fingerprints, {}, effect.run_id)
+    except OtherSecretError:  # From before the secret was changed: only its result can be compared.
+        effect = replace(effect, fingerprints={})
+    recent = window.since <= (effect.finished_at or 0) < window.until
+    return replace(_payment(log, effect), result=result, recent=recent)

@@ -156,6 +156,9 @@ class PostgresReads:
     async def ids_with(self, part: str, limit: int) -> list[str]:
         return [row[0] for row in await self._rows("ids_with", part, limit)]
 
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        return [row[0] for row in await self._rows("keys_like", max(key.split(" "), key=len), key, blanks)]
+
     async def task_names(self) -> list[str]:
         return [row[0] for row in await self._rows("task_names")]
 

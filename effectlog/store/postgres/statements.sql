@@ -649,6 +649,12 @@ created_at < {value}::float8;
 SELECT created_at, seq + CASE WHEN id = $1::text THEN 0 ELSE 1 END
 FROM {schema}.runs WHERE id <= $1::text ORDER BY id DESC LIMIT 1;
 
+-- name: keys_like
+-- Reads all keys: the index has the order of the database's locale, in which blanks may not count.
+SELECT DISTINCT idempotency_key FROM {schema}.idempotency_keys
+WHERE pg_catalog.strpos(idempotency_key, $1::text) > 0
+  AND pg_catalog.btrim(idempotency_key, $3::text) LIKE pg_catalog.translate($2::text, ' %', '__') ESCAPE '';
+
 -- name: ids_with
 SELECT id FROM {schema}.runs
 WHERE pg_catalog.starts_with(id, $1::text)

@@ -72,7 +72,7 @@ def _cron_ticks(expression: str, where: tzinfo, after: float) -> Iterator[float]
     if len(expression.split()) != _FIELDS:
         raise ConfigurationError(
             f"{expression!r} is no cron expression; give five fields (minute, hour, day of the month, month, "
-            "day of the week) as in '30 2 * * *', or a timedelta"
+            "day of the week) as in '30 2 * * *', a name such as '@daily', or a timedelta"
         )
     try:
         found = CronSim(expression, datetime.fromtimestamp(after, where))

@@ -101,6 +101,10 @@ class SqliteReads:
     async def ids_with(self, part: str, limit: int) -> list[str]:
         return [row[0] for row in await self._rows("ids_with", part=part, limit=limit)]
 
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        rows = await self._rows("keys_like", word=key.partition(" ")[0], key=key, blanks=blanks)
+        return [row[0] for row in rows]
+
     async def task_names(self) -> list[str]:
         return [row[0] for row in await self._rows("task_names")]
 

@@ -9,11 +9,13 @@ from starlette.responses import RedirectResponse
 
 from effectlog.doctor.notes import notes_about
 from effectlog.errors import NotInDoubt
+from effectlog.inputs.text import BLANKS, read_id
 from effectlog.model import RunState
 from effectlog.runs.decisions.resolve import named_effect
 from effectlog.runs.filters import run_filter
+from effectlog.runs.named import ids_like, keys_like, may_name_a_run
 from effectlog.runs.records import run_summary
-from effectlog.store.protocol import ListsDoubts, ListsNames, RunFilter
+from effectlog.store.protocol import ListsDoubts, RunFilter
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.pages.chosen_runs import AGES, Found, chosen
 from effectlog.ui.render import page
@@ -34,7 +36,7 @@ async def runs(request: Request) -> Response:
     await visitor.require(Action.LOOK)
     service: RunService = request.app.state.log.run_service
     given = request.query_params
-    wanted = given.get("find", "").strip()
+    wanted = given.get("find", "").strip(BLANKS)
     wish = await chosen(service, given)
     if wanted:
         found = Found(await _named(service, wanted), None)
@@ -65,13 +67,15 @@ def _end(run_id: str) -> str:
 
 async def _named(service: RunService, wanted: str) -> list[StoredSummary]:
     """The runs that this may name: by a key, a correlation or operation id, or an end of their id."""
-    for name in ("idempotency_key", "correlation_id"):
-        if found := await service.find(RunFilter(limit=_PAGE, **{name: wanted})):  # type: ignore[arg-type]
-            return found
+    found: list[StoredSummary] = []
+    for key in await keys_like(service, wanted):
+        found += await service.find(RunFilter(limit=_PAGE, idempotency_key=key))
+    found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
     store = service.engine.store
-    if isinstance(store, ListsDoubts):
+    if not found and isinstance(store, ListsDoubts):
         with suppress(NotInDoubt):
-            run_id, _ = await named_effect(store, service.engine.read, None, None, wanted)
+            run_id, _ = await named_effect(store, service.engine.read, None, None, read_id(wanted))
             return [await service.summary(run_id)]
-    ids = await service.engine.read(store.ids_with(wanted, 2)) if isinstance(store, ListsNames) else []
-    return [await service.summary(run_id) for run_id in ids]
+    listed = {run.row.id for run in found}
+    ids = await ids_like(service, wanted) if may_name_a_run(wanted) else []
+    return found + [await service.summary(run_id) for run_id in ids[:_PAGE] if run_id not in listed]

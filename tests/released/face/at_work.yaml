@@ -58,7 +58,7 @@ commands:
       open, parts, place, reason, run_id, text]
     status: 0
   reconcile:
-    object: [applied, left.because, left.effect, left.run, not_applied, plan, recorded, unknown, warnings]
+    object: [applied, left.because, left.effect, left.run, not_applied, plan, recorded, understood, unknown, warnings]
     status: 0
   reject:
     object: [answer, effect, run, state]

@@ -474,6 +474,9 @@ effectlog.store.protocol.JoinsTransactions:
 effectlog.store.protocol.ListsDoubts:
   is: [Protocol]
   programs write: async unsettled(limit, *, after=None, operation_id=None)
+effectlog.store.protocol.ListsKeys:
+  is: [Protocol]
+  programs write: async keys_like(key, blanks)
 effectlog.store.protocol.ListsNames:
   is: [Protocol]
   programs write: async ids_with(part, limit); async task_names()

@@ -28,6 +28,7 @@ DIFFERENT = {
     "test_an_inline_run_is_resumed_by_the_next_call_with_its_key": "a request that its caller leaves goes on",
     "test_a_store_that_does_not_answer_keeps_nobody_waiting_for_long": "it sets a constant of the inside",
     "test_every_shown_command_works_as_it_is_pasted": "an example of the answer stands where JSON stood",
+    "test_it_is_refused_where_it_is_written": "@daily is taken",
     "test_the_next_process_goes_on_in_the_trace_of_the_killed_one": "the killed attempt has a span",
     "test_the_store_is_asked_once_in_a_while_however_many_ask": "it sets a constant of the inside",
     "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",

@@ -1,0 +1,61 @@
+"""Ids, keys and names as they arrive from tickets, spreadsheets and files saved on Windows. Pure."""
+
+from __future__ import annotations
+
+import codecs
+import re
+import unicodedata
+
+_NO_BREAK = "\u00a0\u2007\u202f"
+_INVISIBLE = "\u00ad\u200b\u200e\u200f\u202a\u202c\u2060\ufeff"
+_WIDE = "\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u2009\u200a\u2028\u2029\u205f\u3000"
+BLANKS = f" \t\n\v\f\r\x85{_NO_BREAK}{_INVISIBLE}{_WIDE}"
+"""Characters that can't be seen at either end of a text."""
+DASHES = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
+QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e"
+
+_VISIBLE = str.maketrans(_NO_BREAK, " " * len(_NO_BREAK), _INVISIBLE)
+_ONE_DASH = str.maketrans(DASHES, "-" * len(DASHES))
+_NO_DASHES = re.compile(r"([0-9a-f]{8})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{12})")
+_NAMES = {
+    " ": "a blank",
+    "\t": "a tab",
+    "\n": "a line end",
+    "\r": "a carriage return, the line end of Windows",
+    "\u00a0": "a no-break blank",
+    "\ufeff": "a byte order mark",
+}
+_BOMS = {
+    codecs.BOM_UTF8: "UTF-8",
+    codecs.BOM_UTF32_LE: "UTF-32",
+    codecs.BOM_UTF32_BE: "UTF-32",
+    codecs.BOM_UTF16_LE: "UTF-16",
+    codecs.BOM_UTF16_BE: "UTF-16",
+}
+
+
+def visible(text: str) -> str:
+    """The text as a person sees it: trimmed, with plain blanks, and each accent composed with its letter."""
+    return unicodedata.normalize("NFC", text.strip(BLANKS).translate(_VISIBLE))
+
+
+def stray_character(text: str) -> str | None:
+    """Names the character that a person can't see, as in ``ends in a blank (U+0020)``; else None."""
+    inside = next((char for char in text if ord(char) in _VISIBLE), "")
+    for place, char in (("ends in", text[-1:]), ("begins with", text[:1]), ("contains", inside)):
+        if char and char in BLANKS:
+            name = _NAMES.get(char) or f"the character {unicodedata.name(char, 'control').lower()}"
+            return f"{place} {name} (U+{ord(char):04X})"
+    return None
+
+
+def read_id(typed: str) -> str:
+    """An id that effectlog made, or a part of one, in its stored form. ``…`` stands for what was left out."""
+    text = visible(typed).strip(QUOTES).translate(_ONE_DASH).lower()
+    whole = _NO_DASHES.fullmatch(text)
+    return "-".join(whole.groups()) if whole else re.sub(r" ?(…|\.\.\.) ?", "…", text)
+
+
+def marked_encoding(data: bytes) -> str | None:
+    """The encoding that the byte order mark of a file names, if it has one."""
+    return next((name for mark, name in _BOMS.items() if data.startswith(mark)), None)

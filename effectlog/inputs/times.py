@@ -1,0 +1,175 @@
+"""Durations and times as people type them, and dates as exports write them. Pure."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from datetime import UTC, date, datetime, timedelta
+
+from effectlog.errors import ConfigurationError
+from effectlog.inputs.text import visible
+from effectlog.printable import counted, shown
+
+_DURATIONS = "90s, 45min, 1h30m, 12h, 2 days, 2w or PT90S"
+_TIMES = "2026-11-02, 2026-11-02T14:30Z, 2026-11-02T14:30+01:00 or '2026-11-02 14:30 UTC'"
+
+_NUMBER = r"[0-9]+(?:\.[0-9]+)?"
+_UNITS = {
+    "weeks": "w|weeks?",
+    "days": "d|days?",
+    "hours": "h|hrs?|hours?",
+    "minutes": "(?-i:m)|mins?|minutes?",  # Many programs read a capital M as months.
+    "seconds": "s|secs?|seconds?",
+    "milliseconds": "ms|milliseconds?",
+}
+_IN_WORDS = "".join(f"(?:(?P<{unit}>{_NUMBER}) ?(?:{words}) ?)?" for unit, words in _UNITS.items())
+_IN_ISO = "P{}{}(?:T{}{}{})?".format(*(f"(?:(?P<{unit}>{_NUMBER}){unit[0]})?" for unit in _UNITS))
+
+# Python's own reader takes any character for the T, and digits behind any part for a fraction of a second.
+_TIME = re.compile(
+    r"""(?P<day> \d{4}-\d\d-\d\d | \d{8} | \d{4}-?W\d\d(-?\d)? )
+    ( [T_ ] (?P<clock> \d?\d:\d\d(:\d\d([.,]\d+)?)? | \d\d(\d\d(\d\d([.,]\d+)?)?)? )
+      ( [ ]? (?P<offset> [+-]\d\d(:?[0-5]\d){0,2} ) $ )? )?
+    ( [ ]? (?P<utc> Z|UTC|GMT ) )?""",
+    re.VERBOSE | re.IGNORECASE | re.ASCII,
+)
+_CAUSES = {
+    r"^[\d.]{9,}$(?<!\.\d{4})|^\d{9,}\.\d+$": "it looks like seconds or milliseconds since 1970",
+    rf"^{_NUMBER}$": "the number has no unit",
+    rf"^P?{_NUMBER} ?(M|(?i:mo|months?|y|years?))( ago)?$": "months and years differ in length, so give days",
+    r"^\d+,\d+ ?[a-z]": "a comma may mark decimals or thousands",
+    r"^\d\d?[./-]\d\d?[./-]\d+": "countries order day and month differently",
+    r"^\d{4}-\d\d-\d\d ?[+-]\d": "it has an offset but no time of day",
+    r"[+-]\d\d?[.,]\d+$": "an offset needs a colon between hours and minutes",
+    r"\d[Tt ]\d\d?(:\d\d)?[.,]\d": "hours, minutes and seconds need colons between them",
+    r"\d[Tt ](\d|\d{3}|\d{5})(?![\d:])": "hours and minutes need two digits each",
+    r":\d\d ?[A-Z]{1,3}(?<!GM)T$": "the short name of a time zone is ambiguous, so give its offset",
+}
+
+
+def read_duration(typed: str) -> timedelta:
+    """Numbers with units, the largest first, or an ISO 8601 duration. Raises ConfigurationError."""
+    found = _duration(visible(typed))
+    if found is None:
+        raise _refusal(typed, "is not a duration", _DURATIONS)
+    return found
+
+
+def minutes_or_months(typed: str) -> str | None:
+    """What to say of an age like ``6m``, which is less than a day and may be meant as months; else None."""
+    found = re.fullmatch(f"({_NUMBER}) ?m", visible(typed))
+    if found is None or read_duration(typed) >= timedelta(days=1):
+        return None
+    text, number = found[0], found[1]
+    return (
+        f"{text} is {number} minutes, not months; write {number}min for minutes, or {float(number) * 31:g}d "
+        "for months"
+    )
+
+
+def in_words(duration: timedelta) -> str:
+    """A duration with its units spelled out: ``1 hour 30 minutes``."""
+    minutes, seconds = divmod(duration.seconds, 60)
+    parts = {"day": duration.days, "hour": minutes // 60, "minute": minutes % 60, "second": seconds}
+    parts["millisecond"] = duration.microseconds // 1000
+    return " ".join(counted(count, unit) for unit, count in parts.items() if count) or "0 seconds"
+
+
+def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
+    """A time, or a duration before ``now``, and a remark on how it was read. Raises ConfigurationError."""
+    text = visible(typed)
+    with suppress(OverflowError):
+        if (age := _duration(text.removesuffix(" ago"))) is not None:
+            return now - age, f"{in_words(age)} ago"
+        if (time := _time(text)) is not None:
+            if time.tzinfo is None:
+                return time.replace(tzinfo=UTC), "a time without an offset is UTC"
+            return time.astimezone(UTC), ""
+    raise _refusal(typed, "is neither a duration nor a time", f"{_DURATIONS} (so long ago), or as {_TIMES}")
+
+
+def read_time_with_offset(typed: str) -> datetime:
+    """A time that names its offset, or UTC. Raises ConfigurationError."""
+    time = _time(visible(typed))
+    if time is None or time.tzinfo is None:
+        raise _refusal(typed, "is no time with an offset", _TIMES.partition(" ")[2])
+    return time
+
+
+def _duration(text: str) -> timedelta | None:
+    found = re.fullmatch(_IN_ISO if text.startswith(("P", "p")) else _IN_WORDS, text, re.IGNORECASE)
+    if found and found.lastgroup:
+        with suppress(OverflowError):
+            return timedelta(**{unit: float(number) for unit, number in found.groupdict("0").items()})
+    return None
+
+
+def _time(text: str) -> datetime | None:
+    if found := _TIME.fullmatch(text):
+        clock = re.sub(r"^(?=\d:)", "0", found["clock"] or "00")
+        offset = "Z" if found["utc"] else found["offset"] or ""
+        with suppress(ValueError):
+            return datetime.fromisoformat(f"{date.fromisoformat(found['day'])}T{clock}{offset}")
+    return None
+
+
+def _refusal(typed: str, problem: str, spellings: str) -> ConfigurationError:
+    cause = next((f": {cause}" for form, cause in _CAUSES.items() if re.search(form, visible(typed))), "")
+    return ConfigurationError(f"{shown(typed)} {problem}{cause}; write it as {spellings}")
+
+
+# --- dates in exports --------------------------------------------------------------------------
+
+DATE_ORDERS = ("dmy", "mdy", "ymd")
+_MONTHS = (
+    "jan|jän|ene|gen",
+    "feb|f[eé]v",
+    "m[aä]r|mr[zt]|maa",
+    "a[pvb]r",
+    "ma[yig]|mei",
+    "jun|juin|giu",
+    "jul|juil|lug",
+    "aug|ao[uû]|ago",
+    "se[pt]",
+    "o[cktu]t",
+    "nov",
+    "d[eéi][cz]",
+)
+"""How their names begin in English, German, French, Spanish, Italian, Portuguese and Dutch."""
+_DATE = re.compile(
+    r"""(?: [^\W\d]+ \.?,?[ ] )??
+    (?P<date> ([0-9]{1,4}|[^\W\d]+) (?:st|nd|rd|th)? [-./, ]+ (?:de[ ])?
+              ([0-9]{1,2}|[^\W\d]+) (?:st|nd|rd|th)? [-./, ]+ (?:de[ ])? ([0-9]{1,4}) )
+    (?: (?:T|,?[ ]) (?P<clock> [0-9]{1,2}[:.][0-9]{2}.* ) )?""",
+    re.VERBOSE,
+)
+
+
+def dates(cell: str) -> dict[str, date]:
+    """The date in a cell, for each order of day, month and year in which it is one.
+
+    It is a datetime where the cell has a time of day. A date that shows its own order is the same in all.
+    """
+    if (time := _time(cell)) is not None:
+        return dict.fromkeys(DATE_ORDERS, time if len(cell) > len("2026-11-02") else time.date())
+    found = _DATE.fullmatch(cell)
+    if found is None:
+        return {}
+    parts = found.group(2, 3, 4)
+    each = {order: _with_clock(day, found["clock"]) for order in DATE_ORDERS if (day := _date(parts, order))}
+    ambiguous = re.fullmatch(r"\d\d?[-/ ]\d+[-/ ]\d+", found["date"])
+    return each if ambiguous or not each else dict.fromkeys(DATE_ORDERS, next(iter(each.values())))
+
+
+def _date(parts: tuple[str, ...], order: str) -> date | None:
+    year, month, day = (parts[order.index(letter)] for letter in "ymd")
+    named = (number for number, name in enumerate(_MONTHS, 1) if re.match(name, month, re.IGNORECASE))
+    with suppress(ValueError, KeyError):
+        return date({2: 2000, 4: 0}[len(year)] + int(year), next(named, 0) or int(month), int(day))
+    return None
+
+
+def _with_clock(day: date, clock: str | None) -> date:
+    if clock and (half := re.fullmatch(r"(\d+)(\S+?) ?([ap])m(.*)", clock, re.IGNORECASE)):
+        clock = f"{int(half[1]) % 12 + 12 * (half[3] in 'pP')}{half[2]}{half[4]}"
+    return (_time(f"{day}T{clock}") if clock else None) or day

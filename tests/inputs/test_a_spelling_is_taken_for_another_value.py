@@ -1,0 +1,182 @@
+"""Danger: a time, a duration, an amount or JSON is read as something that its writer did not mean."""
+
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any
+
+import msgspec
+import pydantic
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from effectlog import ConfigurationError
+from effectlog.codec.digits import convert_written
+from effectlog.inputs.amounts import amounts
+from effectlog.inputs.json_text import read_json
+from effectlog.inputs.times import dates, read_duration, read_moment
+
+NOW = datetime(2026, 11, 2, 12, 10, tzinfo=UTC)
+
+
+def test_times_are_read():
+    clocks = (
+        "T10:10",
+        " 10:10:00",
+        "t10:10z",
+        " 10:10 UTC",
+        "T15:40+05:30",
+        " 11:10:00 +0100",
+        " 9:10-01",
+        "T10:10:00,000Z\r",
+    )
+    for text in (
+        *(f"2026-11-02{clock}" for clock in clocks),
+        "20261102T1010Z",
+        "2026-W45-1T10:10",
+        "2h",
+        "2 hours ago",
+    ):
+        assert read_moment(text, NOW)[0] == datetime(2026, 11, 2, 10, 10, tzinfo=UTC), text
+    assert read_moment("2026-11-02", NOW)[0] == datetime(2026, 11, 2, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    {
+        "2026-11-02T10.10": "need colons",
+        "2026-11-02T10:10.30": "need colons",
+        "2026-11-02T10:10+05.30": "an offset needs a colon",
+        "2026-11-02T103+01:00": "two digits each",
+        "2026-11-02+10:00": "no time of day",
+        "1799010100000": "since 1970",
+        "1799010100": "since 1970",
+        "02.11.2026": "order day and month",
+        "2026-11-02 10:10 CET": "give its offset",
+        "2026-11-02T10:10+01:00Z": "write it as",
+        "2026-02-30": "write it as",
+        "6M": "give days",
+        "P6M": "give days",
+        "6m2d": "write it as",
+        "1h30": "write it as",
+        "PT": "write it as",
+        "1,500s": "a comma",
+        "30": "no unit",
+    }.items(),
+)
+def test_other_times_are_refused_with_their_cause(text, cause):
+    with pytest.raises(ConfigurationError, match=cause):
+        read_moment(text, NOW)
+
+
+def test_durations_are_read():
+    seconds = {
+        "2 days": 172_800,
+        "1h30m": 5400,
+        "1 Hour 30 min": 5400,
+        "90 s": 90,
+        "2min": 120,
+        "6m": 360,
+        "PT90S": 90,
+        "P1DT1M": 86_460,
+        "500ms": 0.5,
+    }
+    assert {text: read_duration(text) / timedelta(seconds=1) for text in seconds} == seconds
+
+
+@given(
+    st.integers(0, 10**14),
+    st.sampled_from([(".", ","), (",", "."), (".", "'"), (",", " "), (",", ""), (".", "")]),
+    st.sampled_from(
+        [
+            "{}",
+            "+{}",
+            "{} €",
+            "US${}",
+            "Fr. {}",
+            "{} CR",
+            "-{}",
+            "{}-",
+            "({})",
+            "-€{}",
+            "EUR \u2212{}",
+            "{} S",
+        ]
+    ),
+)
+def test_an_amount_with_cents_has_one_value(cents, marks, form):
+    number = Decimal(cents).scaleb(-2)
+    cell = form.format(f"{number:,}".translate({ord("."): marks[0], ord(","): marks[1]}))
+    negative = bool(set(form) & set("-(\u2212")) or form.endswith(" S")
+    assert amounts(cell) == {marks[0]: -number if negative else number}
+
+
+def test_what_may_be_two_amounts_or_none():
+    assert amounts("5.000") == {".": 5, ",": 5000}
+    assert amounts("0.500") == {".": Decimal("0.5")}
+    assert amounts("1,23,456") == {".": 123_456}
+    for cell in (
+        "",
+        "NaN",
+        "Infinity",
+        "1e400",
+        "1_999",
+        "٣",
+        "1,2,3",
+        "12 05",
+        "-5-",
+        "5k",
+        "02.11.2026",
+        "9" * 99,
+    ):
+        assert amounts(cell) == {}, cell
+
+
+def test_a_date_that_shows_its_order_has_one_value():
+    for cell in (
+        "2026-11-02",
+        "20261102",
+        "2026/11/2",
+        "2.11.2026",
+        "02.11.26",
+        "02-Nov-26",
+        "2. November 2026",
+        "Monday, November 2nd, 2026",
+        "2 de noviembre de 2026",
+    ):
+        assert set(dates(cell).values()) == {date(2026, 11, 2)}, cell
+    assert dates("31/10/2026 1:05 PM UTC") == {"dmy": datetime(2026, 10, 31, 13, 5, tzinfo=UTC)}
+
+
+@dataclass
+class Plain:
+    price: Decimal | None
+    weight: float
+    more: Any
+
+
+class Renamed(msgspec.Struct, rename="camel"):
+    net_price: Decimal
+
+
+class Model(pydantic.BaseModel):
+    price: Decimal = pydantic.Field(alias="Price")
+
+
+@pytest.mark.parametrize(
+    ("text", "declared", "expected"),
+    [
+        ("12345678901234567.890", Decimal, Decimal("12345678901234567.890")),
+        (
+            '[{"price": 1.50, "weight": 1.50, "more": [1.50]}]',
+            list[Plain],
+            [Plain(Decimal("1.50"), 1.5, [1.5])],
+        ),
+        ('{"1": [1.50, 2.50]}', dict[int, tuple[float, Decimal]], {1: (1.5, Decimal("2.50"))}),
+        ('{"netPrice": 1.50}', Renamed, Renamed(Decimal("1.50"))),
+        ('{"Price": 1.50}', Model, Model(Price=Decimal("1.50"))),
+    ],
+)
+def test_a_number_keeps_its_digits_for_a_decimal_alone(text, declared, expected):
+    assert repr(convert_written(read_json(text, "it", finite=True, advice=""), declared)) == repr(expected)

@@ -1,0 +1,345 @@
+"""Danger: an export as banks and spreadsheets save it is refused, or is taken for something that it isn't."""
+
+from __future__ import annotations
+
+import gzip
+import io
+import os
+import shlex
+import tracemalloc
+import zipfile
+from decimal import Decimal
+
+import pytest
+from support.outage import CENTS, DAY, RETURNED, Outage
+
+from effectlog.keys import operation_id
+from effectlog.runs.reconcile.export import Export
+from effectlog.runs.reconcile.export_file import LARGEST
+
+HEADER = "id;reference;amount;status\n"
+BOTH = {2: "tr_2", 4: "tr_4"}
+IN_CENTS, IN_EUROS, SENT = (f"--match cents=amount{factor}" for factor in ("", "*100", "*-100"))
+
+
+@pytest.fixture(scope="module")
+def outage(tmp_path_factory):
+    """Shared: a plan changes nothing."""
+    return Outage(tmp_path_factory.mktemp("outage"))
+
+
+def paid(*numbers):
+    return amounts({number: CENTS[number] for number in numbers})
+
+
+def amounts(cells):
+    return HEADER + "".join(f"tr_{number};{{{number}}};{cell};paid\n" for number, cell in cells.items())
+
+
+def complete(since="10:00Z"):
+    return "--complete-from", f"{DAY}T{since}", "--complete-until", f"{DAY} 14:00 UTC"
+
+
+CLEAN = paid(2, 4)
+WHOLE = paid(2, 4, 6, 8, 9, 10, 11)
+READ = {
+    "clean": (CLEAN.replace(";", ","), IN_CENTS),
+    "sep line": ("sep=;\r\n" + CLEAN, IN_CENTS),
+    "sep line with a rare separator": ("sep=~\n" + CLEAN.replace(";", "~"), IN_CENTS),
+    "title lines": ('"Konto";"DE00"\n""\n"Stand" heute;"1.234,56 €"\nstatus;all\n\n' + CLEAN, IN_CENTS),
+    "closing lines": (CLEAN + "\nTotal;124655\n;;124655;\nEnd of statement", IN_CENTS),
+    "decimal comma": (amounts({2: "1.234,50", 4: "12,05"}), IN_EUROS),
+    "thousands": (amounts({2: '"1,234.50"', 4: "12.05"}).replace(";", ","), IN_EUROS),
+    "Swiss": (amounts({2: "1'234.50", 4: "12.05"}), IN_EUROS),
+    "French": (amounts({2: "1\u202f234,50\u00a0€", 4: "12,05\u00a0€"}), IN_EUROS),
+    "currency": (amounts({2: "EUR 1,234.50", 4: "€12.05"}), f"{IN_EUROS} --match currency=amount"),
+    "negative": (amounts({2: "-1234.50", 4: "-12.05"}), SENT),
+    "minus behind": (amounts({0: "5,00-", 2: "1.234,50-", 4: "12,05-"}), SENT),
+    "no dashes": (CLEAN.replace("}", "x}"), IN_CENTS),
+    "cut at 35": (CLEAN.replace("}", ":35}"), IN_CENTS),
+    "among words": (
+        CLEAN.replace("{2}", "Invoice 2 ref {2} and thanks").replace("{4}", "EREF+{4:35} SVWZ+4"),
+        IN_CENTS,
+    ),
+    "formulas": (HEADER + '="tr_2";="{2}";="123450";paid\n"=""tr_4""";{4};1205;paid\n', IN_CENTS),
+    "a formula with a comma": (amounts({2: '="1,234.50"', 4: "12.05"}).replace(";", ","), IN_EUROS),
+    "apostrophes": (CLEAN.replace("tr_", "'tr_").replace(";{", ";'{").replace(";12", ";'12"), IN_CENTS),
+    "blanks before quotes": (amounts({2: '"1,234.50"', 4: '"12.05"'}).replace(";", ", "), IN_EUROS),
+    "an empty last cell": (CLEAN.replace("paid", "paid;"), IN_CENTS),
+    "an empty last cell left out": (CLEAN.replace("status", "status;note"), IN_CENTS),
+    "a header in capitals": (CLEAN.replace(HEADER, HEADER.upper()), IN_CENTS),
+    "two exports in one file": (paid(2) + "\ufeffamount;reference;id;status\n1205;{4};tr_4;paid\n", IN_CENTS),
+    "steps": (
+        CLEAN + "au_2;{2};0;authorised\nx;{2};0;sent\n",
+        f"{IN_CENTS} --step status=authorised --step status=sent",
+    ),
+    "columns with blanks": (
+        CLEAN.replace("reference", '"Referenz (End-to-End)"'),
+        "--id-column 'Referenz (End-to-End)'",
+    ),
+    "accents apart": (
+        CLEAN.replace("paid", "ausgefu\u0308hrt").replace("status", "état"),
+        "--where e\u0301tat=ausgeführt",
+    ),
+    "a name with an accent": (amounts({2: "Mu\u0308ller", 4: "Müller"}), "--match name=amount"),
+    "IBANs": (
+        amounts({2: "DE02 1203 0000 0000 2020 51", 4: "de02120300000000202051"}),
+        "--match iban=amount",
+    ),
+    "eur": (amounts({2: "eur", 4: "EUR"}), "--match currency=amount"),
+    "dates": (amounts({2: "02.11.26", 4: "Nov 2, 2026 10:12 AM"}), "--match day=amount"),
+    "dates by a known payment": (amounts(dict.fromkeys((0, 2, 4), "11/02/2026")), "--match day=amount"),
+    "dates by another cell": (
+        amounts(dict.fromkeys((2, 4), "02/11/2026")) + "x;y;31/10/2026;paid\n",
+        "--match day=amount",
+    ),
+    "dates by an option": (
+        amounts(dict.fromkeys((2, 4), "02-11-2026")),
+        "--match day=amount --date-order dmy",
+    ),
+}
+
+
+@pytest.mark.parametrize("form", READ)
+def test_an_ordinary_export_is_read(outage, form):
+    text, options = READ[form]
+    plan = outage.plan(text, *shlex.split(options))
+    assert (plan["applied"], plan["not_applied"]) == (BOTH, {}), plan["left"]
+
+
+LEFT = {
+    "a return, by known payments": (
+        amounts({0: "-5.00", 1: "-7.00", 8: "5.00"}),
+        IN_EUROS,
+        "opposite sign; if that line is the payment, write --match 'cents=amount*-100'",
+    ),
+    "a return, with the right sign": (amounts({0: "-5.00", 8: "5.00"}), SENT, "so it may be a return"),
+    "a return, by other doubts": (amounts({4: "-12.05", 8: "5.00"}), IN_EUROS, "'cents=amount*+100'"),
+    "a return, by its words": (paid(8).replace("{8}", "Return of {8}"), IN_CENTS, "like a return"),
+    "a return beside steps": (
+        paid(8) + "a;{8};0;authorised\nr;{8};500;refunded\n",
+        "--step status=authorised",
+        "'paid', 'refunded'",
+    ),
+    "a return after many steps": (
+        paid(8) + "a;{8};0;sent\n" * 200 + "r;{8};500;refunded\n",
+        "--step status=sent",
+        "names it too",
+    ),
+    "steps alone": (HEADER + "a;{8};500;sent\n", "--step status=sent", "only steps"),
+    "steps without a name": (paid(8) + "a;{8};500;sent\n", "", "name those with --step"),
+    "two equal lines": (paid(8) + "tr_8;{8};500;paid\n", "", "lines 2, 3 have its id"),
+    "euros for cents": (amounts({0: "5.00", 8: "500.00"}), IN_CENTS, "write --match 'cents=amount*100'"),
+    "five or five thousand": (amounts({8: "5.000"}), IN_EUROS, "it may be 5 or 5000"),
+    "five thousand": (amounts({8: "5.000"}) + "x;y;12,05;paid\n", IN_EUROS, "is not the cents"),
+    "cells that disagree": (amounts({8: "5.000"}) + "x;y;1,05;paid\nx;y;1.05;paid\n", IN_EUROS, "ambiguous"),
+    "day or month": (amounts({8: "02/11/2026"}), "--match day=amount", "2026-11-02 or 2026-02-11"),
+    "another currency": (amounts({0: "5.00 €", 8: "5.00 USD"}), IN_EUROS, "is in USD"),
+    "the first of two matches": (paid(8), f"--match cents=id {IN_CENTS}", "id 'tr_8' is not the cents"),
+    "a rounded id": (paid(0, 8).replace("tr_8", "8.83551E+15"), "", "a spreadsheet has rounded"),
+    "a rounded id in German": (paid(8).replace("tr_8", "8,83551E+15"), "", "a spreadsheet has rounded"),
+    "15 digits": (paid(8).replace("tr_8", "8835511234567890"), "", "kept 15 digits"),
+    "an error": (paid(8).replace("tr_8", "#N/A"), "", "error message"),
+    **{
+        cell: (paid(8).replace("tr_8", cell), "", "no finite number") for cell in ("NaN", "Infinity", "1e400")
+    },
+    "two ids in a cell": (paid(8).replace("{8}", "{8} {7}"), "", "beside another id"),
+    "a longer id": (paid(8).replace("{8}", "{8}0"), "", "its id is there, but"),
+    "an id cut at 16": (paid(8).replace("{8}", "{8:16}"), "", "only in part"),
+    "an id in a title": ("about {8}\n" + paid(0), "", "line 1: its id is there"),
+    "a list of values": (
+        paid(8),
+        "--where status=paid,settled",
+        "asks for 'paid,settled'; for several values write --where status=paid --where status=settled",
+    ),
+}
+
+
+@pytest.mark.parametrize("form", LEFT)
+def test_a_line_that_is_no_proof_is_left_to_a_person(outage, form):
+    text, options, cause = LEFT[form]
+    plan = outage.plan(text, *shlex.split(options))
+    assert plan["plan"] is None
+    assert cause in plan["left"][8]
+
+
+@pytest.mark.parametrize(
+    ("more", "options"),
+    [
+        ("x;y;12.05;paid\n", ""),
+        ("tr_1;{1};7.000;paid\n", ""),
+        ("", "--decimal-mark ."),
+        ("".join(f"x;y;{n};paid\n" for n in range(5000)) + "x;y;0.50;paid\n", ""),
+    ],
+    ids=["a cell", "a known payment", "an option", "a cell far below"],
+)
+def test_three_decimals_are_read_where_something_shows_the_mark(outage, more, options):
+    plan = outage.plan(amounts({8: "5.000"}) + more, *f"{IN_EUROS} {options}".split())
+    assert plan["applied"] == {8: "tr_8"}
+    assert "export.csv: column 'amount' has the decimal mark '.'" in plan["understood"]
+
+
+def test_the_sign_can_be_said_where_no_known_payment_shows_it(outage):
+    text = amounts({4: "-12.05", 8: "5.00"})
+    assert outage.plan(text, "--match", "cents=amount*+100")["applied"] == {8: "tr_8"}
+    assert outage.plan(text, *SENT.split())["applied"] == {4: "tr_4"}
+
+
+@pytest.mark.parametrize("first", [(2,), (2, 4, 9)], ids=["apart", "overlapping"])
+def test_two_files_are_one_export(tmp_path, first):
+    outage = Outage(tmp_path)
+    mirrored = [",".join(reversed(line.split(";"))) for line in paid(4, 6, 8, 9, 10, 11).splitlines()]
+    options = ("--csv", outage.save("\n".join(mirrored), "second.csv"), *complete(), *IN_CENTS.split())
+    plan = outage.plan(paid(*first), *options)
+    assert plan["applied"] == {number: f"tr_{number}" for number in (2, 4, 6, 8)}
+    assert list(plan["not_applied"]) == [3, 5, 7]
+    assert "line 3 of second.csv, and the result is 'tr_6'" in outage.run(paid(*first), *options).out
+    done = outage.run(paid(*first), *options, "--apply", f"{plan['plan'].upper()} ")
+    assert done.out == "recorded: 4 applied, 3 not applied\n"
+
+
+def test_a_file_that_begins_later_says_nothing_of_earlier_bills(outage):
+    later = paid(4, 6, 8, 9, 10, 11)
+    plan = outage.plan(later, *complete("10:10z"))
+    assert (list(plan["left"]), list(plan["not_applied"])) == ([2, 3], [5, 7])
+    assert f"from {DAY} 10:10:00 UTC to" in outage.run(later, *complete("11:10+01:00")).out.splitlines()[0]
+    assert "need colons" in outage.refusal(later, *complete("10.10Z"))
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [(WHOLE + "tr_", "may be cut"), (WHOLE.replace("{9}", "Invoice 9 {9:25}"), "is cut behind other words")],
+)
+def test_nothing_is_missing_from_a_file_that_cuts(outage, text, cause):
+    plan = outage.plan(text, *complete())
+    assert (list(plan["applied"]), plan["not_applied"]) == ([2, 4, 6, 8], {})
+    assert cause in plan["left"][3]
+
+
+def test_the_value_column_is_tried_on_payments_outside_of_the_named_time(outage):
+    assert "returned 'tr_0'" in outage.refusal(paid(0, 2), *complete(), "--value-column", "amount")
+
+
+def test_the_type_of_the_value_has_to_be_said_where_no_payment_is_known(tmp_path):
+    outage, text = Outage(tmp_path, {}), paid(2).replace("tr_2", "4711")
+    assert "say it with --value-type" in outage.refusal(text)
+    assert outage.plan(text, "--value-type", "integer")["applied"] == {2: 4711}
+    assert outage.plan(text, "--value-type", "text")["applied"] == {2: "4711"}
+
+
+def test_a_type_that_known_payments_contradict_is_refused(outage):
+    assert "has returned str" in outage.refusal(CLEAN, "--value-type", "integer")
+
+
+def test_a_decimal_keeps_its_digits(tmp_path):
+    outage = Outage(tmp_path, {0: Decimal("5.00")})
+    assert (
+        "result is Decimal('1234.50')"
+        in outage.run(amounts({0: "5,00", 2: "1.234,50"}), "--value-column", "amount").out
+    )
+
+
+def test_ids_that_lost_their_zeros_are_not_recorded(tmp_path):
+    outage = Outage(tmp_path, {number: f"{number + 100:06}" for number in RETURNED})
+    assert "lost its leading zeros" in outage.refusal(paid(0, 2).replace("tr_", "10"))
+    assert "lost leading zeros" in outage.plan(paid(2).replace("tr_", "10"))["left"][2]
+    assert outage.plan(paid(0, 2).replace("tr_", "00010"))["applied"] == {2: "000102"}
+
+
+def test_the_encoding_is_named_and_can_be_chosen(outage):
+    western = outage.filled(CLEAN.replace("amount", "Betrag (€)")).encode("cp1252")
+    plan = outage.plan(western, "--match", "cents=Betrag (€)")
+    assert (plan["applied"], "Windows-1252" in plan["understood"][0]) == (BOTH, True)
+    czech, match = outage.filled(CLEAN.replace("amount", "Částka")).encode("cp1250"), "--match=cents=Částka"
+    assert "read as Windows-1252; --encoding" in outage.refusal(czech, match)
+    assert outage.plan(czech, match, "--encoding", "cp1250")["applied"] == BOTH
+    assert "is no encoding" in outage.refusal(czech, "--encoding", "base64")
+
+
+def zipped(name):
+    with zipfile.ZipFile(data := io.BytesIO(), "w") as archive:
+        archive.writestr(name, "x")
+    return data.getvalue()
+
+
+REFUSED = {
+    "this is an Excel workbook": zipped("xl/workbook.xml"),
+    "this is a ZIP archive": zipped("export.csv"),
+    "this is a gzip archive": gzip.compress(b"x"),
+    "this is a PDF": b"%PDF-1.7\n",
+    "this is a CAMT.053": '<?xml version="1.0"?>\n<Document xmlns="urn:iso:std:iso:20022:tech:xsd:camt.053.001.02">',
+    "this is an MT940": "\r\n:20:STARTUMS\r\n:25:12030000/202051\r\n:28C:0\r\n",
+    "line 2 of the file has 5 cells": amounts({4: "12,05"}).replace(";", ","),
+    "line 3 of the file has 1 cell": paid(2) + "Page 2\ntr_4;{4};1205;paid\n",
+    "line 3 of the file has 6 cells": "id,reference,amount,status,note\ntr_8,{8},5,paid,\ntr_4,{4},12,05,paid,\n",
+    "line 4 of the file has 2 cells": CLEAN + "tr_6;{6}\n",
+    "line 4 of the file has 3 cells": CLEAN + "tr_6;{6};20",
+    "line 4 is longer than the limit": CLEAN + "x" * 2**20,
+    "no line below the header": HEADER,
+}
+
+
+@pytest.mark.parametrize("cause", REFUSED)
+def test_a_file_is_refused_with_its_cause(outage, cause):
+    assert cause in outage.refusal(REFUSED[cause])
+
+
+@pytest.mark.parametrize(
+    "where",
+    [
+        "Its State=paid out",
+        "'Its State=x' \"Its State=paid out\"",
+        "Its State=x\r\nIts State=paid out\r",
+        "id=tr_2 id=tr_4",
+    ],
+)
+def test_variables_name_columns_and_files_with_blanks(outage, monkeypatch, where):
+    header = "id;Our Ref;Net Amount;Its State\n"
+    files = [
+        outage.save(paid(n).replace(HEADER, header).replace("paid", "paid out"), f"part {n}.csv")
+        for n in BOTH
+    ]
+    variables = {
+        "CSV": os.pathsep.join(files),
+        "ID_COLUMN": "Our Ref\r",
+        "MATCH": "cents=Net Amount",
+        "WHERE": where,
+    }
+    for name, value in variables.items():
+        monkeypatch.setenv(f"EFFECTLOG_RECONCILE_{name}", value)
+    command = ("reconcile", "--destination=bank", "--value-column=id", "--by=ann", "--json")
+    assert [one["result"] for one in outage.shell.inside(*command).json["applied"]] == ["tr_2", "tr_4"]
+    monkeypatch.setenv("EFFECTLOG_RECONCILE_WHERE", "id=tr_2 Its State=paid")
+    assert "put each in quotes" in outage.shell.inside(*command).err
+
+
+def test_an_export_may_come_through_a_pipe(outage):
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb"):
+        with os.fdopen(writing, "wb") as pipe:
+            pipe.write(outage.filled(paid(4)).encode())
+        assert outage.plan(paid(2), "--csv", f"/dev/fd/{reading}")["applied"] == BOTH
+
+
+def test_a_file_above_the_limit_is_refused_unread(outage):
+    huge = outage.save(CLEAN, "huge.csv")
+    os.truncate(huge, LARGEST + 1)  # Sparse.
+    assert "more than the limit of 1.0 GiB" in outage.refusal(CLEAN, "--csv", huge)
+
+
+def test_every_id_is_found_and_memory_does_not_grow_with_the_file(tmp_path):
+    def peak(count):
+        ids = [operation_id("run", str(number)) for number in range(count)]
+        (path := tmp_path / "large.csv").write_text(
+            HEADER + "".join(f"tr_{n};{one};{n}.50;paid\n" for n, one in enumerate(ids))
+        )
+        tracemalloc.start()
+        try:
+            export = Export([str(path)], ["reference", "amount"], doubts=ids[-200:], encoding="utf-8")
+            assert all(map(export.lists, ids[-200:]))
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    small = peak(4000)
+    assert peak(16_000) < 1.3 * small
