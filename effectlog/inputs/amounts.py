@@ -10,13 +10,14 @@ from effectlog.inputs.text import DASHES
 DECIMAL_MARKS = (".", ",")
 
 _CURRENCY = re.compile(
-    r"[A-Z]{0,3}[$£¥฿\u20a0-\u20c0]|(?<![^\W\d])(?:[A-Z]{3}|(?i:euro?|usd|gbp|chf|kr\.?|fr\.?|zł|kč|ft))"
+    r"[A-Z]{0,3}[$£¥฿\u20a0-\u20c0]|(?<![^\W\d])(?:[A-Z]{3}|(?i:euro?|usd|gbp|chf|kr\.?|s?fr\.?|zł|kč|ft))"
 )
 _CODES = {"€": "EUR", "EURO": "EUR", "£": "GBP", "US$": "USD"}
+_NO_CENTS = re.compile(f"(?<=[0-9][.,])[{DASHES}]{{1,2}}")
 _AROUND = re.compile(r"([^0-9]*?)((?:(?<![a-z])[.,])?[0-9](?:[0-9.,'\u2019 \u2009]{0,40}[0-9])?)([^0-9]*)")
-# By what stands around the number. Statements mark a debit with DR, or with S for "Soll".
-_POSITIVE = {"#", "+#", "#+", "#CR", "#H"}
-_NEGATIVE = {"(#)", "#DR", "#S", *(form for dash in DASHES for form in (f"{dash}#", f"#{dash}"))}
+# By what stands around the number. Statements mark a debit with D, or with S for "Soll".
+_POSITIVE = {"#", "+#", "#+", "#C", "#CR", "#H"}
+_NEGATIVE = {"(#)", "#D", "#DB", "#DR", "#S", *(form for dash in DASHES for form in (f"{dash}#", f"#{dash}"))}
 _NUMBERS = {
     mark: re.compile(
         rf"""(?P<whole> \d* | [1-9]\d{{0,2}} (?P<by>[{other}'\u2019 \u2009]) (\d{{3}}(?P=by))* \d{{3}}
@@ -30,7 +31,7 @@ _NUMBERS = {
 
 def amounts(cell: str) -> dict[str, Decimal]:
     """The amount in a cell, for each decimal mark with which it is one: ``5.000`` has two values."""
-    found = _AROUND.fullmatch(cell)
+    found = _AROUND.fullmatch(_NO_CENTS.sub("00", cell))
     if found is None:
         return {}
     around = _CURRENCY.sub("", f"{found[1]}#{found[3]}", count=2).replace(" ", "").upper()

@@ -143,6 +143,11 @@ _DATE = re.compile(
     (?: (?:T|,?[ ]) (?P<clock> [0-9]{1,2}[:.][0-9]{2}.* ) )?""",
     re.VERBOSE,
 )
+_RARE_DATES = {
+    r"^(\d\d)([A-Za-z]{3})(\d{2,4})$": r"\1 \2 \3",  # 02NOV2026
+    r"^(20\d{6})(\d{6})$": r"\1T\2",  # 20261102101200
+    r"^(\w{3} \w{3} +\d+) (\d+:.+) (\d{4})$": r"\1 \3 \2",  # Mon Nov 02 10:12:00 UTC 2026
+}
 
 
 def dates(cell: str) -> dict[str, date]:
@@ -150,6 +155,8 @@ def dates(cell: str) -> dict[str, date]:
 
     It is a datetime where the cell has a time of day. A date that shows its own order is the same in all.
     """
+    for form, usual in _RARE_DATES.items():
+        cell = re.sub(form, usual, cell)
     if (time := _time(cell)) is not None:
         return dict.fromkeys(DATE_ORDERS, time if len(cell) > len("2026-11-02") else time.date())
     found = _DATE.fullmatch(cell)

@@ -114,6 +114,7 @@ def test_an_amount_with_cents_has_one_value(cents, marks, form):
 
 def test_what_may_be_two_amounts_or_none():
     assert amounts("5.000") == {".": 5, ",": 5000}
+    assert amounts("SFr. 5.-") == {".": 5}
     assert amounts("0.500") == {".": Decimal("0.5")}
     assert amounts("1,23,456") == {".": 123_456}
     for cell in (
@@ -141,6 +142,7 @@ def test_a_date_that_shows_its_order_has_one_value():
         "2.11.2026",
         "02.11.26",
         "02-Nov-26",
+        "02NOV2026",
         "2. November 2026",
         "Monday, November 2nd, 2026",
         "2 de noviembre de 2026",

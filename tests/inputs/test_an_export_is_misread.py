@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import io
 import os
+import re
 import shlex
 import tracemalloc
 import zipfile
@@ -42,7 +43,20 @@ def complete(since="10:00Z"):
 
 CLEAN = paid(2, 4)
 WHOLE = paid(2, 4, 6, 8, 9, 10, 11)
+ID_LAST = re.sub(r"(?m)^(.*?);(.*?);(.*)$", r"\1;\3;\2", WHOLE)
+WORDED = WHOLE.replace(";{", ";Bill {")
 READ = {
+    "balances": (
+        CLEAN.replace(HEADER, HEADER + "Opening balance;5\n") + "Stand DE02120300000000202051;1\n",
+        IN_CENTS,
+    ),
+    "a name like a return": (CLEAN.replace("{2}", "Brückner {2}"), IN_CENTS),
+    "one known payment with a fee": (
+        amounts({10: 635, 11: 800, 2: 123450, 4: 1205}) + "tr_9;{9};500;paid\n",
+        IN_CENTS,
+    ),
+    "quotes inside a cell": (amounts({2: ' "Acme" Ltd', 4: '"Acme" '}), ""),
+    "a closing line after other line ends": ("reference;status;id\r\n{2};paid;tr_2\n{4};paid;tr_4\nEnd", ""),
     "clean": (CLEAN.replace(";", ","), IN_CENTS),
     "sep line": ("sep=;\r\n" + CLEAN, IN_CENTS),
     "sep line with a rare separator": ("sep=~\n" + CLEAN.replace(";", "~"), IN_CENTS),
@@ -108,6 +122,21 @@ def test_an_ordinary_export_is_read(outage, form):
 
 
 LEFT = {
+    "a return, by other lines": (amounts({8: "5.00"}) + "x;y;-1.00;paid\n", IN_EUROS, "has negative amounts"),
+    "a return, by a known payment in steps": (
+        amounts({0: "-5.00", 8: "5.00"}) + "x;{0};0;sent\n",
+        IN_EUROS,
+        "contradicts 1 of 1",
+    ),
+    "a return beside a known one": (paid(0, 8).replace(";{", ";RTN {"), IN_CENTS, "like a return"),
+    "another currency than the request's": (amounts({8: "5.00 USD"}), IN_EUROS, "is in USD"),
+    "cells that moved": (
+        "reference,status,name,id,note\n{0},paid,A,tr_0,x\n{8},paid,A, Inc,tr_8,\n",
+        "",
+        "another column",
+    ),
+    "a cut value": ("reference,status,id\n{8},paid,tr", "", "may be cut"),
+    "a placeholder": (paid(8).replace("tr_8", "N/A"), "", "an empty cell"),
     "a return, by known payments": (
         amounts({0: "-5.00", 1: "-7.00", 8: "5.00"}),
         IN_EUROS,
@@ -198,6 +227,16 @@ def test_two_files_are_one_export(tmp_path, first):
     assert done.out == "recorded: 4 applied, 3 not applied\n"
 
 
+def test_the_sign_of_one_file_says_nothing_of_another(outage):
+    other = outage.save(amounts({4: "-12.05", 8: "5.00"}), "other.csv")
+    plan = outage.plan(amounts({0: "5.00", 6: "20.00"}), "--csv", other, *IN_EUROS.split())
+    assert plan["applied"] == {6: "tr_6"}
+
+
+def test_a_closing_line_keeps_no_bill_from_counting_as_missing(outage):
+    assert list(outage.plan(WHOLE + "Total;129055\n", *complete())["not_applied"]) == [3, 5, 7]
+
+
 def test_a_file_that_begins_later_says_nothing_of_earlier_bills(outage):
     later = paid(4, 6, 8, 9, 10, 11)
     plan = outage.plan(later, *complete("10:10z"))
@@ -208,7 +247,16 @@ def test_a_file_that_begins_later_says_nothing_of_earlier_bills(outage):
 
 @pytest.mark.parametrize(
     ("text", "cause"),
-    [(WHOLE + "tr_", "may be cut"), (WHOLE.replace("{9}", "Invoice 9 {9:25}"), "is cut behind other words")],
+    [
+        (WHOLE + "tr_", "may be cut"),
+        *(
+            (ID_LAST + end, "may be cut")
+            for end in ("tr_3;99\n", "tr_3;9900;pa\n", "tr_3;9900;paid;", "tr_3;9900;paid;{3:7}")
+        ),
+        (WORDED + "tr_3;Bill {3:18} rent;9900;paid\n", "only in part"),
+        (WORDED + f"tr_3;{'long text ' * 5};9900;paid\n", "longest text has none"),
+        (WHOLE.replace("{9}", "Invoice 9 {9:25}"), "is cut behind other words"),
+    ],
 )
 def test_nothing_is_missing_from_a_file_that_cuts(outage, text, cause):
     plan = outage.plan(text, *complete())
@@ -263,6 +311,7 @@ def zipped(name):
 
 
 REFUSED = {
+    "line 2 of the file has 9 cells": f"day;{HEADER}1;tr_2;{{2}};1;paidday;{HEADER}",
     "this is an Excel workbook": zipped("xl/workbook.xml"),
     "this is a ZIP archive": zipped("export.csv"),
     "this is a gzip archive": gzip.compress(b"x"),
@@ -275,7 +324,7 @@ REFUSED = {
     "line 4 of the file has 2 cells": CLEAN + "tr_6;{6}\n",
     "line 4 of the file has 3 cells": CLEAN + "tr_6;{6};20",
     "line 4 is longer than the limit": CLEAN + "x" * 2**20,
-    "no line below the header": HEADER,
+    "no line with anything": HEADER,
 }
 
 

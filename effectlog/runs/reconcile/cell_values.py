@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator
 
 _PLACES = 10
+_FIXED_WIDTH = 6
+"""Digits from which ids that all have one length look padded, and not counted up."""
 _EXACT = Context(prec=100)
 _IBAN = re.compile(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
 _RUINS = {
@@ -111,11 +113,22 @@ def ruin(cell: str, column: Iterable[str], returned: Collection[str]) -> str | N
             return f"{cause}; {DOWNLOAD_AGAIN}"
     if "\ufffd" in cell:
         return "has a character that could not be read; name the file's encoding with --encoding"
-    if re.fullmatch(r"[1-9]\d{14}0+", cell) and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column):
+    if cell.lower() in ("-", "--", "n/a", "null", "none"):
+        return "stands for an empty cell"
+    digits = str(int(next(iter(amounts(cell).values()), 0)))
+    if (
+        re.fullmatch(r"[1-9]\d{14}0+", digits)
+        and currency(cell) is None
+        and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column)
+    ):
         return f"may be an id of which a spreadsheet has kept 15 digits; {DOWNLOAD_AGAIN}"
     ids = [one for one in returned if one.isdigit()] if re.fullmatch(r"[1-9]\d*", cell) else []
     lengths = set(map(len, ids))
-    if ids and len(cell) < min(lengths) and (len(lengths) == 1 or min(ids).startswith("0")):
+    if (
+        ids
+        and len(cell) < min(lengths)
+        and (min(lengths) == max(lengths) >= _FIXED_WIDTH or min(ids).startswith("0"))
+    ):
         return (
             f"is shorter than ids such as {min(ids)!r}, so it may have lost leading zeros; {DOWNLOAD_AGAIN}"
         )

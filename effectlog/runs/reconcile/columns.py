@@ -6,7 +6,7 @@ Known payments show sign, unit and notation of a column, so none of these is gue
 from __future__ import annotations
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from effectlog.errors import ConfigurationError
-from effectlog.inputs.amounts import currency
+from effectlog.inputs.amounts import amounts, currency
 from effectlog.inputs.text import visible
 from effectlog.model import Applied
 from effectlog.printable import counted, shown
@@ -31,8 +31,11 @@ if TYPE_CHECKING:
 VALUE_TYPES = {"text": str, "integer": int, "decimal": Decimal, "float": float}
 _FACTORS = (1, -1, 100, -100, 1000, -1000)
 _EXCEPTIONS = 0.1
-"""The part of the known payments that may differ from a right ``--match``, as one that was returned does."""
-_RETURN = re.compile(r"return|refund|revers|reject|cancel|chargeback|r(ü|ue)ck|storn|retour|erstatt")
+"""The part of the known payments that may have another sign or unit, as one that was returned has."""
+_RETURN = re.compile(
+    r"\b(return|refund|revers|reje[ct]|recall|cancel|chargeback|dispute|unpaid|failed|rtn\b|"
+    r"r(ü|ue?)ck|storn|retour|erstatt|wiedergut|rembours)"
+)
 
 
 class Payment(Struct, frozen=True):
@@ -73,6 +76,10 @@ class Columns:
         self._doubts = [pair for pair in self._with_lines(doubts) if wanted.objection(pair[1]) is None]
         listed = list(self._with_lines(known))
         paid = [pair for pair in listed if wanted.objection(pair[1]) is None]
+        # An effect that makes refunds may say so in each line.
+        words = Counter(word for _, line in paid for word in _return_words(line.words))
+        self._usual = {word for word, count in words.items() if count > max(1, len(paid) / 2)}
+        paid = [pair for pair in paid if _return_words(pair[1].words) <= self._usual]
         # An older payment is more likely to be in the file because it came back.
         self._known = [pair for pair in paid if pair[0].recent] or paid
         self._notations = self._find_notations()
@@ -82,19 +89,28 @@ class Columns:
             if str(notation)
         ]
         self.warnings: list[str] = []
-        self._objections = {match: self._try(match) for match in wanted.match}
+        self._objections = {
+            (match, file): self._try(match, file) for match in wanted.match for file in export.files
+        }
+        worded = [line for _, line in self._doubts if line.words]
+        if worded and self._known and not any(line.words for _, line in self._known):
+            self.warnings.append(
+                f"known payments have their id by itself, but there are words beside it in "
+                f"{export.place(*worded)}; make sure that none of these is a return or a fee"
+            )
         self._types = self._result_types(set(map(type, returned)))
         if wanted.value_column is not None:
             good = [pair for pair in self._known if all(self._agrees(*pair, one) for one in wanted.match)]
-            self._try_values(wanted.value_column, good or self._known or listed)
+            self._try_values(
+                wanted.value_column, good or self._known or [one for one in listed if one[0].recent]
+            )
 
     def answer(self, doubt: Payment, line: Line) -> Applied | str:
         """What the doubt's effect returned by this line, or why the line is no proof."""
-        word = _RETURN.search(line.words)
-        if word and not any(word[0] in known.words for _, known in self._known):
+        if _return_words(line.words) - self._usual:
             return f"{self._export.id_column} is {shown(line.cells[self._export.id_column])}, like a return"
-        for match, objection in self._objections.items():
-            if problem := objection or self._mismatch(doubt, line, match):
+        for match in self._wanted.match:
+            if problem := self._objections[match, line.file] or self._mismatch(doubt, line, match):
                 return problem
         column = self._wanted.value_column
         if column is None:
@@ -103,7 +119,7 @@ class Columns:
         cell = line.cells[column]
         if not cell:
             return f"{column} is empty"
-        problem = ruin(cell, self._cells(line.file, column), self._texts)
+        problem = ruin(cell, self._cells(line.file, column), self._texts) or self._damage(line, column)
         results = [value for value in self._results(line, column) if type(value) in self._types]
         if results and not problem:
             return Applied(results[0])
@@ -116,6 +132,7 @@ class Columns:
         for payment in payments:
             lines = self._export.naming(payment.operation_id)
             own = [line for line in lines if line.owns and not self._wanted.is_step(line)]
+            own = [line for line in own if self._wanted.objection(line) is None] or own
             if len(own) == 1:
                 yield payment, own[0]
 
@@ -159,46 +176,40 @@ class Columns:
         others = (match._replace(times=times, signed=False) for times in _FACTORS)
         return next((other for other in others if self._agrees(payment, line, other)), None)
 
-    def _try(self, match: Match) -> str | None:
-        """Why the match proves nothing in this export; None where it may be used."""
+    def _try(self, match: Match, file: str) -> str | None:
+        """Why the match proves nothing in this file; None where it may be used."""
         known = [pair for pair in self._known if match.parameter in pair[0].parameters]
-        if not known:
-            return self._try_sign(match)
-        for file in self._export.files:  # One file's many payments must not outvote another's sign.
-            here = [pair for pair in known if pair[1].file == file]
-            wrong = [pair for pair in here if not self._agrees(*pair, match)]
-            if not wrong:
-                continue
-            payment, line = wrong[0]
+        here = [pair for pair in known if pair[1].file == file]
+        self.understood.append(f"{file}: {match} was tried on {counted(len(here), 'known payment')}")
+        known = here or known
+        if wrong := [pair for pair in known if not self._agrees(*pair, match)]:
+            other_factor = [pair for pair in wrong if self._other_match(*pair, match)]
+            payment, line = (other_factor or wrong)[0]
             problem = (
-                f"{match} contradicts {len(wrong):,} of {counted(len(here), 'known payment')}, such as "
+                f"{match} contradicts {len(wrong):,} of {counted(len(known), 'known payment')}, such as "
                 f"{payment} in {self._export.place(line)}"
             )
-            if len(wrong) > _EXCEPTIONS * len(here):
+            if len(other_factor) > _EXCEPTIONS * len(known) or len(wrong) >= len(known) / 2:
                 return f"{problem}: {self._difference(payment, line, match)}"
             self.warnings.append(problem)
-        self.understood.append(f"{match} was tried on {counted(len(known), 'known payment')}")
-        return None
+        return None if here or match.signed else self._try_sign(match, file)
 
-    def _try_sign(self, match: Match) -> str | None:
+    def _try_sign(self, match: Match, file: str) -> str | None:
         """Without a known payment, only the user knows whether money that was sent is negative."""
-        self.understood.append(f"{match} could not be tried: the file has no known payment of {self._effect}")
-        if match.signed:
-            return None
         minus = match._replace(times=-match.times)
         choice = f"write {minus} if money that was sent is negative, else {match._replace(signed=True)}"
-        for doubt, line in self._doubts:
+        doubts = [pair for pair in self._doubts if pair[1].file == file]
+        for doubt, line in doubts:
             if self._agrees(doubt, line, minus) and not self._agrees(doubt, line, match):
                 return f"{self._export.place(line)} fits its request with the opposite sign; {choice}"
-        if any(
-            isinstance(value, Decimal) and value < 0
-            for file in self._export.files
-            for cell in self._cells(file, match.column)
-            for value in self._notations[file, match.column].values(cell)
-        ):
-            self.warnings.append(
+        signs = Counter(map(_sign, set(self._cells(file, match.column))))
+        if signs[-1] and any(_sign(line.cells[match.column]) > 0 for _, line in doubts):
+            problem = (
                 f"column {match.column!r} has negative amounts, so a positive one may be a return; {choice}"
             )
+            if signs[-1] >= signs[1]:
+                return problem
+            self.warnings.append(problem)
         return None
 
     def _mismatch(self, doubt: Payment, line: Line, match: Match) -> str | None:
@@ -209,14 +220,14 @@ class Columns:
         if not self._agrees(doubt, line, match):
             return self._difference(doubt, line, match, settled=bool(known) or match.signed)
         unit = currency(cell)
-        if unit is None or unit in map(currency, known):
-            return None
-        usual = next(filter(None, map(currency, known)), None)
-        if usual is None or any(
-            doubt.had(name, text) for name in doubt.parameters for text in text_forms(cell)
+        if unit is None or any(
+            doubt.had(name, text) for name in doubt.parameters for text in (unit, unit.lower())
         ):
             return None
-        return f"{match.column} {shown(cell)} is in {unit}, and known payments are in {usual}"
+        units = set(filter(None, map(currency, known)))
+        if units - {unit} or (not units and unit.isalpha() and "currency" in doubt.parameters):
+            return f"{match.column} {shown(cell)} is in {unit}, and nothing shows that the request was"
+        return None
 
     def _difference(self, payment: Payment, line: Line, match: Match, *, settled: bool = False) -> str:
         """How a line differs from its request. ``settled``: the match is right, so advise no other."""
@@ -228,7 +239,8 @@ class Columns:
         problem = f"{said}{times} is not the {match.parameter} of the request"
         other = self._other_match(payment, line, match)
         if other is None:
-            return problem
+            unread = re.search("[0-9]", cell) and not self._notations[line.file, match.column].values(cell)
+            return f"{problem}, and it can't be read as an amount or a date" if unread else problem
         if other.times * match.times < 0:
             problem += ": it has the opposite sign"
             if settled:
@@ -240,8 +252,21 @@ class Columns:
     def _results(self, line: Line, column: str) -> Iterator[Any]:
         cell = line.cells[column]
         yield cell
+        if re.fullmatch(r"[A-Za-z]+[- ]?\d+", cell):
+            return  # An id such as TRX-998 is no negative amount in the currency TRX.
         for value in self._notations[line.file, column].values(cell):
             yield from (form for form in value_forms(value) if not isinstance(form, str))
+
+    def _damage(self, line: Line, column: str) -> str | None:
+        """Why the cell may be another one than was exported."""
+        table = self._export.tables[line.file]
+        if table.uneven and table.places[column] == max(table.places.values()):
+            # Any named column to its right would show that the cells have moved.
+            return "may belong to another column: the file's lines differ in their number of cells"
+        shortest = min(map(len, self._texts), default=0)
+        if table.open_end == (line.number, column) and len(line.cells[column]) < shortest:
+            return "may be cut: the file ends in it without a line end, and known results are longer"
+        return None
 
     def _result_types(self, known: set[type]) -> set[type]:
         name, column = self._wanted.value_type, self._wanted.value_column
@@ -277,11 +302,15 @@ class Columns:
                 f"column {column!r} does not hold what {self._effect} returns: {self._export.place(line)} has "
                 f"{shown(cell)}, and {payment} returned {shown(result)}; {advice}"
             )
-        self.understood.append(
-            f"--value-column was tried on {counted(len(known), 'known payment')}"
-            if known
-            else f"--value-column could not be tried: the file has no known payment of {self._effect}"
-        )
+        self.understood.append(f"--value-column was tried on {counted(len(known), 'known payment')}")
+
+
+def _return_words(text: str) -> set[str]:
+    return {found[0] for found in _RETURN.finditer(text)}
+
+
+def _sign(cell: str) -> int:
+    return next((int(amount.compare(0)) for amount in amounts(cell).values()), 0)
 
 
 def _had(match: Match, payment: Payment, value: Decimal | date, *, as_text: bool = True) -> bool:

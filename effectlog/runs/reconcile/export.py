@@ -27,11 +27,12 @@ _WITHOUT = re.compile(f"[{re.escape(_IGNORED)}]+")
 _WITHOUT_ASCII = _IGNORED.encode("ascii", "ignore")
 _MIDDLE = re.compile(r"5(?=[0-9a-f]{3}[89ab][0-9a-f]{3})")
 """Version and variant of an operation id. One search finds all ids, however many are asked for."""
-_BEFORE_MIDDLE, _DIGITS = 12, 32
+_BEFORE_MIDDLE, _DIGITS, _SPELLED = 12, 32, 36
 _ENOUGH = 20
 """Digits of an id that no other id begins or ends with."""
 _TRACE = 8
 """Digits of an id that prove nothing, but that keep it from counting as missing."""
+_WORD = re.compile(f"(?<![0-9a-f])[0-9a-f]{{{_TRACE}}}")
 _MOST_LINES = 100
 """Lines that are kept for one id."""
 _EXAMPLES = 1000
@@ -74,6 +75,8 @@ class Export:
         self.id_column = columns[0]
         self.read: list[str] = []
         """How each file was read."""
+        self.tables: dict[str, Table] = {}
+        self._longest_worded = 0
         self.flaw: str | None = None
         """Why an id may be missing although its payment was exported."""
         self.examples: dict[tuple[str, str], dict[str | bytes, str]] = defaultdict(dict)
@@ -87,12 +90,14 @@ class Export:
         paths = list(dict.fromkeys(paths))
         names = [Path(path).name for path in paths]
         self.files = names if len(set(names)) == len(names) else paths
-        count = 0
+        has_ids = False
         for path, name in zip(paths, self.files, strict=True):
             with open_table(path, list(dict.fromkeys(columns)), encoding) as table:
-                count += self._read(name, table)
-        if not count:
-            raise ConfigurationError(f"{', '.join(paths)}: there is no line below the header")
+                has_ids |= self._read(name, table)
+        if not has_ids:
+            raise ConfigurationError(
+                f"{', '.join(paths)}: there is no line with anything in column {self.id_column!r}"
+            )
 
     def naming(self, operation_id: str) -> list[Line]:
         """The lines that have this id, or a trace of it, in any column."""
@@ -107,22 +112,28 @@ class Export:
         numbers = (f"{one.number} of {one.file}" if len(self.files) > 1 else str(one.number) for one in lines)
         return f"line{'' if len(lines) == 1 else 's'} {', '.join(numbers)}"
 
-    def _read(self, name: str, table: Table) -> int:
-        count, has_ids = 0, False
+    def _read(self, name: str, table: Table) -> bool:
+        """Read one file, and return whether its column of ids has anything."""
+        count, has_ids, longest_without, self._longest_worded = 0, False, 0, 0
         for number, row, fits in table.rows():
-            id_cell = row[table.places[self.id_column]] if fits else ""
+            id_cell = row[table.places[self.id_column]].strip() if fits else ""
             for operation_id in dict.fromkeys(self._ids_in(row, id_cell)):
                 self._keep(operation_id, name, number, row, table if fits else None)
             if fits:
                 count += 1
-                has_ids = has_ids or bool(id_cell.strip())
+                has_ids = has_ids or bool(id_cell)
                 self._sample(name, row, table)
+                if len(id_cell) > max(longest_without, _SPELLED) and not _MIDDLE.search(_plain(id_cell)):
+                    longest_without = len(id_cell)
         if count and not has_ids:
-            raise ConfigurationError(f"the file has no line with anything in its column {self.id_column!r}")
-        if table.may_be_cut:
-            self.flaw = f"{name} may be cut; if its last line is only a closing line, remove that line"
+            self.flaw = f"{name} has nothing in column {self.id_column!r}"
+        if 0 < self._longest_worded <= longest_without:
+            self.flaw = f"{name} has ids among words, and its longest text has none: it may be cut before it"
+        if table.cut_line is not None:
+            self.flaw = f"line {table.cut_line} of {name} may be cut; if it is no payment, remove it"
+        self.tables[name] = table
         self.read.append(f"{name}: {counted(count, 'line')}, {table}")
-        return count
+        return has_ids
 
     def _ids_in(self, row: list[str], id_cell: str) -> Iterator[str]:
         text = _plain("".join(row))  # Without separators: banks spread a long text over several cells.
@@ -133,12 +144,15 @@ class Export:
                 yield found
         cell = _plain(id_cell).rstrip(".…")
         if not _MIDDLE.match(cell, max(0, len(cell) - _ENOUGH)):  # It does not end in a whole id.
-            yield from filter(None, (self._by_trace.get(cell[-length:]) for length in range(_TRACE, _ENOUGH)))
+            ends = (cell[-length:] for length in range(_TRACE, _ENOUGH))
+            yield from filter(None, map(self._by_trace.get, (*ends, *_WORD.findall(id_cell.lower()))))
 
     def _keep(self, operation_id: str, file: str, number: int, row: list[str], table: Table | None) -> None:
         id_cell = "" if table is None else cell_text(row[table.places[self.id_column]])
         digits, words = _find(operation_id, id_cell)
-        if words and 0 < digits < _DIGITS:
+        if words:
+            self._longest_worded = max(self._longest_worded, len(id_cell))
+        if digits < _DIGITS and _plain(id_cell).find(operation_id[:_TRACE]) > 0:
             self.flaw = f"line {number} of {file} has an id that is cut behind other words, as any may be"
         owns = digits > 0 and not (words and any(one != operation_id for one in self._ids_in([words], "")))
         if owns:
@@ -185,6 +199,6 @@ def _find(operation_id: str, cell: str) -> tuple[int, str]:
     cell = cell.lower()
     places = [place for place, char in enumerate(cell) if char not in _IGNORED]
     before, after = cell[: places[start]], cell[places[start + digits - 1] + 1 :]
-    if re.match(r"[0-9a-f]" if digits == _DIGITS else r"-?\w", after):
+    if re.match(r"[0-9a-f]|[-_]\w" if digits == _DIGITS else r"-?\w", after):
         return 0, ""  # Another id that begins alike.
     return digits, f"{before} {after}".strip(" .…")

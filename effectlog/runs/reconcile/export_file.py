@@ -41,8 +41,11 @@ _OTHER_KINDS = {
     rb"(.{0,300}\n)?:20:.*\n:25:": "an MT940 statement",
     rb'(\[\s*)?\{\s*"': "a JSON document",
 }
-_AN_ID = re.compile(r"(?=[0-9-]*[a-f])(?:[0-9a-f]-?){20}", re.IGNORECASE)
-_START_OF_AN_ID = re.compile(r"(?=.*[0-9])(?=.*[a-f])[0-9a-f-]{4,}", re.IGNORECASE)
+_AN_ID = re.compile(r"(?i)(?!de\d{18})(?=[0-9-]{0,36}[a-f])(?<![0-9a-f])(?:[0-9a-f]-?){20}")
+"""Any id, asked for or not. A German IBAN is all hexadecimal digits too."""
+_START_OF_AN_ID = re.compile(r"(?i)(?=.*[0-9])(?=.*[a-f])([0-9a-f]{4,}|[0-9a-f]{8}-[0-9a-f-]*)")
+_LABEL = re.compile(r"\W*([^\W\d_]{2,}([\s:.]|$)|$)")
+"""How a closing line begins, as ``Total`` does. Any other short line may be a payment that was cut."""
 
 
 def cell_text(raw: str) -> str:
@@ -67,8 +70,8 @@ def open_table(path: str, columns: Sequence[str], encoding: str | None) -> Itera
         try:
             taken = _encoding(file, encoding)
             file.seek(0)
-            # Windows-1252 leaves five bytes undefined, which a file in yet another encoding may have.
-            errors = "replace" if taken == "Windows-1252" else "strict"
+            # In these, a byte that can't be read hides no id.
+            errors = "replace" if taken in ("UTF-8", "Windows-1252") else "strict"
             text = stack.enter_context(io.TextIOWrapper(file, taken, errors, newline=""))
             yield Table(iter(partial(text.readline, _LONGEST_LINE), ""), columns, taken)
         except UnicodeError:
@@ -105,6 +108,9 @@ def _encoding(file: BinaryIO, named: str | None) -> str:
         for _ in codecs.iterdecode(_blocks(file), "utf-8"):
             pass
     except UnicodeDecodeError:
+        accents = re.sub("[\0-\x7f]+", "", start.decode("utf-8", "replace"))
+        if accents and accents.count("\ufffd") <= len(accents) / 2:
+            return "UTF-8"  # With a stray byte, or cut inside a character.
         return "Windows-1252"  # Ids and amounts are ASCII, so a wrong choice can't change them.
     return "UTF-8"
 
@@ -115,8 +121,12 @@ class Table:
     def __init__(self, lines: Iterable[str], columns: Sequence[str], encoding: str) -> None:
         self._columns, self._encoding = columns, encoding
         self._line = ""
-        self.may_be_cut = False
-        """The file ends in a short line without a line end: a closing line, or what a download left."""
+        self.cut_line: int | None = None
+        """A line that may be a payment which has lost its id."""
+        self.open_end: tuple[int, str] | None = None
+        """The line and the named column in which the file ends without a line end or a quote."""
+        self.uneven = False
+        """Rows differ in their number of cells, so a separator inside a cell would go unnoticed."""
         rest = self._checked(lines)
         start = list(islice(rest, _AROUND + 1))
         self._titles, self._separator = self._find_header(start)
@@ -132,26 +142,43 @@ class Table:
         yield from ((number, [title], False) for number, title in enumerate(self._titles, 1))
         closing: list[tuple[int, int]] = []
         shapes: set[int] = set()
-        id_heading = None
+        id_heading, first, width = None, "", 0
         for number, row, ended in self._joined():
             # Exports that were joined into one file each bring their header.
-            if (id_heading is None or id_heading in row) and (places := _places(row, self._columns)):
-                self.header, self.places, shapes = list(map(cell_text, row)), places, set()
-                id_heading = row[places[self._columns[0]]]
+            places = (id_heading is None or id_heading in row) and _places(row, self._columns)
+            if places and not (self.header and _AN_ID.search(",".join(row))):
+                self.header, self.places = list(map(cell_text, row)), places
+                id_heading, closing, shapes, width = row[places[self._columns[0]]], [], set(), 0
+                yield number, row, False
                 continue
             fits = self._fits(row, shapes, ended=ended)
             if not fits:
-                closing.append((number, len(row)))
-                self.may_be_cut = not ended
+                labelled = _LABEL.match(" ".join(row)) and not (row[0] and first.startswith(row[0]))
+                if not (labelled and ended):
+                    self.cut_line = number
+                if width or not labelled or self._has_id(row):  # Else an opening balance.
+                    closing.append((number, len(row)))
             if closing and (len(closing) > _AROUND or self._has_id(row)):
                 raise ConfigurationError(
                     f"line {closing[0][0]} of the file has {counted(closing[0][1], 'cell')}, and its header "
                     f"{len(self.header)}: it may be cut, have a {self._separator!r} in a cell without quotes, "
                     "or be no line of the export; correct the file, so that no payment is left out"
                 )
-            if fits and len(row) < len(self.header):
-                row.append("")
+            if fits:
+                self.uneven = self.uneven or width not in (0, len(row))
+                first, width = row[0], len(row)
+                if not ended or width < len(self.header):
+                    self._note_end(number, row, open_end=not (ended or self._line.endswith('"')))
+                    row.extend([""] * (len(self.header) - width))
             yield number, row, fits
+
+    def _note_end(self, number: int, row: list[str], *, open_end: bool) -> None:
+        """Note what a row may have lost that lacks its last cell or its line end."""
+        last = next((column for column, place in self.places.items() if place == len(row) - 1), None)
+        if open_end and last is not None:
+            self.open_end = number, last
+        if self.places[self._columns[0]] >= len(row) - open_end and not _AN_ID.search(row[-1]):
+            self.cut_line = number
 
     def _fits(self, row: list[str], shapes: set[int], *, ended: bool) -> bool:
         """Whether the row has the header's cells, but for empty ones at its end.
@@ -192,7 +219,9 @@ class Table:
             while len(pieces) > 1 and (not 1 < _width(pieces) <= len(self.header) or len(pieces) > _AROUND):
                 yield pieces.pop(0)
             if self._line.endswith(usual) or not ended:
-                if len(pieces) > 1 and _width(pieces) == len(self.header):
+                # An unended piece behind a whole row is a closing line.
+                whole = len(pieces) > 1 and _width(pieces) == len(self.header)
+                if whole and (ended or len(pieces[-1][1]) > 1):
                     pieces = [(number, " ".join("\0".join(one[1]) for one in pieces).split("\0"), ended)]
                 yield from pieces
                 pieces = []
@@ -207,19 +236,21 @@ class Table:
                 yield number, row
         except csv.Error as error:
             raise ConfigurationError(
-                f"the file can't be read from line {number + 1} on ({error}); look for a stray quote there"
+                f"the file can't be read from line {number + 1} on ({error}); look there for a stray quote, or a cell above 128 KiB"
             ) from None
 
     def _reader(self, lines: Iterable[str], separator: str) -> Any:
         between = re.escape(separator)
-        formula = re.compile(rf'(^|{between}) *=("[^"]*")(?={between}|\s*$)')
+        # Blanks around a quoted cell, and the = before one, hide its quotes from the csv module.
+        padded = re.compile(rf'(^|{between}) *+=?("(?:[^"]|"")*+") *+(?={between}|\s*$)')
 
         def noted() -> Iterator[str]:
             for line in lines:
                 self._line = line
-                yield formula.sub(r"\1\2", line) if '="' in line else line
+                hides = '="' in line or ' "' in line or '" ' in line
+                yield padded.sub(r"\1\2", line) if hides else line
 
-        return csv.reader(noted(), delimiter=separator, skipinitialspace=True, strict=True)
+        return csv.reader(noted(), delimiter=separator, strict=True)
 
     def _checked(self, lines: Iterable[str]) -> Iterator[str]:
         for number, line in enumerate(lines, 1):
