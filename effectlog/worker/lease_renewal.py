@@ -219,9 +219,13 @@ class Owner:
             if due and self._attempts and (renewing is None or renewing.done()):
                 last = now
                 renewing = asyncio.create_task(self._renew())
-            for attempt in list(self._attempts.values()):
-                if attempt.lease_until <= now:
-                    attempt.end(StopReason.LOST)
+            self._end_expired(now)
+
+    def _end_expired(self, now: float) -> None:
+        """Apart from ``_keep``, whose loop variable would keep the last attempt in memory."""
+        for attempt in list(self._attempts.values()):
+            if attempt.lease_until <= now:
+                attempt.end(StopReason.LOST)
 
     async def _renew(self) -> None:
         attempts = dict(self._attempts)
