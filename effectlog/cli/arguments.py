@@ -32,6 +32,8 @@ def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool =
             advice = f"quote texts, as in '{example}', or give @FILE where the shell changes quotes"
             return read_json(typed, shown(typed), finite=finite, advice=advice)
         source = "standard input" if typed == "-" else typed[1:]
+        if not (sys.stdin if typed == "-" else source):
+            raise ConfigurationError("there is nothing to read; name a file, as in @args.json")
         with nullcontext(sys.stdin.buffer) if typed == "-" else open_file(source) as file:
             data = file.read()
         encoding = marked_encoding(data) or "UTF-8"

@@ -7,7 +7,7 @@ import click
 from effectlog.cli.open_store import open_log, run
 from effectlog.cli.options import json_option, store_option
 from effectlog.cli.output import echo
-from effectlog.inputs.paths import check_store_path
+from effectlog.inputs.paths import path_flaw
 from effectlog.runs.json_output import dumps
 
 
@@ -17,7 +17,8 @@ from effectlog.runs.json_output import dumps
 @store_option
 def backup(file: str, as_json: bool, store: str) -> None:
     """Copy an SQLite store into a new FILE while it is in use. PostgreSQL has tools of its own."""
-    check_store_path(file)
+    if flaw := path_flaw(file):
+        raise click.BadParameter(f"{file!r} {flaw}; correct the name", param_hint="FILE")
 
     async def copy() -> None:
         async with open_log(store) as log:

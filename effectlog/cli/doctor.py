@@ -6,17 +6,18 @@ Writes nothing.
 from __future__ import annotations
 
 import re
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from effectlog.cli.failure import Failure
 from effectlog.cli.open_store import open_to_read, run
-from effectlog.cli.options import duration, json_option, pasteable_store, store_option
+from effectlog.cli.options import json_option, pasteable_store, store_option, usage_of
 from effectlog.cli.output import echo, read_together
 from effectlog.cli.tables import Column, table
 from effectlog.doctor.examination import examine
+from effectlog.inputs.times import read_moment
 from effectlog.model import RunState
 from effectlog.printable import ago, counted, moment, one_line, size
 from effectlog.runs.json_output import dumps
@@ -99,13 +100,15 @@ def _worker(worker: WorkerFacts) -> tuple[object, ...]:
     default="7d",
     show_default=True,
     metavar="D",
-    help="Dead letters count that are not older: 12h, 7d, 4w.",
+    help="Dead letters count that are not older: 12h, 7d, 4w, or a time.",
 )
 @json_option
 @store_option
 def doctor(since: str, as_json: bool, store: str) -> None:
     """Say how store, workers and runs are. Exit status 1 if something needs a person."""
-    recent = duration(since, "--since")
+    now = datetime.now(UTC)
+    with usage_of("--since"):
+        recent = max(now - read_moment(since, now)[0], timedelta(0))
 
     async def look() -> Any:
         async with open_to_read(store) as log:

@@ -11,7 +11,9 @@ from effectlog.cli.loading import find_task
 from effectlog.cli.open_store import open_log, run
 from effectlog.cli.options import json_option, store_option
 from effectlog.cli.output import echo
+from effectlog.codec.digits import as_floats
 from effectlog.decorators.task import spec_of
+from effectlog.errors import IdempotencyConflict
 from effectlog.printable import shown
 from effectlog.runs.json_output import dumps
 from effectlog.runs.named import check_key
@@ -43,7 +45,13 @@ def enqueue(task: str, arguments: str, key: str | None, as_json: bool, store: st
     async def make() -> None:
         async with open_log(store, create=True) as log:
             await check_key(log.run_service, key, [f"task:{name}" for name in (spec.name, *spec.aliases)])
-            made = await log.enqueue(found.with_options(idempotency_key=key), *args, **kwargs)
+            keyed = found.with_options(idempotency_key=key)
+            try:
+                made = await log.enqueue(keyed, *args, **kwargs)
+            except IdempotencyConflict:
+                # An earlier build made Decimal("19.9") of 19.90, and the same command still names that run.
+                rounded, named = call_arguments(found, as_floats(given))
+                made = await log.enqueue(keyed, *rounded, **named)
             await print_made([made], key, as_json=as_json)
 
     run(make())

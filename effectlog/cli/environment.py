@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from contextlib import suppress
+from functools import partial
 
 import click
 from click.types import StringParamType
@@ -49,7 +50,16 @@ def with_environment(command: click.Command) -> click.Command:
         if isinstance(option, click.Option) and option.envvar is None:
             option.envvar = variable(command.name or "", option)
             option.show_envvar = True
+        if isinstance(option, click.Option):
+            vars(option)["resolve_envvar_value"] = partial(_value, option)
     return command
+
+
+def _value(option: click.Option, _ctx: click.Context) -> str | None:
+    """The option's variable, from an env file that Windows may have saved with its mark and its line ends."""
+    text = os.environ.get(f"{option.envvar}") or os.environ.get(f"\ufeff{option.envvar}", "")
+    # A file or a run may have been made under the name with the line end: their own readers decide.
+    return (text if {"--store", "--key"} & set(option.opts) else text.rstrip("\r\n")) or None
 
 
 def variable(command: str, option: click.Option) -> str:

@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.errors import ConfigurationError, StoreRefused
+from effectlog.inputs.text import stray_character
 from effectlog.log import EffectLog
 from effectlog.store.protocol import OpensForReading
 from effectlog.store.store_from_url import resolve_store, sqlite_path
+from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Coroutine
@@ -28,7 +30,10 @@ def log_on(store: str, *, create: bool = False, **options: Any) -> EffectLog:
     """The log on this store, not opened yet; without ``create`` a missing file is an error."""
     check(store, create=create)
     # Never an option: command lines are shown to every user of the machine.
-    options.setdefault("fingerprint_secret", os.environ.get("EFFECTLOG_FINGERPRINT_SECRET") or None)
+    secret = os.environ.get("EFFECTLOG_FINGERPRINT_SECRET", "")
+    if stray := stray_character(secret):
+        warn(f"EFFECTLOG_FINGERPRINT_SECRET {stray}, which counts: every process needs the very same secret")
+    options.setdefault("fingerprint_secret", secret or None)
     return EffectLog(store, **options)
 
 

@@ -15,7 +15,7 @@ from effectlog.cli.output import echo
 from effectlog.decorators.registry import declared_effect
 from effectlog.model import Applied, NotApplied, RunState
 from effectlog.printable import one_line
-from effectlog.runs.decisions.expected_answers import Kind, compared
+from effectlog.runs.decisions.expected_answers import Kind, compared, like_earlier
 from effectlog.runs.decisions.resolve import decision, effect_of
 from effectlog.runs.json_output import dumps
 from effectlog.runs.named import run_id_of
@@ -76,7 +76,9 @@ def resolve(
                 and (effect := effect_of(await log.run_service.stored(whole), effect_key))
             ):
                 declared_effect(effect.name)  # The result is to be checked against one declaration.
-            decided = decision(answer, by, evidence, if_requests)
+            decided = decision(
+                await like_earlier(log.run_service, whole, effect_key, answer), by, evidence, if_requests
+            )
             look = compared(log.run_service, answer, told)
             await log.run_service.resolve(whole, effect_key, decided, look=look)
             return whole, (await log.run_service.summary(whole)).row.state

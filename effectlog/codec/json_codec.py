@@ -91,11 +91,6 @@ def encode_as(codec: Codec, value: object, root: str) -> bytes:
     return codec.encode(value, root=root) if type(codec) is JsonCodec else codec.encode(value)
 
 
-def is_plain_json(codec: Codec, data: bytes) -> bool:
-    """Whether these stored bytes are JSON without tags."""
-    return type(codec) is JsonCodec and _TAG_BYTES not in data
-
-
 def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> str:
     """24 hexadecimal digits that are equal for equal values, in every process and release.
 

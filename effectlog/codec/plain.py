@@ -6,10 +6,12 @@ declares what it is, and ``convert`` makes that of it.
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from effectlog.codec.digits import has_digits, numbers_like
 from effectlog.codec.refusal import type_name
 from effectlog.errors import EncodingError
 
@@ -20,7 +22,11 @@ if TYPE_CHECKING:
 def plain(value: object, what: str) -> Any:
     """``value`` as JSON values, in one order. Raises EncodingError, beginning with ``what``."""
     try:
-        return msgspec.to_builtins(value, order="deterministic", str_keys=True, enc_hook=_dumped)
+        # A typed number that a float would round stays a number, which a declared float takes as well.
+        kept = (Decimal,) if has_digits(value) else None
+        return msgspec.to_builtins(
+            numbers_like(value), order="deterministic", str_keys=True, enc_hook=_dumped, builtin_types=kept
+        )
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise EncodingError(
             f"{what} can't be sent: {error}; send JSON values, dataclasses or models",

@@ -8,7 +8,6 @@ import msgspec
 from msgspec import json
 
 from effectlog.codec import convert, declared, misfit
-from effectlog.codec.digits import convert_written, decode_digits
 from effectlog.errors import DecodingError, EncodingError
 from effectlog.model import UNREADABLE_HERE
 from effectlog.printable import effect_command
@@ -95,7 +94,7 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
     if is_late_outcome(effect.resolved_by):
         return value
     try:
-        return as_answered(decode_digits(attempt.runtime.codec, effect.result or b"", value), returns)
+        return as_answered(value, returns)
     except DecodingError as error:
         raise _given_back(
             attempt,
@@ -110,7 +109,7 @@ def as_answered(value: Any, returns: Any) -> Any:
     A text may stand for a number: the cells of an export are texts, whatever they hold.
     """
     try:
-        return convert_written(value, returns)
+        return convert(value, returns)
     except DecodingError:
         number = _number(value) if isinstance(value, str) else None
         if number is None:

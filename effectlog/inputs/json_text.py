@@ -29,7 +29,7 @@ def read_json(typed: str, name: str, *, finite: bool, advice: str) -> Any:
     def number(text: str) -> float:
         if finite and not math.isfinite(float(text)):
             raise ConfigurationError(
-                f"{name} has {shown(text)}, which is no finite number; put it in quotes if it is a text"
+                f"{name} has {shown(text)}, which is no finite number; give the number that was meant"
             )
         return written(text)
 

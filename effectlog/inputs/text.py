@@ -6,13 +6,14 @@ import codecs
 import re
 import unicodedata
 
-_NO_BREAK = "\u00a0\u2007\u202f"
-_INVISIBLE = "\u00ad\u200b\u200e\u200f\u202a\u202c\u2060\ufeff"
-_WIDE = "\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u2009\u200a\u2028\u2029\u205f\u3000"
-BLANKS = f" \t\n\v\f\r\x85{_NO_BREAK}{_INVISIBLE}{_WIDE}"
+_NO_BREAK = "\u00a0\u2007\u2009\u202f"
+_INVISIBLE = "\u00ad\u200b\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2060\u2066\u2067\u2068\u2069\ufeff"
+_WIDE = "\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u200a\u2028\u2029\u205f\u3000"
+BLANKS = f" \t\n\v\f\r\x1a\x85\u200c\u200d{_NO_BREAK}{_INVISIBLE}{_WIDE}"
 """Characters that can't be seen at either end of a text."""
 DASHES = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e"
+COMMENT = re.compile(r"\s#(?!\d).*")
 
 _VISIBLE = str.maketrans(_NO_BREAK, " " * len(_NO_BREAK), _INVISIBLE)
 _ONE_DASH = str.maketrans(DASHES, "-" * len(DASHES))
@@ -49,9 +50,19 @@ def stray_character(text: str) -> str | None:
     return None
 
 
+def unwrapped(text: str) -> str:
+    """The visible text without the quotes and the comment that an env file may have left on it."""
+    return visible(COMMENT.sub("", text)).strip(QUOTES)
+
+
+def plain_dashes(text: str) -> str:
+    """The text with hyphens in the place of a word processor's dashes."""
+    return text.translate(_ONE_DASH)
+
+
 def read_id(typed: str) -> str:
     """An id that effectlog made, or a part of one, in its stored form. ``…`` stands for what was left out."""
-    text = visible(typed).strip(QUOTES).translate(_ONE_DASH).lower()
+    text = plain_dashes(unwrapped(typed)).lower()
     whole = _NO_DASHES.fullmatch(text)
     return "-".join(whole.groups()) if whole else re.sub(r" ?(…|\.\.\.) ?", "…", text)
 

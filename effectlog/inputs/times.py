@@ -14,21 +14,22 @@ _DURATIONS = "90s, 45min, 1h30m, 12h, 2 days, 2w or PT90S"
 _TIMES = "2026-11-02, 2026-11-02T14:30Z, 2026-11-02T14:30+01:00 or '2026-11-02 14:30 UTC'"
 
 _NUMBER = r"[0-9]+(?:\.[0-9]+)?"
+_THOUSANDS = r"^[1-9]\d{0,2}\.\d00 ?[dDhH]"
 _UNITS = {
     "weeks": "w|weeks?",
     "days": "d|days?",
     "hours": "h|hrs?|hours?",
     "minutes": "(?-i:m)|mins?|minutes?",  # Many programs read a capital M as months.
     "seconds": "s|secs?|seconds?",
-    "milliseconds": "ms|milliseconds?",
 }
 _IN_WORDS = "".join(f"(?:(?P<{unit}>{_NUMBER}) ?(?:{words}) ?)?" for unit, words in _UNITS.items())
 _IN_ISO = "P{}{}(?:T{}{}{})?".format(*(f"(?:(?P<{unit}>{_NUMBER}){unit[0]})?" for unit in _UNITS))
 
 # Python's own reader takes any character for the T, and digits behind any part for a fraction of a second.
 _TIME = re.compile(
-    r"""(?P<day> \d{4}-\d\d-\d\d | \d{8} | \d{4}-?W\d\d(-?\d)? )
+    r"""(?P<day> \d{4}-\d\d-\d\d | (19|20)\d{6} | \d{4}-?W\d\d(-?\d)? )
     ( [T_ ] (?P<clock> \d?\d:\d\d(:\d\d([.,]\d+)?)? | \d\d(\d\d(\d\d([.,]\d+)?)?)? )
+      (?! (?<=[T_ ]\d\d) -\d\d $ )  # 14-15 is more likely a quarter past two than an offset.
       ( [ ]? (?P<offset> [+-]\d\d(:?[0-5]\d){0,2} ) $ )? )?
     ( [ ]? (?P<utc> Z|UTC|GMT ) )?""",
     re.VERBOSE | re.IGNORECASE | re.ASCII,
@@ -37,11 +38,12 @@ _CAUSES = {
     r"^[\d.]{9,}$(?<!\.\d{4})|^\d{9,}\.\d+$": "it looks like seconds or milliseconds since 1970",
     rf"^{_NUMBER}$": "the number has no unit",
     rf"^P?{_NUMBER} ?(M|(?i:mo|months?|y|years?))( ago)?$": "months and years differ in length, so give days",
+    _THOUSANDS: "that point may mark decimals or thousands",
     r"^\d+,\d+ ?[a-z]": "a comma may mark decimals or thousands",
     r"^\d\d?[./-]\d\d?[./-]\d+": "countries order day and month differently",
     r"^\d{4}-\d\d-\d\d ?[+-]\d": "it has an offset but no time of day",
     r"[+-]\d\d?[.,]\d+$": "an offset needs a colon between hours and minutes",
-    r"\d[Tt ]\d\d?(:\d\d)?[.,]\d": "hours, minutes and seconds need colons between them",
+    r"\d[Tt ]\d\d?(:\d\d)?[.,]\d|\d[Tt_ ]\d\d-\d\d$": "hours, minutes and seconds need colons between them",
     r"\d[Tt ](\d|\d{3}|\d{5})(?![\d:])": "hours and minutes need two digits each",
     r":\d\d ?[A-Z]{1,3}(?<!GM)T$": "the short name of a time zone is ambiguous, so give its offset",
 }
@@ -98,7 +100,7 @@ def read_time_with_offset(typed: str) -> datetime:
 
 def _duration(text: str) -> timedelta | None:
     found = re.fullmatch(_IN_ISO if text.startswith(("P", "p")) else _IN_WORDS, text, re.IGNORECASE)
-    if found and found.lastgroup:
+    if found and found.lastgroup and not re.search(_THOUSANDS, text):
         with suppress(OverflowError):
             return timedelta(**{unit: float(number) for unit, number in found.groupdict("0").items()})
     return None

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.decorators.registry import registered
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
-from effectlog.inputs.text import BLANKS, read_id, stray_character, visible
+from effectlog.inputs.text import BLANKS, QUOTES, plain_dashes, read_id, stray_character, visible
 from effectlog.model import MarkKind
 from effectlog.printable import shell_word, shown
 from effectlog.store.protocol import ListsKeys, ListsNames, RunFilter
@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from effectlog.runs.service import RunService
+    from effectlog.store.rows import StoredSummary
 
 RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SHOWN = 5
@@ -46,8 +47,7 @@ async def run_id_of(log: RunService, typed: str) -> str:
     found = await ids_like(log, typed)
     if typed in found:
         return typed
-    key = visible(typed)
-    keyed = [run.row.id for run in await log.find(RunFilter(idempotency_key=key, limit=_SHOWN + 1))]
+    keyed = [run.row.id for run in await runs_keyed_like(log, typed, _SHOWN + 1)]
     as_key = f"; it is the idempotency key of run {_some(keyed)}" if keyed else ""
     if not found:
         why = f"{as_key}: give that id" if keyed else "; it may have been purged"
@@ -86,7 +86,7 @@ async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = 
     """
     if not typed or not is_storable(typed) or await _run_with(log, typed, scopes):
         return
-    for other in await keys_like(log, typed):
+    for other in await _keys_like(log, typed):
         if other != typed and (run_id := await _run_with(log, other, scopes)):
             raise _look_alike(typed, other, f"run {run_id} has")
     _refuse_stray(typed, "no run has that very key")
@@ -104,13 +104,20 @@ async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
     _refuse_stray(typed, f"run {run_id} does not wait for that very key")
 
 
-async def keys_like(log: RunService, typed: str) -> list[str]:
-    """The idempotency keys that look like this text, and that runs may have."""
+async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[StoredSummary]:
+    """The runs whose idempotency keys look like this text, at most ``limit`` for each spelling."""
+    filters = [RunFilter(idempotency_key=key, limit=limit) for key in await _keys_like(log, typed)]
+    return [run for one in filters for run in await log.find(one)]
+
+
+async def _keys_like(log: RunService, typed: str) -> list[str]:
     store, key = log.engine.store, visible(typed)
-    found = [key, unicodedata.normalize("NFD", key)]
+    found = [typed, key, unicodedata.normalize("NFD", key), plain_dashes(key.strip(QUOTES))]
     if key and isinstance(store, ListsKeys):
-        found += await log.engine.read(store.keys_like(key, BLANKS))
-    return [other for other in dict.fromkeys(found) if visible(other) == key]
+        found += [
+            other for other in await log.engine.read(store.keys_like(key, BLANKS)) if visible(other) == key
+        ]
+    return list(dict.fromkeys(found))
 
 
 async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | None:
@@ -123,7 +130,7 @@ async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | N
 
 def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
     odd = typed if stray_character(typed) else stored
-    cause = stray_character(odd) or "encodes its accents differently"
+    cause = stray_character(odd) or "differs in its quotes, dashes or accents"
     return ConfigurationError(
         f"the key {shown(typed)} only looks like {shown(stored)}, which {owner}: {shown(odd)} {cause}. "
         f"Nothing was done; to name that key, write {shell_word(stored)}"
@@ -132,10 +139,8 @@ def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
 
 def _refuse_stray(typed: str, fact: str) -> None:
     if stray := stray_character(typed):
-        raise ConfigurationError(
-            f"the key {shown(typed)} {stray}, and {fact}. Nothing was done; write "
-            f"{shell_word(visible(typed))}"
-        )
+        advice = f"write {shell_word(visible(typed))}" if visible(typed) else "give a key that isn't blank"
+        raise ConfigurationError(f"the key {shown(typed)} {stray}, and {fact}. Nothing was done; {advice}")
 
 
 async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:

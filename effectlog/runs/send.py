@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.codec import fingerprint
-from effectlog.codec.digits import as_floats, encode_digits
 from effectlog.codec.plain import plain
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound, SignalConflict
 from effectlog.keys import MAX_KEY_LENGTH
@@ -30,8 +28,7 @@ def signal_command(
         raise ConfigurationError("send needs by=: who sent it is stored with the value")
     if evidence is not None and (not isinstance(evidence, str) or not is_storable(evidence)):
         raise ConfigurationError("send(evidence=): what proves it is a text")
-    sent = plain(as_floats(value), f"the value of signal {key!r}")
-    data = encode_digits(runtime.codec, runtime.stored(sent, "the sent value takes", path="value"), value)
+    data = runtime.stored(plain(value, f"the value of signal {key!r}"), "the sent value takes", path="value")
     return c.Mark(run_id, MarkKind.SIGNAL, key, value=data, by=by, evidence=evidence)
 
 
@@ -44,9 +41,6 @@ def state_after(runtime: Runtime, command: c.Mark, outcome: c.Outcome) -> RunSta
         raise not_found(run_id)
     if outcome.mark is not None:
         stored = runtime.codec.decode(outcome.mark.value or b"null")
-        sent = runtime.codec.decode(command.value or b"null")
-        if outcome.state is not None and fingerprint(stored) == fingerprint(sent):
-            return outcome.state  # The same value in other digits, such as 12.5 and 12.50.
         raise SignalConflict(
             f"signal {key!r} of run {run_id} was sent before, by {outcome.mark.by}, with another value, "
             "which stands: the first answer counts",

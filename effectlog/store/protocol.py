@@ -278,7 +278,7 @@ class ListsKeys(Protocol):
     """A store that finds idempotency keys which differ from a typed one in blanks alone."""
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
-        """The keys that are ``key`` with any of ``blanks`` around it, or in the place of its own blanks.
+        """The keys that differ from ``key`` in nothing but the characters of ``blanks``.
 
         May return others too, and may read all keys.
         """

@@ -17,6 +17,8 @@ def resolve_store(store: Any) -> Any:
 
     Raises ConfigurationError for an unknown URL scheme, or a store whose extra is not installed.
     """
+    if isinstance(store, str | os.PathLike) and os.fspath(store) == os.environ.get("EFFECTLOG_STORE"):
+        check_store_name(os.fspath(store))  # An application may share the worker's env file.
     if isinstance(store, os.PathLike):
         return _sqlite(os.fspath(store))
     if not isinstance(store, str):
@@ -25,8 +27,6 @@ def resolve_store(store: Any) -> Any:
         raise ConfigurationError(
             f"EffectLog({store!r}): give a path such as 'orders.db', a URL, or a store object"
         )
-    if store == os.environ.get("EFFECTLOG_STORE"):
-        check_store_name(store)  # An application that shares the worker's env file shares its accidents.
     path = sqlite_path(store)
     return _postgres(store) if path is None else _sqlite(path)
 
@@ -43,7 +43,9 @@ def sqlite_path(store: str) -> str | None:
     Raises ConfigurationError for an unknown URL scheme.
     """
     scheme = store.partition("://")[0].lower() if "://" in store else ""
-    if not scheme and (mistyped := re.match(r"(sqlite|postgres|postgresql)(\+\w+)?:", store, re.IGNORECASE)):
+    if not scheme and (
+        mistyped := re.match(r"[\s'\"]*(sqlite|postgres|postgresql)(\+\w+)?:", store, re.IGNORECASE)
+    ):
         # Taken for a file's name, it would be shown as one, with the password that it holds.
         raise ConfigurationError(
             f"a store's URL begins with {mistyped[1]}:// (two slashes); the one given does not, and is not "

@@ -10,9 +10,10 @@ from typing import Any
 import pytest
 import shop_app
 from support.earlier import let_pass
+from support.outage import Outage
 from support.terminal import Terminal
 
-from effectlog import ConfigurationError, EffectLog, RunHeld, SignalConflict, durable_task, signal
+from effectlog import ConfigurationError, EffectLog, RunHeld, durable_task, signal
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -118,6 +119,7 @@ def test_a_key_with_a_character_that_can_not_be_seen_makes_no_second_run(shop):
         ("R-2      ", "R-2", "U+0020"),
         ("R\u00a03%\\", "R 3%\\", "U+00A0"),
         ("\ufeffR-4", "R-4", "U+FEFF"),
+        ("R-\u200b7", "R-7", "U+200B"),
         ("\tR-5", "R-5", "U+0009"),
     ):
         assert character in enqueue(odd).err
@@ -127,9 +129,9 @@ def test_a_key_with_a_character_that_can_not_be_seen_makes_no_second_run(shop):
         assert (refused.code, character in refused.err, run in refused.err) == (1, True, True)
     assert "U+000D" in shop.inside("cancel", "--key", "R-1").err
     assert "U+000D" in shop.inside("emit", "order.placed", "{}", "--key", "R-1\r").err
-    assert states(shop) == ["pending"] * 5
+    assert states(shop) == ["pending"] * 6
     enqueued(shop, "R-6 ", shop_app.fails)
-    assert [enqueue(key).code for key in ("R-6 ", "R-6", "R-6 ", "R_2", "r-2")] == [1, 0, 1, 0, 0]
+    assert [enqueue(key).code for key in ("R-6 ", "R-6", "R-6 ", "R_2", "r-2", '"R-6"')] == [1, 0, 1, 0, 0, 1]
 
 
 @pytest.mark.parametrize(
@@ -218,12 +220,41 @@ async def test_a_signal_keeps_its_digits_and_needs_the_very_key(terminal):
     async with terminal.log() as log:
         run = await log.enqueue(quote)
         assert "U+000D" in terminal.inside("send", run.id, "price\r", "1", "--by=me").err
-        assert terminal.inside("send", run.id, "price", "19.90", "--by=me").code == 0
-        await log.send(run.id, "price", 19.9, by="a webhook that says the same")
-        with pytest.raises(SignalConflict):
-            await log.send(run.id, "price", 19.8, by="another")
+        assert terminal.inside("send", run.id, "price", "1.000000000000000001", "--by=me").code == 0
+        assert (
+            "another value" in terminal.inside("send", run.id, "price", "1.000000000000000002", "--by=me").err
+        )
         async with log.worker(tasks=[quote]):
-            assert str(await run.result(20)) == "19.90"
+            assert str(await run.result(20)) == "1.000000000000000001"
+
+
+def test_earlier_results_show_that_an_answer_is_a_decimal(tmp_path):
+    shell = Outage(tmp_path, {0: {"fee": Decimal("0.35"), "rate": 1.1}}).shell
+    with shell.log() as log:
+        run = log.sync.list_runs()[0].id
+        assert (
+            shell("resolve", run, "pay:11", "--applied", '{"rate": 1.50, "fee": 1.50}', "--by=me").code == 0
+        )
+        assert repr(log.sync.list_runs()[0].effects[0].result) == "{'rate': 1.5, 'fee': Decimal('1.50')}"
+
+
+def test_a_command_finds_the_run_for_which_an_earlier_build_dropped_a_zero(terminal):
+    def enqueue(price):
+        return terminal.inside(
+            "enqueue", "shop_app:total", f'["2026-11-02", {{"sku": "a", "price": {price}}}]', "--key=A"
+        )
+
+    assert enqueue("19.9").out == enqueue("19.90").out != ""
+    assert enqueue("19.80").code == 1
+
+
+def test_variables_may_come_from_a_file_saved_on_windows(terminal, monkeypatch):
+    run, _ = enqueued(terminal), enqueued(terminal, task=shop_app.fails)
+    monkeypatch.setenv("\ufeffEFFECTLOG_CANCEL_TASK", "shop_app.greet\r")
+    for name, value in {"STATE": "pending", "ERROR": "", "JSON": "1"}.items():
+        monkeypatch.setenv(f"EFFECTLOG_CANCEL_{name}", f"{value}\r")
+    done = terminal("cancel", env={"EFFECTLOG_FINGERPRINT_SECRET": "hush\r"})
+    assert (done.json["done"], "U+000D" in done.err, "hush" in done.err) == ([run], True, False)
 
 
 def test_json_says_when_it_is_only_a_page(terminal):

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 import pydantic
@@ -56,6 +56,10 @@ def test_times_are_read():
         "2026-11-02 10:10 CET": "give its offset",
         "2026-11-02T10:10+01:00Z": "write it as",
         "2026-02-30": "write it as",
+        "6ms": "write it as",
+        "1.000d": "decimals or thousands",
+        "2026-11-02_14-15": "need colons",
+        "01021012": "no unit",
         "6M": "give days",
         "P6M": "give days",
         "6m2d": "write it as",
@@ -80,7 +84,6 @@ def test_durations_are_read():
         "6m": 360,
         "PT90S": 90,
         "P1DT1M": 86_460,
-        "500ms": 0.5,
     }
     assert {text: read_duration(text) / timedelta(seconds=1) for text in seconds} == seconds
 
@@ -162,6 +165,10 @@ class Renamed(msgspec.Struct, rename="camel"):
     net_price: Decimal
 
 
+def in_cents(value):
+    return value if isinstance(value, Decimal) else Decimal(str(value)) / 100
+
+
 class Model(pydantic.BaseModel):
     price: Decimal = pydantic.Field(alias="Price")
 
@@ -176,6 +183,7 @@ class Model(pydantic.BaseModel):
             [Plain(Decimal("1.50"), 1.5, [1.5])],
         ),
         ('{"1": [1.50, 2.50]}', dict[int, tuple[float, Decimal]], {1: (1.5, Decimal("2.50"))}),
+        ("1990.00", Annotated[Decimal, pydantic.BeforeValidator(in_cents)] | Model, Decimal("19.9")),
         ('{"netPrice": 1.50}', Renamed, Renamed(Decimal("1.50"))),
         ('{"Price": 1.50}', Model, Model(Price=Decimal("1.50"))),
     ],

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.attempt.marks import post_mark, stopped_by
-from effectlog.codec.digits import convert_written, decode_digits
+from effectlog.codec import convert
 from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
 from effectlog.effects.sync_or_async import Commit, Sleep, run_async, run_blocking
 from effectlog.effects.waits.children import wait_for_ends
@@ -217,9 +217,9 @@ class _SignalWait:
 
     def _answer(self, mark: MarkRow) -> Any:
         self._attempt.observer.received(mark)
-        codec, data = self._attempt.runtime.codec, mark.value or b""
         try:
-            return convert_written(decode_digits(codec, data, codec.decode(data)), self._call.returns.value)
+            value = self._attempt.runtime.codec.decode(mark.value or b"")
+            return convert(value, self._call.returns.value)
         except DecodingError as error:
             raise self._unfit(mark, error) from error
 

@@ -11,10 +11,11 @@ import typing
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
-from effectlog.codec.digits import as_floats
+from effectlog.codec.digits import as_floats, has_digits, numbers_like
 from effectlog.decorators.registry import effects_named
 from effectlog.errors import DecodingError
 from effectlog.model import Applied, EffectState, RunState
+from effectlog.runs.decisions.resolve import effect_of
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.taken_back import is_answered
@@ -98,6 +99,20 @@ def compared(
             )
 
     return look
+
+
+async def like_earlier(
+    log: RunService, run_id: str, key: str, answer: Applied | NotApplied
+) -> Applied | NotApplied:
+    """A typed answer with Decimals where earlier results have them, unless the effect is declared here."""
+    if not isinstance(answer, Applied) or not has_digits(answer.value):
+        return answer
+    run = await log.stored(run_id)
+    effect = effect_of(run, key)
+    if effect is None or effects_named(effect.name):
+        return answer
+    earlier = [one for one in await earlier_results(log, run.row.task, effect.name) if one is not None]
+    return Applied(numbers_like(answer.value, earlier[0])) if earlier else answer
 
 
 async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:

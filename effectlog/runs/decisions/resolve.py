@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
-from effectlog.codec.digits import as_floats, convert_written, encode_digits
+from effectlog.codec.digits import convert_written, numbers_like
 from effectlog.decorators.registry import effects_named
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
 from effectlog.model import Applied, MarkKind, NotApplied
@@ -102,9 +102,10 @@ def _applied(runtime: Runtime, value: Any, effect: EffectRow | None) -> bytes:
     """What is stored of the value that somebody says an effect has."""
     declared = effects_named(effect.name) if effect else []
     # Of two that share the name, the body knows which one it calls: its worker converts the value.
-    applied = convert_written(value, declared[0].spec.returns.value) if len(declared) == 1 else value
-    data = runtime.stored(as_floats(applied), "the applied value takes", path="value")
-    return encode_digits(runtime.codec, data, applied)
+    applied = (
+        convert_written(value, declared[0].spec.returns.value) if len(declared) == 1 else numbers_like(value)
+    )
+    return runtime.stored(applied, "the applied value takes", path="value")
 
 
 def check_settled(stored: StoredRun, effect_key: str, outcome: c.Outcome) -> None:

@@ -157,7 +157,8 @@ class PostgresReads:
         return [row[0] for row in await self._rows("ids_with", part, limit)]
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
-        return [row[0] for row in await self._rows("keys_like", max(key.split(" "), key=len), key, blanks)]
+        pattern = f"%{'%'.join(key.replace(' ', ''))}%"
+        return [row[0] for row in await self._rows("keys_like", pattern, key, blanks)]
 
     async def task_names(self) -> list[str]:
         return [row[0] for row in await self._rows("task_names")]

@@ -652,8 +652,8 @@ FROM {schema}.runs WHERE id <= $1::text ORDER BY id DESC LIMIT 1;
 -- name: keys_like
 -- Reads all keys: the index has the order of the database's locale, in which blanks may not count.
 SELECT DISTINCT idempotency_key FROM {schema}.idempotency_keys
-WHERE pg_catalog.strpos(idempotency_key, $1::text) > 0
-  AND pg_catalog.btrim(idempotency_key, $3::text) LIKE pg_catalog.translate($2::text, ' %', '__') ESCAPE '';
+WHERE idempotency_key LIKE $1::text ESCAPE ''
+  AND pg_catalog.translate(idempotency_key, $3::text, '') = pg_catalog.translate($2::text, $3::text, '');
 
 -- name: ids_with
 SELECT id FROM {schema}.runs

@@ -102,8 +102,11 @@ class SqliteReads:
         return [row[0] for row in await self._rows("ids_with", part=part, limit=limit)]
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
-        rows = await self._rows("keys_like", word=key.partition(" ")[0], key=key, blanks=blanks)
-        return [row[0] for row in rows]
+        # Where such a key first differs from this one, it has a blank: each is a narrow range of the index.
+        starts = [
+            key[:at] + blank for at in range(len(key) + 1) for blank in blanks if blank != key[at : at + 1]
+        ]
+        return [row[0] for row in await self._rows("keys_that_begin", as_json(starts))]
 
     async def task_names(self) -> list[str]:
         return [row[0] for row in await self._rows("task_names")]

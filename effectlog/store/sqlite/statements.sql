@@ -298,15 +298,9 @@ created_at < {value};
 -- Where a run is gone by now, the nearest older id leads on, itself included: ids sort by time.
 SELECT created_at, seq + (id <> :run_id) FROM effectlog_runs WHERE id <= :run_id ORDER BY id DESC LIMIT 1;
 
--- name: keys_like
--- Such a key begins with the first word or with a blank, which makes three ranges of the index.
-SELECT DISTINCT idempotency_key FROM (
-    SELECT idempotency_key FROM effectlog_runs WHERE idempotency_key BETWEEN :word AND :word || char(65535)
-    UNION ALL SELECT idempotency_key FROM effectlog_runs WHERE idempotency_key < '!'
-    UNION ALL SELECT idempotency_key FROM effectlog_runs WHERE idempotency_key > '~'
-)
-WHERE idempotency_key LIKE '%' || replace(:key, ' ', '_') || '%'
-  AND length(trim(idempotency_key, :blanks)) = length(:key);
+-- name: keys_that_begin
+SELECT DISTINCT idempotency_key FROM json_each(?) AS start
+CROSS JOIN effectlog_runs ON idempotency_key BETWEEN start.value AND start.value || char(1114111);
 
 -- name: ids_with
 SELECT id FROM effectlog_runs

@@ -11,7 +11,7 @@ from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInD
 from effectlog.keys import operation_id
 from effectlog.model import Applied, NotApplied
 from effectlog.runs.decisions.doubts import doubt_record
-from effectlog.runs.decisions.expected_answers import compared, expected
+from effectlog.runs.decisions.expected_answers import compared, expected, like_earlier
 from effectlog.runs.decisions.resolve import decision, effect_of
 from effectlog.store.rows import StoredDoubt
 from effectlog.ui.access import Action, Visitor
@@ -62,7 +62,8 @@ async def resolve(request: Request) -> Response:
         form = await fields(request, largest=WITH_A_VALUE)
     requests, typed = int(number(form, "requests")), form.get("value", "").strip()
     try:
-        decided = decision(_answer(form), who, form.get("evidence") or None, requests)
+        answer = await like_earlier(log.run_service, record.id, effect.key, _answer(form))
+        decided = decision(answer, who, form.get("evidence") or None, requests)
         look = None if agreed(form, typed) else compared(log.run_service, decided.answer, _refuse)
         await log.run_service.resolve(record.id, effect.key, decided, look=look)
     except FormError as error:

@@ -13,7 +13,7 @@ from effectlog.inputs.text import BLANKS, read_id
 from effectlog.model import RunState
 from effectlog.runs.decisions.resolve import named_effect
 from effectlog.runs.filters import run_filter
-from effectlog.runs.named import ids_like, keys_like, may_name_a_run
+from effectlog.runs.named import ids_like, may_name_a_run, runs_keyed_like
 from effectlog.runs.records import run_summary
 from effectlog.store.protocol import ListsDoubts, RunFilter
 from effectlog.ui.access import Action, Visitor
@@ -67,9 +67,7 @@ def _end(run_id: str) -> str:
 
 async def _named(service: RunService, wanted: str) -> list[StoredSummary]:
     """The runs that this may name: by a key, a correlation or operation id, or an end of their id."""
-    found: list[StoredSummary] = []
-    for key in await keys_like(service, wanted):
-        found += await service.find(RunFilter(limit=_PAGE, idempotency_key=key))
+    found = await runs_keyed_like(service, wanted, _PAGE)
     found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
     store = service.engine.store
     if not found and isinstance(store, ListsDoubts):
