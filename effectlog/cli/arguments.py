@@ -29,7 +29,7 @@ def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool =
     """
     with usage_of(name):
         if typed != "-" and not typed.startswith("@"):
-            advice = f"quote texts, as in '{example}', or give @FILE where the shell changes quotes"
+            advice = f"; quote texts, as in '{example}', or give @FILE where the shell changes quotes"
             return read_json(typed, shown(typed), finite=finite, advice=advice)
         source = "standard input" if typed == "-" else typed[1:]
         if not (sys.stdin if typed == "-" else source):
@@ -41,7 +41,7 @@ def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool =
             text = data.decode(encoding)
         except UnicodeDecodeError:
             raise ConfigurationError(f"{source} is no text in {encoding}; save it as UTF-8") from None
-        return read_json(text, source, finite=finite, advice=f"quote texts, as in {example}")
+        return read_json(text, source, finite=finite, advice=f"; quote texts, as in {example}")
 
 
 def json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:

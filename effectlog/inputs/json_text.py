@@ -50,4 +50,4 @@ def read_json(typed: str, name: str, *, finite: bool, advice: str) -> Any:
         raise ConfigurationError(f"{name} is nested too deeply to be stored") from None
     except ValueError as error:
         causes = [cause for form, cause in _ADVICE.items() if re.search(form, text)]
-        raise ConfigurationError("; ".join([f"{name} is not JSON ({error})", *causes, advice])) from None
+        raise ConfigurationError("; ".join([f"{name} is not JSON ({error})", *causes]) + advice) from None

@@ -80,7 +80,7 @@ def json_value(text: str) -> Any:
     if not text.strip():
         raise FormError("Type the answer, or null if it returned nothing: the run goes on with it.")
     try:
-        value = read_json(text, "The answer", finite=True, advice='a text needs quotes, as in "ch_123"')
+        value = read_json(text, "The answer", finite=True, advice='. A text needs quotes, as in "ch_123"')
     except ConfigurationError as error:
         raise FormError(f"{error}.") from error
     if value == json.loads(Kind.TEXT.example):
