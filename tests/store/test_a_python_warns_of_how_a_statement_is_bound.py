@@ -75,6 +75,7 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     await store.set_mark("seen")  # As the check at open does.
     assert not await store.dead_letters(store.clock.wall() + 1)  # As doctor does.
     assert not await store.failures(1)  # As the page does.
+    assert not await store.keys_like("R-1", " ")  # As --key does.
     await store.close()
     let_time_pass(str(tmp_path / "strict.db"), 1.0)  # As crash_matrix does.
     unseen = {name for name, one in SQL.items() if parameters_of(one) and one not in Strict.seen}
