@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from effectlog.cli.output import echo
 from effectlog.errors import ConfigurationError
 from effectlog.inputs.text import read_id
-from effectlog.inputs.times import read_duration, read_moment
+from effectlog.inputs.times import age_in, read_duration, read_moment
 from effectlog.model import RunState
 from effectlog.printable import moment as in_utc
 from effectlog.printable import shell_word
@@ -42,13 +42,14 @@ def duration(text: str, name: str | None) -> timedelta:
         return read_duration(text)
 
 
-def moment(text: str, name: str) -> datetime:
-    """The time that an option names, also as a duration before now; else a usage error."""
+def moment(text: str, name: str) -> datetime | timedelta:
+    """The time that an option names, or its duration before now; else a usage error."""
     with usage_of(name):
         time, remark = read_moment(text, datetime.now(UTC))
     understood = f"{name} is {in_utc(time)}" + (f" ({remark})" if remark else "")
     click.get_current_context().meta.setdefault(_TIMES, []).append(understood)
-    return time
+    age = age_in(text)
+    return time if age is None else age  # With --watch, "now" moves on.
 
 
 def say_times(*, as_json: bool) -> None:

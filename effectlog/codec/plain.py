@@ -23,9 +23,9 @@ def plain(value: object, what: str) -> Any:
     """``value`` as JSON values, in one order. Raises EncodingError, beginning with ``what``."""
     try:
         # A typed number that a float would round stays a number, which a declared float takes as well.
-        kept = (Decimal,) if has_digits(value) else None
+        value, kept = (numbers_like(value), (Decimal,)) if has_digits(value) else (value, None)
         return msgspec.to_builtins(
-            numbers_like(value), order="deterministic", str_keys=True, enc_hook=_dumped, builtin_types=kept
+            value, order="deterministic", str_keys=True, enc_hook=_dumped, builtin_types=kept
         )
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise EncodingError(

@@ -77,11 +77,16 @@ def in_words(duration: timedelta) -> str:
     return " ".join(counted(count, unit) for unit, count in parts.items() if count) or "0 seconds"
 
 
+def age_in(typed: str) -> timedelta | None:
+    """The duration of a moment such as ``2h`` or ``2h ago``; None for any other text."""
+    return _duration(visible(typed).removesuffix(" ago"))
+
+
 def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
     """A time, or a duration before ``now``, and a remark on how it was read. Raises ConfigurationError."""
     text = visible(typed)
     with suppress(OverflowError):
-        if (age := _duration(text.removesuffix(" ago"))) is not None:
+        if (age := age_in(text)) is not None:
             return now - age, f"{in_words(age)} ago"
         if (time := _time(text)) is not None:
             if time.tzinfo is None:

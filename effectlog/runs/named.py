@@ -17,7 +17,7 @@ from effectlog.inputs.text import BLANKS, QUOTES, plain_dashes, read_id, stray_c
 from effectlog.model import MarkKind
 from effectlog.printable import shell_word, shown
 from effectlog.store.protocol import ListsKeys, ListsNames, RunFilter
-from effectlog.validation import is_storable
+from effectlog.validation import LONGEST_NAME, is_storable
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -113,7 +113,7 @@ async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[Store
 async def _keys_like(log: RunService, typed: str) -> list[str]:
     store, key = log.engine.store, visible(typed)
     found = [typed, key, unicodedata.normalize("NFD", key), plain_dashes(key.strip(QUOTES))]
-    if key and isinstance(store, ListsKeys):
+    if 0 < len(key) <= LONGEST_NAME and isinstance(store, ListsKeys):
         found += [
             other for other in await log.engine.read(store.keys_like(key, BLANKS)) if visible(other) == key
         ]

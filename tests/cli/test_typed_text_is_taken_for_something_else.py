@@ -3,10 +3,13 @@
 import os
 import subprocess
 import sys
+import tracemalloc
 from contextlib import suppress
+from datetime import timedelta
 from decimal import Decimal
 from typing import Any
 
+import click
 import pytest
 import shop_app
 from support.earlier import let_pass
@@ -14,6 +17,7 @@ from support.outage import Outage
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog, RunHeld, durable_task, signal
+from effectlog.cli.options import moment
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -255,6 +259,22 @@ def test_variables_may_come_from_a_file_saved_on_windows(terminal, monkeypatch):
         monkeypatch.setenv(f"EFFECTLOG_CANCEL_{name}", f"{value}\r")
     done = terminal("cancel", env={"EFFECTLOG_FINGERPRINT_SECRET": "hush\r"})
     assert (done.json["done"], "U+000D" in done.err, "hush" in done.err) == ([run], True, False)
+
+
+def test_a_duration_stays_one_so_that_a_watched_list_moves_on():
+    with click.Context(click.Command("runs")):
+        assert [moment(text, "--since") for text in ("5m", "0s")] == [timedelta(minutes=5), timedelta(0)]
+
+
+def test_a_text_longer_than_any_key_is_not_searched_in_every_spelling(terminal):
+    enqueued(terminal)
+    terminal.inside("runs")  # Imports the command.
+    tracemalloc.start()
+    try:
+        assert terminal.inside("runs", "--key", "x" * 1500).out == "no runs\n"
+        assert tracemalloc.get_traced_memory()[1] < 20_000_000
+    finally:
+        tracemalloc.stop()
 
 
 def test_json_says_when_it_is_only_a_page(terminal):

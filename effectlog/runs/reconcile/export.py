@@ -182,7 +182,7 @@ class Export:
 
 def _plain(text: str) -> str:
     """Text as ids are compared: without case, blanks and dashes, of which exports change or drop some."""
-    if text.isascii():  # In a fifth of the time.
+    if text.isascii():  # Spares most lines the regular expression.
         return text.encode().translate(None, _WITHOUT_ASCII).decode().lower()
     return _WITHOUT.sub("", text).lower()
 
