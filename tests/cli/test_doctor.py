@@ -1,0 +1,182 @@
+"""Danger: runs wait for ever and every tool says that all is well."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import itertools
+import re
+import shlex
+import signal
+import sys
+from types import ModuleType
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import shop_app
+
+from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog.effects import replay
+from effectlog.model import UNREADABLE_HERE
+from effectlog.worker import outcome as stop_reason
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+async def test_a_quiet_store_is_healthy(terminal):
+    assert terminal.inside("migrate").code == 0
+    done = terminal.inside("doctor")
+    assert (done.code, done.err) == (0, "")
+    assert "nothing needs a person" in done.out
+    assert "wal bytes" in done.out
+
+
+async def test_a_task_that_no_live_worker_knows(terminal):
+    async with terminal.log() as log:
+        await log.enqueue(shop_app.greet, {"name": "Ada"})
+        unknown = await log.enqueue(only_here, 1)
+    alone = terminal.inside("doctor", "--json")
+    assert alone.code == 1
+    assert [row["known"] for row in alone.json["pending"]] == [False, False]
+    assert "no worker is alive" in alone.err
+    with terminal.worker("--name", "first") as worker:
+        async with terminal.log() as log:
+            while (await log.list_runs(state="pending", task="shop_app.greet")) or not await _reported(log):
+                pass
+        found = terminal.inside("doctor", "--json")
+        assert found.code == 1
+        (row,) = found.json["pending"]
+        assert (row["task"], row["known"]) == ("only.here", False)
+        assert "only.here, and no live worker knows the task" in found.err
+        (seen,) = found.json["workers"]
+        assert (seen["name"], seen["alive"]) == ("first", True)
+        assert "shop_app.greet" in seen["tasks"]
+        assert "no worker knows" in terminal.inside("runs").out
+        worker.send_signal(signal.SIGKILL)
+        worker.wait()
+    (seen,) = terminal.inside("doctor", "--json").json["workers"]
+    assert (seen["name"], seen["alive"]) == ("first", False)
+    assert unknown.id in terminal.inside("runs", "--state", "pending").out
+
+
+async def _reported(log) -> bool:
+    return bool(await log.run_service.engine.read(log.run_service.engine.store.workers()))
+
+
+async def test_a_run_whose_owner_died_with_nobody_left_to_take_it_over(terminal):
+    begun = terminal.folder / "begun"
+    with terminal.worker() as worker:
+        async with terminal.log() as log:
+            run = await log.enqueue(shop_app.waits, str(begun))
+            while not begun.exists():
+                await run.record()
+        assert terminal.inside("doctor").code == 0
+        worker.send_signal(signal.SIGKILL)
+        worker.wait()
+    found = terminal.inside("doctor", "--json")
+    assert found.code == 1
+    assert found.json["stuck"] == [run.id]
+    assert "lost its owner and no worker is alive" in found.err
+
+
+async def test_a_held_run_is_named_with_its_age(terminal):
+    async with terminal.log() as log, log.worker():
+        run = await log.enqueue(shop_app.sell, "A-1")
+        with pytest.raises(RunHeld):
+            await run.result(timeout=20)
+    found = terminal.inside("doctor")
+    assert found.code == 1
+    assert "1 run held for a decision: 'effectlog doubts' lists what to decide" in found.out
+    assert f"effectlog show {run.id}" in found.out
+    assert "oldest doubt" in found.out
+    named = ("--store", terminal.store)
+    assert f"'effectlog doubts {shlex.join(named)}' lists" in terminal.inside("doctor", *named).out
+
+
+@durable_task(name="only.here")
+def only_here(number: int) -> int:
+    return number
+
+
+# Danger: a recorded result is of a class that no worker imports. The run is tried for ever, and is shown as
+# merely pending.
+
+SOURCE = """
+from dataclasses import dataclass
+
+@dataclass
+class Label:
+    code: str
+"""
+
+
+@pytest.fixture
+def labels() -> Iterator[Any]:
+    """A module that a process of before had imported."""
+    module = sys.modules["labels_of_before"] = ModuleType("labels_of_before")
+    exec(SOURCE, module.__dict__)
+    yield module
+    sys.modules.pop("labels_of_before", None)
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def stored(request, terminal):
+    if request.param == "sqlite":
+        return terminal
+    return dataclasses.replace(terminal, url=request.getfixturevalue("postgres_database"))
+
+
+_made: list[Any] = []
+
+
+@effect(key="label")
+async def label():  # type: ignore[no-untyped-def]  # an annotation would name the class
+    return _made[-1]
+
+
+@durable_task(name="ships", retry=Retry(delay=0.0))
+async def ships() -> str:
+    found = await label()
+    if _made:
+        _made.clear()
+        del sys.modules["labels_of_before"]  # Before anybody can try again.
+        raise ConnectionError("after the label")
+    return str(found.code)
+
+
+@pytest.mark.slow
+@pytest.mark.paced
+async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labels, monkeypatch):
+    monkeypatch.setattr(replay, "_FIRST_PAUSE", 0.1)
+    monkeypatch.setattr(stop_reason, "GIVE_BACK_DELAY", 0.0)
+    _made.append(labels.Label("A-1"))
+    async with EffectLog(stored.store) as log:
+        run = await log.enqueue(ships)
+        async with log.worker(tasks=[ships]):
+            while len((await run.record()).attempts) < 6:
+                await asyncio.sleep(0.005)
+        examined = stored.inside("doctor", "--json")
+        attempts = (await run.record()).attempts
+        begun = [
+            attempt.started_at
+            for attempt in attempts
+            if attempt.error and attempt.error.type == UNREADABLE_HERE
+        ]
+        pauses = [(later - earlier).total_seconds() for earlier, later in itertools.pairwise(begun)]
+        assert pauses[3] > 2 * pauses[1] > 4 * 0.1, pauses
+
+        assert examined.code == 1
+        problem, *_ = (line for line in examined.json["problems"] if "can't go on" in line)
+        assert f"1 pending run can't go on in any worker that tried, such as {run.id} of ships" in problem
+        assert "no class 'labels_of_before:Label' is known" in problem
+        listed = stored.inside("runs").out
+        assert re.search(r"pending +ships .* given back: a stored", listed), listed
+        shown = stored.inside("show", run.id).out
+        assert re.search(r"^ *2-\d+ +released \d+ times", shown, re.MULTILINE), shown
+        assert len(re.findall("released", shown)) == 1
+
+        sys.modules["labels_of_before"] = labels
+        async with log.worker(tasks=[ships]):
+            assert await run.result(20) == "A-1"
+    assert stored.inside("doctor").code == 0

@@ -1,0 +1,138 @@
+"""Danger: a container's settings reach no option, a program has to read tables, and each call waits for
+imports."""
+
+from __future__ import annotations
+
+import json
+import re
+import resource
+import subprocess
+import sys
+
+import click
+import pytest
+import shop_app
+from click.testing import CliRunner
+
+from effectlog import RunHeld
+from effectlog.cli.environment import variable
+from effectlog.cli.main import COMMANDS, command_line
+
+
+def found(name: str) -> click.Command:
+    command = command_line.get_command(click.Context(command_line), name)
+    assert command is not None
+    return command
+
+
+def options(name: str) -> list[click.Option]:
+    return [option for option in found(name).params if isinstance(option, click.Option)]
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_every_option_has_a_variable_that_the_help_names(name: str) -> None:
+    command = found(name)
+    shown = CliRunner().invoke(command_line, [name, "--help"]).output
+    listed = re.sub(r"\s+", "", shown)
+    for option in options(name):
+        by_rule = variable(command.name or "", option)
+        assert option.envvar in {by_rule, by_rule.replace("_WORKER_LOG_", "_LOG_")}
+        assert f"[envvar:{option.envvar}" in listed, option.opts
+
+
+@pytest.mark.parametrize("name", COMMANDS)
+def test_every_command_is_listed_as_it_says_itself_and_has_json(name: str) -> None:
+    help_text = " ".join((found(name).help or "").split())
+    assert COMMANDS[name].split()[:3] == help_text.split()[:3]
+    assert "--json" in {flag for option in options(name) for flag in option.opts}
+
+
+def test_no_two_options_share_a_variable() -> None:
+    names = [option.envvar for name in COMMANDS for option in options(name)]
+    shared = {name for name in names if names.count(name) > 1}
+    assert shared == {"EFFECTLOG_STORE"}
+
+
+def test_a_variable_stands_for_its_option_which_goes_before_it(terminal, monkeypatch) -> None:
+    with terminal.log() as log:
+        runs = [run.id for run in log.sync.enqueue_many(shop_app.greet, [("a",), ("b",)])]
+        log.sync.get_run(runs[0]).cancel()
+    monkeypatch.setenv("EFFECTLOG_RUNS_STATE", "cancelled")
+    monkeypatch.setenv("EFFECTLOG_RUNS_JSON", "1")
+    assert [run["id"] for run in terminal.inside("runs").json] == runs[:1]
+    assert [run["id"] for run in terminal.inside("runs", "--state", "pending").json] == runs[1:]
+    monkeypatch.setenv("EFFECTLOG_RUNS_STATE", "lost")
+    wrong = terminal.inside("runs")
+    assert wrong.code == 2
+    assert "EFFECTLOG_RUNS_STATE" in wrong.err or "--state" in wrong.err
+    monkeypatch.setenv("EFFECTLOG_RUNS_STATE", "")
+    assert len(terminal.inside("runs").json) == 2, "an empty variable is none"
+
+
+async def test_what_a_command_did_can_be_read_by_a_program(terminal) -> None:
+    async with terminal.log() as log, log.worker():
+        held = await log.enqueue(shop_app.sell, "A-1")
+        with pytest.raises(RunHeld):
+            await held.result(timeout=20)
+        waiting = await log.enqueue(shop_app.greet.with_options(delay=600), {"name": "a"})
+    decided = terminal.inside("resolve", held.id[-8:], "charge:A-1", "--applied", "5", "--by", "me", "--json")
+    assert decided.json == {"run": held.id, "effect": "charge:A-1", "applied": True, "state": "pending"}
+    assert terminal.inside("cancel", waiting.id, "--json").json == {"done": [waiting.id], "refused": {}}
+    again = terminal.inside("cancel", waiting.id, "--json")
+    assert (again.code, again.json["done"], list(again.json["refused"])) == (1, [], [waiting.id])
+    retried = terminal.inside("retry", "--state", "cancelled", "--json")
+    assert retried.json == {"done": [waiting.id], "refused": {}}
+    assert terminal.inside("cancel", "--state", "pending", "--json").json["refused"] == {}
+    assert terminal.inside("purge", "--older-than", "0s", "--json").json == {"purged": 2}
+    migrated = terminal.inside("migrate", "--json").json
+    assert migrated == {"store": f"sqlite:///{terminal.store}", "migrated": []}
+    copy = str(terminal.folder / "copy.db")
+    assert terminal.inside("backup", copy, "--json").json == {"file": copy}
+
+
+def test_a_worker_says_in_json_that_it_serves(terminal) -> None:
+    with terminal.worker("--name", "anna", "--json") as process:
+        assert process.stdout is not None
+        line = ""
+        while not line.endswith("}\n"):
+            line += process.stdout.readline()
+        told = json.loads(line)
+    assert (told["worker"], told["store"]) == ("anna", f"sqlite:///{terminal.store}")
+    assert "shop_app.greet" in told["tasks"]
+
+
+def test_a_shell_completes_commands_and_options(terminal) -> None:
+    def complete(*words: str) -> str:
+        given = {"_EFFECTLOG_COMPLETE": "bash_complete", "COMP_WORDS": " ".join(words)}
+        return terminal(env=given | {"COMP_CWORD": str(len(words) - 1)}).out
+
+    found = complete("effectlog", "r").split()
+    assert found == [
+        "plain,runs",
+        "plain,reject",
+        "plain,reconcile",
+        "plain,resolve",
+        "plain,resume",
+        "plain,retry",
+    ]
+    assert "plain,--older-than" in complete("effectlog", "purge", "--o")
+
+
+def test_the_help_loads_nothing_that_it_does_not_need() -> None:
+    script = (
+        "import sys; sys.argv = ['effectlog', '--help']; import effectlog.cli, contextlib\n"
+        "with contextlib.suppress(SystemExit): effectlog.cli.main()\n"
+        "print(' '.join(sys.modules))"
+    )
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    loaded = done.stdout.splitlines()[-1].split()
+    assert "Every day:" in done.stdout
+    assert not {"asyncio", "msgspec", "wrapt", "sqlite3", "logging", "effectlog.log"} & set(loaded)
+
+
+def test_the_help_answers_at_once() -> None:
+    """By the processor: it waits for nothing, so on a machine that does nothing else that is all it takes."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run([sys.executable, "-m", "effectlog", "--help"], check=True, capture_output=True)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    assert after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime < 0.3

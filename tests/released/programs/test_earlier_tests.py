@@ -1,0 +1,106 @@
+"""Danger: today's build breaks a program, and the test that would have said so was changed along with it."""
+
+from __future__ import annotations
+
+import ast
+import re
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+from support.released_builds import ROOT, SECOND, failed_tests, laid_out
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+INTERNAL = re.compile(
+    r"^\s*(from|import) effectlog\.(?!blocking|clients|destinations|errors|telemetry|testing|ui)"
+    r"|\w\._[a-z]|^from effectlog import .*\b(commands|store|rows)\b",
+    re.MULTILINE,
+)
+"""What a test uses that no program may rely on."""
+ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
+"""Folders about the project itself, and those whose programs run in the tests beside this one."""
+DIFFERENT = {
+    "test_gevent_is_noticed_whatever_it_patched": "a log opens where sockets alone are patched",
+    "test_a_hold_effect_in_doubt_holds_the_run_with_one_request": "what is called beside it gets another attempt",
+    "test_a_hold_is_no_error_and_its_resolution_links_to_the_run": "the attempt tells who decided",
+    "test_a_script_that_was_interrupted_in_a_sync_effect_goes_on_at_once": "the first Ctrl-C awaits a request",
+    "test_an_inline_run_is_resumed_by_the_next_call_with_its_key": "a request that its caller leaves goes on",
+    "test_a_store_that_does_not_answer_keeps_nobody_waiting_for_long": "it sets a constant of the inside",
+    "test_every_shown_command_works_as_it_is_pasted": "an example of the answer stands where JSON stood",
+    "test_it_is_refused_where_it_is_written": "@daily is taken",
+    "test_the_next_process_goes_on_in_the_trace_of_the_killed_one": "the killed attempt has a span",
+    "test_the_store_is_asked_once_in_a_while_however_many_ask": "it sets a constant of the inside",
+    "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",
+}
+"""What differs on purpose, and why."""
+REWORDED: dict[str, str] = {}
+"""Pieces of earlier messages, each with today's wording. Messages are no promise."""
+
+
+def is_import(node: ast.stmt) -> bool:
+    if isinstance(node, ast.If):
+        return all(is_import(inner) for inner in [*node.body, *node.orelse])
+    return isinstance(node, ast.Import | ast.ImportFrom)
+
+
+def is_docstring(node: ast.stmt) -> bool:
+    return (
+        isinstance(node, ast.Expr)
+        and isinstance(node.value, ast.Constant)
+        and isinstance(node.value.value, str)
+    )
+
+
+def statements(text: str) -> tuple[dict[str, str], set[str]]:
+    """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports."""
+    module = ast.parse(text)
+    for node in ast.walk(module):
+        if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+            node.body = [inner for inner in node.body if not is_docstring(inner)]
+    tests, others = {}, set()
+    for node in module.body:
+        name = getattr(node, "name", "")
+        if name.startswith(("test_", "Test")):
+            tests[name] = ast.dump(node)
+        elif not is_import(node):
+            others.add(ast.dump(node))
+    return tests, others
+
+
+def changed_tests(text: str, today: list[tuple[dict[str, str], set[str]]]) -> list[str]:
+    """Name the tests of an earlier file that no file of today has unchanged, along with all their helpers."""
+    tests, others = statements(text)
+    kept = {test for tests_now, others_now in today if others <= others_now for test in tests_now.values()}
+    return [name for name, test in tests.items() if test not in kept]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_it_passes_as_it_was(tmp_path: Path) -> None:
+    then = laid_out(SECOND, "tests") / "tests"
+    # Today's helpers go over the earlier ones, because they know the inside.
+    for helpers in (then, ROOT / "tests"):
+        shutil.copytree(
+            helpers,
+            tmp_path / "tests",
+            ignore=shutil.ignore_patterns("test_*.py", "__pycache__"),
+            dirs_exist_ok=True,
+        )
+    shutil.copytree(ROOT / "examples", tmp_path / "examples")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)
+    today = [statements(test.read_text(encoding="utf-8")) for test in (ROOT / "tests").rglob("test_*.py")]
+    changed = []
+    for test in sorted(then.rglob("test_*.py")):
+        name = test.relative_to(then.parent)
+        text = test.read_text(encoding="utf-8")
+        if name.parts[1] in ELSEWHERE or INTERNAL.search(text):
+            continue
+        for old, new in REWORDED.items():
+            text = text.replace(old, new)
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text, encoding="utf-8")
+        changed += [f"{name}::{function}" for function in changed_tests(text, today)]
+    failed = failed_tests(tmp_path, ["-n2", f"--basetemp={tmp_path}/base", *changed])
+    assert {name.rpartition("::")[2].partition("[")[0] for name in failed} == set(DIFFERENT)

@@ -1,0 +1,111 @@
+"""Danger: today's build stores something that 6eef58e misreads, and who takes the new one back is stuck.
+
+What 6eef58e can't read keeps it out of a store once it is used, and so can't be among what is stored here.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from typing import TYPE_CHECKING
+
+import pytest
+from support.released_builds import ROOT, SECOND, environment_of
+from support.released_stores import FOLDER, differences, expected
+
+from effectlog import EffectLog
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+READ = """
+import json, sys
+from compat_app import SECRET
+from effectlog import EffectLog
+from support.released_stores import contents
+with EffectLog(sys.argv[1], fingerprint_secret=SECRET) as log:
+    print(json.dumps(contents(log.sync)))
+"""
+
+
+@pytest.mark.slow
+def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> None:
+    for program in ("compat_app.py", "fill_store.py"):
+        shutil.copy(FOLDER / program, tmp_path)
+
+    def run(*program: str, environment: dict[str, str], **variables: str) -> str:
+        path = f"{environment.get('PYTHONPATH', '')}:{ROOT / 'tests'}"
+        variables |= {"PYTHONPATH": path, "COMPAT_LEDGER": str(tmp_path / "ledger.jsonl")}
+        command, env = [sys.executable, *program], environment | variables
+        return subprocess.run(
+            command, cwd=tmp_path, env=env, check=True, stdout=subprocess.PIPE, text=True
+        ).stdout
+
+    run("fill_store.py", not_yet_made, "expected.json.gz", environment=dict(os.environ), COMPAT_MAKING="1")
+    found = json.loads(run("-c", READ, not_yet_made, environment=environment_of(SECOND)))
+    assert differences(expected(tmp_path), found) == {}
+
+
+# Danger: today's build takes a wrong answer back, and 6eef58e, after a deploy that was taken back, sends
+# the payment again or can't take the right answer.
+
+SHOP = """
+import sys
+from pathlib import Path
+from effectlog import EffectLog, Retry, durable_task, effect
+
+@effect(key="pay", in_doubt="resend")
+def pay() -> str:
+    with Path("sent").open("a") as sent:
+        sent.write("x")
+    raise ConnectionError("no answer")
+
+@durable_task(name="order", retry=Retry(max_attempts=1))
+def order() -> str:
+    return pay()
+
+if __name__ == "__main__":
+    with EffectLog("shop.db") as log:
+        try:
+            print(log.sync.run(order.with_options(idempotency_key="a")))
+        except Exception as error:
+            print(type(error).__name__)
+"""
+
+
+@pytest.mark.slow
+async def test_the_earlier_build_holds_it_and_takes_the_right_answer(tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(SHOP)
+
+    def run(*program: str, earlier: bool = False) -> str:
+        done = subprocess.run(
+            [sys.executable, *program],
+            cwd=tmp_path,
+            env=environment_of(SECOND) if earlier else dict(os.environ),
+            check=True,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        return done.stdout.strip()
+
+    def command(*words: str, earlier: bool = False) -> str:
+        return run("-m", "effectlog", *words, "--store", "shop.db", earlier=earlier)
+
+    assert run("shop.py") == "RunFailed"
+    async with EffectLog(str(tmp_path / "shop.db")) as log:
+        (failed,) = await log.list_runs()
+    command("resolve", failed.id, "pay", "--applied", "4711", "--by", "ops")
+    command("retry", failed.id)
+    assert run("shop.py") == "RunHeld"
+
+    # Whatever its declaration says: somebody has said that it happened.
+    command("cancel", failed.id, earlier=True)
+    command("retry", failed.id, earlier=True)
+    assert run("shop.py", earlier=True) == "RunHeld"
+    assert "IN DOUBT  pay" in command("doubts", earlier=True)
+    command("resolve", failed.id, "pay", "--applied", '"ch_1"', "--by", "ann", earlier=True)
+    assert run("shop.py", earlier=True) == "ch_1"
+    assert (tmp_path / "sent").read_text() == "x"
