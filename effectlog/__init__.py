@@ -1,7 +1,7 @@
 """Durable tasks and journaled side effects for ordinary Python functions.
 
-All but errors and records is loaded when it is first asked for: a module that only declares effects and tasks
-does without what executes them, and the command line answers at once.
+All public names except errors and records are imported lazily. A module that only declares effects and tasks
+therefore does not load the worker code, and the CLI starts quickly.
 """
 
 import sys
@@ -103,7 +103,7 @@ _LATER = {
     "sleep": "decorators.waits",
     "sleep_until": "decorators.waits",
 }
-"""Names that are loaded when they are asked for, and where they are written."""
+"""Maps each lazily imported name to the module that defines it."""
 
 __all__ = [
     "ActionRefused",
@@ -180,7 +180,7 @@ __all__ = [
     "sleep_until",
 ]
 
-# Tracebacks, stored errors and stored values name what users import, and not the file in which it is written.
+# Make tracebacks, stored errors and stored values show the public import path, not the defining module.
 for _name in __all__:
     _public = globals().get(_name)
     if isinstance(_public, type) and _public.__module__ in {"effectlog.errors", "effectlog.model"}:
@@ -195,7 +195,7 @@ def __getattr__(name: str) -> Any:
         value = globals()[name] = getattr(import_module(f"{__name__}.{_LATER[name]}"), name)
         return value
     if not name.startswith("_"):
-        # ``effectlog.retry.Retry``: the first build loaded its modules with the package.
+        # Keep ``effectlog.retry.Retry`` working: the first build imported its submodules eagerly.
         with suppress(ModuleNotFoundError):
             return import_module(f"{__name__}.{name}")
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,4 +1,4 @@
-"""``python -m effectlog``: the command line."""
+"""Runs the CLI for ``python -m effectlog``."""
 
 from effectlog.cli import main
 

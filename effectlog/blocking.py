@@ -1,10 +1,10 @@
-"""Waits for tasks without ``async``: ``from effectlog import blocking``, then ``blocking.sleep(...)``."""
+"""Provides blocking versions of ``sleep``, ``sleep_until`` and ``join`` for sync tasks."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.waits import sleep_blocking as sleep
 from effectlog.decorators.waits import sleep_until_blocking as sleep_until
 from effectlog.errors import EffectLogError
@@ -20,14 +20,14 @@ __all__ = ["join", "sleep", "sleep_until"]
 
 
 def join(runs: Iterable[SyncRun[R]]) -> list[R]:
-    """As ``effectlog.join``, for the runs that ``log.sync`` returns."""
-    # A module that only declares tasks does without what executes them.
+    """Blocking version of ``effectlog.join``, for the runs that ``log.sync`` returns."""
+    # Imported lazily, so that a module that only declares tasks does not load the worker code.
     from effectlog.runs.join import all_of, first_error_or_all, results_in_attempt  # noqa: PLC0415
     from effectlog.sync import SyncRun  # noqa: PLC0415
 
     wanted = all_of(SyncRun, runs, "blocking.join")
-    if here_attempt() is not None:
-        return results_in_attempt("blocking.join()", [run._run for run in wanted])  # noqa: SLF001 - its own twin
+    if attempt_or_none() is not None:
+        return results_in_attempt("blocking.join()", [run._run for run in wanted])  # noqa: SLF001 - our class
     return first_error_or_all(map(_result_or_error, wanted))
 
 

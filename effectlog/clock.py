@@ -1,8 +1,8 @@
-"""The three clocks, as one object that tests can replace.
+"""Provides the wall, monotonic and boot clocks as one object that tests can replace.
 
-``wall`` is for people and due times. ``monotonic`` decides leases on one machine: nobody can step
-it, and ``identity`` names the machine's boot and time namespace, so that two readings are compared
-only where they mean the same. ``boot`` also runs while the machine sleeps, for the send horizon.
+``wall`` is used for display and due times. ``monotonic`` cannot jump, so it times leases on one machine. Two
+monotonic readings are comparable only if their clocks have the same ``identity``. ``boot`` keeps counting
+while the machine sleeps, so it measures how long a request may still be resent.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 Duration = float | timedelta
-"""What callers write for a length of time: a number of seconds, or a timedelta."""
+"""A length of time, given as a number of seconds or as a timedelta."""
 
 
 def in_seconds(duration: Duration) -> float:
@@ -31,40 +31,40 @@ def as_timedelta(duration: Duration) -> timedelta:
 
 
 class Clock(Protocol):
-    """What effectlog asks of time, in seconds."""
+    """The clocks that effectlog reads. All values are in seconds."""
 
     @property
     def identity(self) -> str:
-        """Names the machine's boot and time namespace."""
+        """An identifier of the machine's current boot and time namespace."""
         ...
 
     def wall(self) -> float:
-        """Seconds since the epoch; may be stepped."""
+        """Return the seconds since the epoch. The value jumps when the system time is changed."""
         ...
 
     def monotonic(self) -> float:
-        """Seconds that never step, shared by all processes of the machine."""
+        """Read a clock that never jumps and is shared by all processes on the machine."""
         ...
 
     def boot(self) -> float:
-        """As ``monotonic``, and counting the time asleep where the platform can tell."""
+        """Read a monotonic clock that includes system sleep, if the platform has such a clock."""
         ...
 
 
 @runtime_checkable
 class TellsOfMoves(Protocol):
-    """A clock that somebody moves, as tests do: what became due by that has to be looked at."""
+    """A test clock that notifies listeners when it is moved, so that they can check for work that is due."""
 
     def on_move(self, listener: Callable[[], None], /) -> None:
-        """Call ``listener`` whenever the clock was moved, on any thread."""
+        """Register ``listener`` to be called each time the clock is moved. It may run on any thread."""
         ...
 
 
 class SystemClock:
-    """The machine's own clocks.
+    """The operating system's clocks.
 
-    Where the machine can't name its boot, nobody could tell one monotonic reading from another's, so
-    leases are then in the wall clock: a step of it ends leases early, or keeps those of the dead.
+    Without a boot id, monotonic readings from different boots can't be distinguished, so leases use the wall
+    clock. A clock jump then expires leases early, or prolongs the leases of dead workers.
     """
 
     @property
@@ -88,10 +88,10 @@ WALL_CLOCK = "wall clock"
 
 @cache
 def _boot() -> str | None:
-    """What names this boot of the machine, where the platform has such a name."""
+    """Return an identifier of the machine's current boot, or None if the platform has none."""
     with contextlib.suppress(OSError, ValueError):
         if sys.platform == "win32":
-            import winreg  # noqa: PLC0415 - exists there alone
+            import winreg  # noqa: PLC0415 - Windows only
 
             where = r"SYSTEM\CurrentControlSet\Control\Session Manager\Memory Management\PrefetchParameters"
             with winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, where) as key:
@@ -104,12 +104,12 @@ def _boot() -> str | None:
 
 
 def _boot_session() -> str | None:
-    """What macOS calls this boot."""
-    import subprocess  # noqa: PLC0415 - of all systems that one alone has to be asked by a program
+    """Return the boot session UUID on macOS."""
+    import subprocess  # noqa: PLC0415 - only macOS needs a subprocess to read the boot id
 
     asked = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
     with contextlib.suppress(subprocess.SubprocessError):
-        answer = subprocess.check_output(asked, text=True, timeout=5)  # noqa: S603 - fixed words
+        answer = subprocess.check_output(asked, text=True, timeout=5)  # noqa: S603 - constant arguments
         return answer.strip() or None
     return None
 
@@ -122,8 +122,8 @@ def _time_namespace() -> str:
 
 
 def utc(seconds: float) -> datetime:
-    """A stored time as people read it; one beyond all calendars is shown as the calendar's end."""
-    # In this order, because a damaged row can hold NaN, which is later than all times to PostgreSQL too.
+    """Convert a stored timestamp to a UTC datetime, clamped to the range that ``datetime`` supports."""
+    # The argument order maps NaN (from a damaged row) to the latest time, which is how PostgreSQL sorts NaN.
     return datetime.fromtimestamp(min(_LAST, max(seconds, _FIRST)), UTC)
 
 

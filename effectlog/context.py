@@ -1,6 +1,6 @@
-"""Where the running code is: in which attempt, and in which request of which effect.
+"""Tracks which attempt and which effect request the running code belongs to.
 
-Holds the one context variable and the public questions about it. It must not decide anything.
+The context variable and its accessors only report state. They must not make decisions.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ R = TypeVar("R")
 
 
 class RunningAttempt(Protocol):
-    """What code that runs inside an attempt may ask of it. The attempt itself is built further up."""
+    """The interface of an attempt for the code that runs inside it. A higher layer implements it."""
 
     run: StoredRun
     fence: Fence
     chain: Chain
-    """The attempt's writes: what it makes must not overtake them."""
+    """The attempt's ordered writes. A run that the attempt creates must not be committed before them."""
     lease_until: float
     view: CurrentAttempt
     runtime: Any
-    """What its log has handed down; typed further up."""
+    """The ``Runtime`` of the attempt's log. Typed as ``Any`` because a higher layer defines the class."""
 
     @property
     def waits(self) -> BoundCalls: ...
@@ -49,26 +49,26 @@ class RunningAttempt(Protocol):
 
     @property
     def trace(self) -> str | None:
-        """The attempt's own span as stored text, for the runs that it makes."""
+        """The attempt's serialized span context, which is stored with the runs that the attempt creates."""
         ...
 
     def check_way(self) -> None:
-        """Raise the control signal that fits if the body may start nothing any more."""
+        """Raise the matching ``EffectLogControl`` exception if the task body may no longer start work."""
         ...
 
     def call_effect(self, call: Any) -> Any:
-        """Make one effect call or wait: the result of a sync one, the coroutine of an async one."""
+        """Execute an effect call or a wait. Return its result if it is sync, or a coroutine if async."""
         ...
 
 
 class BoundCalls(Protocol):
-    """Counts the calls of bound functions that are under way: a run is not parked over one."""
+    """Counts active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
 
     bound_calls: int
 
 
 class Request(Struct):
-    """One request of an effect that is being executed, in an attempt or outside of any."""
+    """An effect request that is being executed, inside or outside an attempt."""
 
     attempt: RunningAttempt | None
     key: str = ""
@@ -76,21 +76,21 @@ class Request(Struct):
     first_request: RequestClock | None = None
     _operation_id: str | None = None
     operation_id_read: bool = False
-    """Somebody asked for the operation id, so it can travel with the request."""
+    """Whether the operation id was read, and so may have been sent with the request."""
     transaction: Any = None
-    """The connection in an open transaction, while the function of a transactional effect runs."""
+    """The connection that holds the open transaction while a transactional effect runs."""
     spec: Any = None
-    """The effect's declaration, inside an attempt; typed further up."""
+    """The ``EffectSpec``, set only inside an attempt. Typed as ``Any`` because a higher layer defines it."""
     sends_once: bool = True
-    """Clients refuse a second request under its key; a look-up may ask as often as it likes."""
+    """Whether clients refuse a second request with this operation id. A look-up may send many requests."""
     first_sent: Any = None
-    """What the key was sent with, as the clients note it."""
+    """The client's record of the first request that it sent with this operation id."""
     stamped: tuple[str, bytes] | None = None
-    """The mail that has its ``Message-ID``."""
+    """Identifies the email that was given this operation's ``Message-ID``."""
     status: int | None = None
-    """What the destination answered last, where a client notes it."""
+    """The status of the destination's latest response, if a client recorded it."""
     refused: EffectConflict | None = None
-    """A second request under its key was refused."""
+    """The error with which a client refused a second request with this operation id."""
 
     @property
     def first_request_at(self) -> datetime | None:
@@ -99,38 +99,38 @@ class Request(Struct):
 
     @property
     def operation_id(self) -> str:
-        """The stable id inside an attempt; outside of any, one fresh id for the whole call."""
+        """The operation id. Inside an attempt it is stable; outside, each call gets one new UUID."""
         self.operation_id_read = True
         if self._operation_id is None:
             self._operation_id = str(uuid.uuid4())
         return self._operation_id
 
     def is_own_key(self, key: object) -> bool:
-        """Whether a client sends the operation id, and no key of the caller's own."""
+        """Whether ``key`` is this request's operation id rather than a key that the caller chose."""
         return self._operation_id is not None and key == self._operation_id
 
 
 @dataclass(frozen=True, slots=True)
 class CurrentAttempt:
-    """What running code may know of its attempt."""
+    """Information about the current attempt, for task and effect code."""
 
     run_id: str
     number: int
     task: str
     worker: str
     deadline: datetime | None
-    """When the task's ``timeout`` ends it, in UTC; later if the process is paused. None without one."""
+    """When the attempt times out, in UTC; None without a ``timeout``. Suspending the process delays it."""
 
     def bind(self, function: Callable[P, R]) -> Callable[P, R]:
-        """Make ``function`` run in this attempt wherever it is called, such as in your own thread pool.
+        """Wrap ``function`` so that it runs in this attempt on any thread, such as in your own thread pool.
 
         Every call runs in a fresh copy of the context that ``bind`` was called in.
         """
         context = contextvars.copy_context()
-        attempt = here_attempt()
+        attempt = attempt_or_none()
 
         def bound(*args: P.args, **kwargs: P.kwargs) -> R:
-            with _under_way(attempt):
+            with _counted_call(attempt):
                 return context.copy().run(function, *args, **kwargs)
 
         return bound
@@ -140,8 +140,8 @@ _counting = threading.Lock()
 
 
 @contextlib.contextmanager
-def _under_way(attempt: RunningAttempt | None) -> Iterator[None]:
-    """Count a bound call, which may begin on any thread."""
+def _counted_call(attempt: RunningAttempt | None) -> Iterator[None]:
+    """Count a call of a bound function as active during the block. Safe to use on any thread."""
     if attempt is None:
         yield
         return
@@ -157,61 +157,61 @@ def _under_way(attempt: RunningAttempt | None) -> Iterator[None]:
 place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.ContextVar(
     "effectlog_place", default=None
 )
-"""The attempt (in a task's body), the request (in an effect's function), or nothing."""
+"""The current attempt (in a task body), the current request (in an effect function), or None."""
 running_attempts = 0
-"""How many attempts this process is executing: an effect called outside of them all may be a mistake."""
+"""The number of attempts running in this process. Used to warn about effects called outside them."""
 
 
 def operation_id() -> str:
-    """The id of the operation being requested: send it as the destination's idempotency key.
+    """Return the current operation's id. Send it to the destination as the idempotency key.
 
-    Stable: the same in every attempt, on every worker, after every crash. In an effect that is
-    called outside any attempt it is a fresh UUID for each call. Raises NotInAttempt elsewhere.
+    The id is the same in every attempt, on every worker and after every crash. An effect that is called
+    outside any attempt gets a new UUID for each call. Raises NotInAttempt outside an effect.
     """
     here = place.get()
     if isinstance(here, Request):
         return here.operation_id
     raise NotInAttempt(
-        "operation_id() belongs to an effect: call it inside a function decorated with @effect, "
-        "and in a thread of your own pass that function through current_attempt().bind(...)"
+        "operation_id() was called outside an effect: call it inside a function decorated with @effect. In "
+        "a thread of your own, wrap that function with current_attempt().bind(...)"
     )
 
 
 def current_request() -> Request | None:
-    """The request being executed, for clients that carry its key; None outside an effect."""
+    """Return the current request, so that a client can send its operation id; None outside an effect."""
     here = place.get()
     return here if isinstance(here, Request) else None
 
 
 def current_transaction() -> Any:
-    """The connection, in an open transaction on the store's database, that a transactional effect writes on.
+    """Return the connection that a transactional effect uses to write to the store's database.
 
-    What is written on it commits together with the effect's completed record, or not at all; it is committed
-    when the function returns, and rolled back when it raises. An ``asyncpg.Connection`` on PostgreSQL, a
-    ``sqlite3.Connection`` on SQLite. Raises NotInAttempt outside such an effect, and where one is called
-    outside any attempt.
+    The connection has an open transaction, so your writes commit atomically with the effect's completed
+    record. The transaction commits when the function returns and rolls back when the function raises. The
+    connection is an ``asyncpg.Connection`` on PostgreSQL and a ``sqlite3.Connection`` on SQLite. Raises
+    NotInAttempt outside a transactional effect, or if the effect was called outside any attempt.
     """
     here = place.get()
     if isinstance(here, Request) and here.transaction is not None:
         return here.transaction
     raise NotInAttempt(
-        "current_transaction() belongs to an effect declared with @effect(..., transactional=True) that a "
-        "worker or log.run(...) executes; elsewhere open a connection of your own"
+        "current_transaction() works only in an effect declared with @effect(..., transactional=True) that "
+        "a worker or log.run(...) executes; elsewhere open a connection of your own"
     )
 
 
-def here_attempt() -> RunningAttempt | None:
-    """The attempt that the running code belongs to, directly or through an effect."""
+def attempt_or_none() -> RunningAttempt | None:
+    """Return the attempt that is executing the current task body or effect, or None."""
     here = place.get()
     return here.attempt if isinstance(here, Request) else here
 
 
 def current_attempt() -> CurrentAttempt:
-    """The attempt that the running code belongs to; works in tasks, effects and their ``to_thread`` threads.
+    """Return the current attempt. Works in tasks, in effects and in threads they start with ``to_thread``.
 
-    Raises NotInAttempt elsewhere.
+    Raises NotInAttempt outside an attempt.
     """
-    attempt = here_attempt()
+    attempt = attempt_or_none()
     if attempt is None:
         raise NotInAttempt(
             "current_attempt() was called outside any attempt: call it inside a task that a worker or "

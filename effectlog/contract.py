@@ -1,11 +1,10 @@
-"""What an outside system promises about a request that reaches it twice.
+"""Describes how an external system handles a request that it receives twice.
 
-Holds ``Destination`` (the contract, as data), ``Verdict`` (what an error says about the request
-that raised it) and ``FOREVER``. It must not talk to anything or know how an effect is executed;
-the built-in contracts are in ``effectlog.destinations``.
+A ``Destination`` is only data: it must not do I/O or depend on how effects are executed. The built-in
+contracts are in ``effectlog.destinations``.
 
-Invariant: what the contract doesn't know makes it more careful, never less. An unknown retention
-allows no automatic resend after one hour, and an error without a rule is ``Verdict.UNKNOWN``.
+Invariant: missing information always makes a contract more cautious. If the key retention is unknown,
+automatic resends stop after one hour. An error that matches no rule is classified as ``Verdict.UNKNOWN``.
 """
 
 from __future__ import annotations
@@ -35,66 +34,65 @@ FOREVER: Final = timedelta.max
 """The ``retention`` of a destination that never forgets a key."""
 
 CAUTIOUS_HORIZON: Final = timedelta(hours=1)
-"""How long after the first request effectlog resends by itself where the retention is unknown."""
+"""How long after the first request effectlog may resend automatically if the key retention is unknown."""
 
 EXAMPLE_OPERATION_ID: Final = "7d444840-9dc0-51d1-b245-5ffdce74fad2"
-"""Has the shape of every operation id: a name-based UUID, 36 lower-case characters."""
+"""A sample in the format of every operation id: a name-based UUID of 36 lower-case characters."""
 
 _LARGEST_MARGIN: Final = timedelta(hours=1)
-_FROM_RETENTION: Final = timedelta(days=-1)  # stands for "derive it"; no real margin is negative
-_AS_LATE: Final = -1  # stands for "derive it" as well
+_FROM_RETENTION: Final = timedelta(days=-1)  # Sentinel: derive the margin. No real margin is negative.
+_AS_LATE: Final = -1  # Sentinel: derive the burst from the rate.
 _DURATIONS: Final = ("retention", "margin", "settle", "in_flight_wait")
 
 
 class Verdict(Enum):
-    """What an error says about the one request that raised it, and about no earlier request."""
+    """The meaning of an error for the request that raised it. A verdict does not cover earlier requests."""
 
     APPLIED = "applied"
-    """The destination has the operation: this error is its way to say so."""
+    """The error proves that the destination has applied the operation."""
     NOT_APPLIED = "not_applied"
-    """This request did nothing."""
+    """The destination did not apply this request."""
     IN_FLIGHT = "in_flight"
-    """Another request with the same key is being executed: wait, then ask again with that key."""
+    """The destination is still processing another request with this key. Retry later with the same key."""
     UNKNOWN = "unknown"
-    """The error does not tell."""
+    """The error does not show whether the request was applied."""
     KEY_MISUSED = "key_misused"
-    """The key was used before with other parameters: asking again can't help."""
+    """The key was already used with different parameters, so a retry can't succeed."""
 
 
 Classifier = Callable[[BaseException], Verdict]
 
 
-def says_nothing(error: BaseException) -> Verdict:  # noqa: ARG001 - the shape of a classifier
-    """Classifier of a contract that has no rules: every error is ``UNKNOWN``."""
+def says_nothing(error: BaseException) -> Verdict:  # noqa: ARG001 - signature of a classifier
+    """Classify every error as ``UNKNOWN``. This is the default for a contract without rules."""
     return Verdict.UNKNOWN
 
 
-def means_all(error: BaseException) -> bool:  # noqa: ARG001 - the shape of ``concerns_all``
-    """Answer ``True``: who asks for a pause means all requests."""
+def means_all(error: BaseException) -> bool:  # noqa: ARG001 - signature of ``concerns_all``
+    """Return ``True``: by default, a pause that the destination requests applies to all requests."""
     return True
 
 
-def names_nothing(error: BaseException) -> Any:  # noqa: ARG001 - the shape of ``existing``
-    """Answer ``None``: the error does not name the thing that exists already."""
+def names_nothing(error: BaseException) -> Any:  # noqa: ARG001 - signature of ``existing``
+    """Return ``None``: by default, an error does not identify the object that already exists."""
     return None
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Rate:
-    """What a destination takes: ``count`` requests in ``per``, and up to ``burst`` of them at once.
+    """A destination's rate limit: ``count`` requests per period, with up to ``burst`` sent at once.
 
-    In no ``per`` are there more than ``count + burst``: ``Rate(90, timedelta(seconds=1), burst=10)`` never
-    makes more than 100 in a second.
+    No period of length ``per`` contains more than ``count + burst`` requests. For example, ``Rate(90,
+    timedelta(seconds=1), burst=10)`` never allows more than 100 requests in a second.
 
     Args:
-        count: requests.
-        per: seconds, or a timedelta.
-        burst: how many may go at once after a rest; by default what a tenth of a second takes, or 1.
-        name: names the limit where several contracts share one; else each contract and account has its own.
+        count: the number of requests per period.
+        per: the period, in seconds or as a timedelta.
+        burst: how many requests may start at once after idle time. Default: 0.1 seconds' worth, at least 1.
+        name: lets several contracts share one rate limit. By default each contract and account has its own.
 
     Raises:
-        ConfigurationError: a value can't work.
-
+        ConfigurationError: a value is invalid.
     """
 
     count: int
@@ -103,7 +101,7 @@ class Rate:
     burst: int = _AS_LATE
     name: str | None = None
 
-    if TYPE_CHECKING:  # A duration is given either way, and kept as timedelta.
+    if TYPE_CHECKING:  # ``per`` accepts seconds or a timedelta, and is stored as a timedelta.
 
         def __init__(
             self, count: int, per: Duration, *, burst: int = ..., name: str | None = None
@@ -120,59 +118,59 @@ class Rate:
 
     @property
     def interval(self) -> float:
-        """Seconds between two requests at an even pace."""
+        """The seconds between two evenly spaced requests."""
         return self.per.total_seconds() / self.count
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class Destination:
-    """The contract of one outside system, or of one group of its endpoints.
+    """The idempotency contract of an external system, or of one group of its endpoints.
 
-    Pass it as ``@effect(..., destination=...)``. Every value but ``name`` has a default; durations
-    are given in seconds or as ``timedelta``, and kept as such. Change single values of a built-in contract
-    with ``replace``::
+    Pass the contract as ``@effect(..., destination=...)``. Only ``name`` is required. Durations accept
+    seconds or a ``timedelta``, and are stored as ``timedelta``. Use ``replace`` to adjust a built-in
+    contract::
 
         SQUARE.replace(retention=timedelta(hours=24))
 
     Args:
-        name: names the endpoint group, as in ``"paypal/orders-v2"``.
-        key_field: header, body field, argument or directive that carries the operation id.
-        max_key_length: the longest key the destination takes, in characters.
-        key_pattern: regular expression that a whole key must match.
-        retention: how long the destination remembers a key, counted from the *first* request. ``None``
-            means not known: effectlog then resends by itself for one hour only, because a key that was
-            forgotten makes a second effect in silence. ``FOREVER`` means the key is never forgotten.
-        margin: taken off the retention, for clocks that differ and for the time a request travels.
-            Default: a tenth of the retention, one hour at most.
-        settle: how long an earlier request may still need to show at the destination: a resend after a
-            takeover waits this long, and a look-up's miss counts only after it.
-        failure_rule: what a definite failure does to the key. ``"replayed"``: the failure is stored and
-            comes back; ``"forgotten"``: the next request with this key is executed;
-            ``"new_key"``: the destination asks for another key. An effect takes one only where the error
-            carries the destination's answer: after a 5xx, or without an answer, the key stays the same.
-        after_5xx: what an answer 5xx leaves. ``"resend"``: the same key may be sent again; ``"unknown"``: the
-            operation may have happened, and the key is not kept, so a resend may be a second effect. Then a
-            look-up answers, or the effect is held.
-        on_repeat: what a second request with the same key yields after a success. ``"replays"``: the first
-            response; ``"returns_current"``: the thing as it is now; ``"rejects"``: an error that proves it
-            exists; ``"drops"``: an ordinary success and nothing else; ``"ignores"``: a second effect.
-        source: address of the documentation the values were read from.
-        checked_on: the day (or month, ``"2026-11"``) on which they were read.
-        key_in: where ``key_field`` is.
-        in_flight_wait: the first wait after an in-flight answer.
-        account: label of the account, mode and region whose keys these are, as in ``"live/eu"``. Keys of one
-            account mean nothing to another, so a resend under another label is refused.
-        look_up: in words, how a person or a look-up function finds the operation; ``None`` where nothing is
-            known to find it by.
-        classify: tells what an error means. Not stored.
-        existing: given an error judged ``APPLIED``, the id of the thing that exists, or ``None``. Not stored.
-        rate: how many requests it takes; all workers together keep to that. Not stored.
-        concerns_all: given an answer that asks for a pause, whether that is about all requests of the
-            account, and not about one object: only that call waits then. Not stored.
+        name: the name of the endpoint group, such as ``"paypal/orders-v2"``.
+        key_field: the header, body field, argument or directive that carries the operation id.
+        max_key_length: the longest key that the destination accepts, in characters.
+        key_pattern: a regular expression that the whole key must match.
+        retention: how long the destination remembers a key, counted from the *first* request. If the
+            retention is ``None`` (unknown), effectlog resends automatically for only one hour, because
+            resending a forgotten key silently duplicates the effect. ``FOREVER`` means keys never expire.
+        margin: time subtracted from the retention to allow for clock skew and network delay. The default is a
+            tenth of the retention, but at most one hour.
+        settle: how long an earlier request may take to become visible at the destination. A resend after a
+            takeover waits this long. A look-up that finds nothing is trusted only after this time.
+        failure_rule: how the destination treats a key after a definite failure. ``"replayed"``: it returns
+            the stored failure again; ``"forgotten"``: it executes the next request with this key;
+            ``"new_key"``: it requires a new key. An effect gets a new key only if the error carries the
+            destination's response. After a 5xx, or without a response, the key stays the same.
+        after_5xx: whether a resend is safe after a 5xx response. ``"resend"``: the same key may be sent
+            again; ``"unknown"``: the destination may have applied the operation without keeping the key, so a
+            resend may duplicate it. With ``"unknown"``, a look-up decides the outcome or the effect is held.
+        on_repeat: how the destination responds when a successful request is repeated with the same key.
+            ``"replays"``: with the first response; ``"returns_current"``: with the object's current state;
+            ``"rejects"``: with an error that proves the object exists; ``"drops"``: with an ordinary success,
+            doing nothing; ``"ignores"``: by applying the operation again.
+        source: the URL of the documentation that these values come from.
+        checked_on: the day (or month, ``"2026-11"``) on which that documentation was read.
+        key_in: the part of the request that contains ``key_field``.
+        in_flight_wait: the first retry delay after the destination reports that the key is still in flight.
+        account: a label for the account, mode and region, such as ``"live/eu"``. Accounts do not share
+            idempotency keys, so effectlog refuses to resend under a different label.
+        look_up: instructions for finding the operation at the destination, by hand or in a look-up function;
+            ``None`` if no way is known.
+        classify: a function that returns the ``Verdict`` for an error. Not stored.
+        existing: returns the existing object's id, or ``None``, from an ``APPLIED`` error. Not stored.
+        rate: the destination's rate limit, enforced across all workers. Not stored.
+        concerns_all: returns whether a pause that an error requests applies to the whole account. If the
+            pause concerns only one object, only the failed call is delayed. Not stored.
 
     Raises:
-        ConfigurationError: a value can't work; the message names the contract and the field.
-
+        ConfigurationError: a value is invalid. The message names the contract and the field.
     """
 
     name: str
@@ -201,7 +199,7 @@ class Destination:
         default=means_all, compare=False, repr=False
     )
 
-    if TYPE_CHECKING:  # Durations are given either way, and kept as timedelta.
+    if TYPE_CHECKING:  # Durations accept seconds or a timedelta, and are stored as a timedelta.
 
         def __init__(
             self,
@@ -248,13 +246,13 @@ class Destination:
 
     @property
     def limit_name(self) -> str:
-        """Names the limit that its requests count for: that of its account, unless ``rate`` names one."""
+        """The name of the rate limit: ``rate.name`` if set, otherwise the contract's name and account."""
         if self.rate is not None and self.rate.name is not None:
             return self.rate.name
         return self.name if self.account is None else f"{self.name} ({self.account})"
 
     def replace(self, **changes: Any) -> Destination:
-        """A copy with these fields changed; a margin that was derived follows a new retention."""
+        """Return a copy with the given fields changed. A default margin is recomputed from the retention."""
         unknown = changes.keys() - {field.name for field in dataclasses.fields(self)}
         if unknown:
             raise ConfigurationError(
@@ -267,18 +265,16 @@ class Destination:
         return dataclasses.replace(self, **changes)
 
     def check_operation_id(self, operation_id: str = EXAMPLE_OPERATION_ID) -> None:
-        """Check that the destination can take this key; without an argument, any of effectlog's own.
+        """Check that the destination accepts ``operation_id`` (by default, a sample id) as a key.
 
-        Raises:
-            ConfigurationError: it is too long, or has characters that the contract forbids.
-
+        Raises ConfigurationError if the id is too long or contains characters that the contract forbids.
         """
         if self.max_key_length is not None and len(operation_id) > self.max_key_length:
             raise _refused(
                 self,
                 "max_key_length",
-                f"allows {self.max_key_length} characters, and an operation id such as {operation_id!r} "
-                f"has {len(operation_id)}: send a shorter value of your own and declare no key here",
+                f"allows {self.max_key_length} characters, but an operation id such as {operation_id!r} has "
+                f"{len(operation_id)}: send a shorter value of your own and declare no key here",
             )
         if self.key_pattern is not None and not re.fullmatch(self.key_pattern, operation_id):
             raise _refused(
@@ -289,10 +285,10 @@ class Destination:
             )
 
     def send_horizon(self) -> timedelta | None:
-        """How long after the first request the same key may be sent again; ``None``: for ever.
+        """Return how long after the first request the same key may be resent, or ``None`` for no limit.
 
-        Past it the destination may have forgotten the key, and a resend would be a second effect. A
-        destination that ignores keys has none to forget: there the declared policy alone decides.
+        After that time the destination may have forgotten the key, so a resend could duplicate the effect. If
+        the destination ignores keys, there is no time limit and only the ``in_doubt`` policy applies.
         """
         if not self.deduplicates or self.retention == FOREVER:
             return None
@@ -301,11 +297,11 @@ class Destination:
         return self.retention - self.margin
 
     def shares_keys_with(self, other: Destination) -> bool:
-        """Whether a key sent under the other contract is known to this destination as well."""
+        """Whether this destination also recognises keys that were sent under the ``other`` contract."""
         return (self.name, self.account) == (other.name, other.account)
 
     def to_json(self) -> dict[str, Any]:
-        """The data of the contract as JSON values; durations in seconds, ``FOREVER`` as ``"forever"``."""
+        """Return the contract as JSON values, with durations in seconds and ``FOREVER`` as ``"forever"``."""
         data = {name: getattr(self, name) for name in _STORED}
         for name in _DURATIONS:
             data[name] = _seconds(data[name])
@@ -315,11 +311,9 @@ class Destination:
 
     @classmethod
     def from_json(cls, data: Mapping[str, Any]) -> Destination:
-        """Build the contract that ``to_json`` wrote, without its functions; unknown fields are ignored.
+        """Rebuild a contract, without its functions, from ``to_json`` output. Unknown fields are ignored.
 
-        Raises:
-            ConfigurationError: the data is not a usable contract.
-
+        Raises ConfigurationError if the data is not a valid contract.
         """
         known: dict[str, Any] = {name: data[name] for name in _STORED if name in data}
         for name in _DURATIONS:
@@ -335,15 +329,15 @@ _CHOICES: Final = {
     "key_in": KeyPlace,
 }
 _FUNCTIONS: Final = ("classify", "existing", "concerns_all")
-# A function has no text form to store: whoever reads the record uses the contract declared in its own code.
-# Nor does a rate say anything about a request that was made.
+# Functions can't be serialized, so a process that reads the record uses the functions declared in its own
+# code. The rate limit is not stored because it is irrelevant to a request that was already sent.
 _STORED: Final = tuple(
     field.name for field in dataclasses.fields(Destination) if field.name not in {*_FUNCTIONS, "rate"}
 )
 
 
 def _default_margin(retention: timedelta | None) -> timedelta:
-    """A tenth, so that a retention of five minutes keeps a useful horizon, and one hour at most."""
+    """Return a tenth of the retention, at most one hour, so that a short retention still allows resends."""
     return min((CAUTIOUS_HORIZON if retention is None else retention) / 10, _LARGEST_MARGIN)
 
 
@@ -355,7 +349,7 @@ def _refused(contract: Destination, field: str, why: str) -> ConfigurationError:
 
 def _check_texts(contract: Destination) -> None:
     if not isinstance(contract.name, str) or not contract.name.strip():
-        raise _refused(contract, "name", "must be a text that names the system, as in 'stripe/v1'")
+        raise _refused(contract, "name", "must be a string that names the system, as in 'stripe/v1'")
     length = contract.max_key_length
     if length is not None and (not isinstance(length, int) or isinstance(length, bool) or length < 1):
         raise _refused(contract, "max_key_length", f"must be a positive number of characters, not {length!r}")
@@ -380,7 +374,7 @@ def _check_choices(contract: Destination) -> None:
 
 
 def _set_duration(contract: Destination, field: str) -> None:
-    """Keep a duration as the timedelta that it is, or raise ConfigurationError."""
+    """Convert a duration field to a timedelta in place. Raise ConfigurationError if it is invalid."""
     given = getattr(contract, field)
     try:
         value = as_timedelta(given)
@@ -403,7 +397,7 @@ def _as_date(contract: Destination) -> date | None:
         return date.fromisoformat(f"{value}-01" if re.fullmatch(r"\d{4}-\d{2}", value) else value)
     except (TypeError, ValueError):
         raise _refused(
-            contract, "checked_on", f"must be a date or a text like '2026-11', not {value!r}"
+            contract, "checked_on", f"must be a date or a string like '2026-11', not {value!r}"
         ) from None
 
 

@@ -1,7 +1,7 @@
 """Keeps the import paths of earlier builds working.
 
-A module that moves leaves a row in ``TODAY``, and a stub for type checkers in ``earlier_stubs``. Where
-another module has the old path today, it imports the names itself.
+When you move a module, add an entry to ``TODAY`` and a stub for type checkers to ``earlier_stubs``. If
+another module now occupies the old path, that module must re-export the moved names.
 """
 
 from __future__ import annotations
@@ -19,24 +19,24 @@ TODAY = {
     "effectlog.testing.crash_matrix": "effectlog.testing.crash_rounds",
     "effectlog.within": "effectlog.runs.create.within",
 }
-"""Earlier path: the module that has its names today; or several, with blanks between them."""
+"""Maps each old import path to the modules that now define its names, separated by spaces."""
 
 
 class EarlierModule(ModuleType):
-    """Can be called, because ``effectlog.testing.crash_matrix`` hides a function once it is imported."""
+    """A callable module: importing ``effectlog.testing.crash_matrix`` shadows the function of that name."""
 
     def __call__(self, *args: Any, **options: Any) -> Any:
         return vars(self)[self.__name__.rpartition(".")[2]](*args, **options)
 
 
 class EarlierPaths:
-    """An import hook. It stands last in ``sys.meta_path``, where only modules arrive that no file has."""
+    """An import hook for old paths. It is last in ``sys.meta_path``, so real files take precedence."""
 
     @classmethod
     def find_spec(cls, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
         if name not in TODAY:
             return None
-        # As a package, because the modules below an earlier package have rows of their own.
+        # Mark the module as a package, because submodules of an old package have their own entries.
         return ModuleSpec(name, cls, origin=TODAY[name], is_package=True)  # type: ignore[arg-type]
 
     @staticmethod

@@ -1,4 +1,4 @@
-"""Exceptions to stored text and back: what is kept of an error, and how a final one is raised again."""
+"""Converts exceptions to stored text, and rebuilds an effect's final error from that text."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
 E = TypeVar("E", bound=EffectLogError)
 
 MESSAGE_LIMIT = 4_096
-"""Characters kept of an error's message."""
+"""The maximum stored length of an error message, in characters."""
 TRACEBACK_LIMIT = 16_384
-"""Characters kept of a traceback, its end first in importance."""
+"""The maximum stored length of a traceback, in characters. A longer traceback loses its beginning."""
 
 _ORIGINAL = "The effect had failed with:"
 _HEADINGS = (
@@ -31,17 +31,17 @@ _HEADINGS = (
     "The task had failed with:",
     _ORIGINAL,
 )
-"""What a traceback says itself at the beginning of a line."""
+"""The headings that may start an unindented line in a traceback."""
 _INDENT = "    "
 
 _PACKAGE = f"{Path(__file__).parent}{os.sep}"
-_WRITTEN_AS_USERS_DO = f"{_PACKAGE}demo{os.sep}"
+_DEMO_PACKAGE = f"{_PACKAGE}demo{os.sep}"
 
 
 def describe(error: BaseException) -> ErrorInfo:
-    """An exception as text; never raises, whatever the exception's own methods do."""
+    """Convert an exception to ``ErrorInfo``. Never raises, even if the exception's own methods do."""
     try:
-        # The collector may throw a call away while Python 3.11 parses a module, and a traceback parses again.
+        # Formatting parses code, and the GC may raise GeneratorExit while Python 3.11's parser is active.
         lines = "" if isinstance(error, GeneratorExit) else _traceback(error)[0]
     except Exception:
         lines = ""
@@ -51,7 +51,7 @@ def describe(error: BaseException) -> ErrorInfo:
 
 
 def text_of(error: BaseException) -> str:
-    """An exception's own text, or why it has none."""
+    """Return ``str(error)``, or a placeholder if ``__str__`` raises."""
     try:
         return str(error)
     except Exception:
@@ -59,15 +59,15 @@ def text_of(error: BaseException) -> str:
 
 
 def type_name(kind: type[BaseException]) -> str:
-    """The path by which an exception's class is stored: of one of Python's own its name alone."""
+    """Return the dotted path under which an exception class is stored. Built-ins have no module prefix."""
     path = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
     return storable(path)
 
 
 def log_text(error: BaseException) -> str:
-    """The traceback as a log shows it: without our frames, and no line of an exception's text begins a line.
+    """Format a traceback for logging, without effectlog's frames.
 
-    So that text can't pass for a record of the log.
+    Continuation lines of exception messages are indented, so that they can't be mistaken for log records.
     """
     try:
         lines, told = _traceback(error)
@@ -84,24 +84,23 @@ def log_text(error: BaseException) -> str:
 
 
 def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
-    """The traceback with its causes, without the frames by which effectlog called the user's code.
-
-    And the exceptions that it tells of.
-    """
+    """Return the formatted traceback, without effectlog's calling frames, and the exceptions it includes."""
     shown = traceback.TracebackException.from_exception(error)
     chain = list(_chain(shown, error))
     for part, told in chain:
-        part.stack[:] = [part.stack[i] for i in _theirs([frame.filename for frame in part.stack], told)]
+        part.stack[:] = [
+            part.stack[i] for i in _user_frame_indexes([frame.filename for frame in part.stack], told)
+        ]
     original = error.__dict__.get("traceback") if isinstance(error, EffectFailed) else None
     text = "".join(shown.format(chain=not original))
     if original:
-        # What failed comes last, where a reader looks, also on a replay, which has no cause.
+        # Append the original traceback last, where readers look. A replayed error has no ``__cause__``.
         text = f"{text}\n{_ORIGINAL}\n\n{original}"
     return text, [told for _, told in chain]
 
 
-def _theirs(files: list[str], error: BaseException) -> list[int]:
-    """Which frames, by their files, are not ours; those at the very end count, unless the error is ours."""
+def _user_frame_indexes(files: list[str], error: BaseException) -> list[int]:
+    """Return the indexes of user frames. Trailing effectlog frames are included for unexpected errors."""
     ours = [_is_ours(file) for file in files]
     end = len(files)
     while not isinstance(error, EffectLogError) and end and ours[end - 1]:
@@ -110,27 +109,27 @@ def _theirs(files: list[str], error: BaseException) -> list[int]:
 
 
 def without_our_frames(error: BaseException) -> TracebackType | None:
-    """The error's traceback without the frames by which effectlog called the user's code."""
+    """Return the error's traceback without the frames through which effectlog called the user's code."""
     frames: list[TracebackType] = []
     trace = error.__traceback__
     while trace is not None:
         frames.append(trace)
         trace = trace.tb_next
     found = None
-    for i in reversed(_theirs([frame.tb_frame.f_code.co_filename for frame in frames], error)):
+    for i in reversed(_user_frame_indexes([frame.tb_frame.f_code.co_filename for frame in frames], error)):
         found = TracebackType(found, frames[i].tb_frame, frames[i].tb_lasti, frames[i].tb_lineno)
     return found or error.__traceback__
 
 
 def _is_ours(file: str) -> bool:
-    own = file.startswith(_PACKAGE) and not file.startswith(_WRITTEN_AS_USERS_DO)
+    own = file.startswith(_PACKAGE) and not file.startswith(_DEMO_PACKAGE)
     return own or f"{os.sep}wrapt{os.sep}" in file
 
 
 def _chain(
     shown: traceback.TracebackException, error: BaseException
 ) -> Iterator[tuple[traceback.TracebackException, BaseException]]:
-    """Every exception that a traceback shows, beside its text: causes, contexts, members of groups."""
+    """Yield the error and its causes, contexts and group members, each with its ``TracebackException``."""
     left: list[tuple[Any, Any]] = [(shown, error)]
     while left:
         part, told = left.pop()
@@ -142,14 +141,14 @@ def _chain(
 
 
 def storable(text: str) -> str:
-    """Text that every store can keep: no NUL, no lone surrogate."""
+    """Escape NULs and lone surrogates, so that every store accepts the text."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8").replace("\x00", "\\x00")
 
 
 def declared_failure(
     error: ErrorInfo, declared: tuple[type[BaseException], ...], run_id: str, effect_key: str
 ) -> EffectFailed:
-    """The exception of an effect that failed for good: an ``EffectFailed``, and also of the declared type."""
+    """Build the exception for a permanent failure: both an ``EffectFailed`` and the declared type."""
     fields = {
         "run_id": run_id,
         "effect_key": effect_key,
@@ -158,7 +157,7 @@ def declared_failure(
         "traceback": error.traceback,
     }
     kind = _declared_type(error.type, declared)
-    return also_of(EffectFailed(error.message, **fields), kind, named=kind)
+    return with_second_type(EffectFailed(error.message, **fields), kind, named=kind)
 
 
 def _declared_type(name: str, declared: tuple[type[BaseException], ...]) -> type[BaseException]:
@@ -166,7 +165,7 @@ def _declared_type(name: str, declared: tuple[type[BaseException], ...]) -> type
         for kind in (base, *_subclasses(base)):
             if name in (kind.__qualname__, f"{kind.__module__}.{kind.__qualname__}"):
                 return kind
-    # A group such as those of effectlog.clients.failures has no subclasses, it recognises them.
+    # The classes in effectlog.clients.failures match errors through ``issubclass``, without real subclasses.
     recognised = _imported_type(name)
     if recognised is not None and issubclass(recognised, declared):
         return recognised
@@ -174,10 +173,7 @@ def _declared_type(name: str, declared: tuple[type[BaseException], ...]) -> type
 
 
 def _imported_type(name: str) -> type[BaseException] | None:
-    """The exception class of this name, if its module is imported.
-
-    Nothing is imported for it, or asked to be.
-    """
+    """Return the named exception class if its module is already imported. Never triggers an import."""
     module, _, found = name.rpartition(".")
     kind = vars(sys.modules[module]).get(found) if module in sys.modules else None
     return kind if isinstance(kind, type) and issubclass(kind, BaseException) else None
@@ -189,23 +185,23 @@ def _subclasses(base: type[BaseException]) -> Iterator[type[BaseException]]:
         yield from _subclasses(kind)
 
 
-# --- one error of two types --------------------------------------------------------------------
+# --- errors that inherit from two types --------------------------------------------------------
 
 
-def also_of(
+def with_second_type(
     ours: E, kind: type[BaseException], *, named: type[BaseException], original: BaseException | None = None
 ) -> E:
-    """An error like ``ours`` that ``except`` finds by the other type as well. ``named``: whose name it has.
+    """Return a copy of ``ours`` that ``except kind`` also catches. Its class takes the name of ``named``.
 
-    It is built without that type's own ``__init__`` and ``__new__``, whose arguments are not known, and with
-    the arguments and attributes of the ``original``, if there is one. Where Python can't join or build the
-    two, the next type above takes the other's place. It pickles as ``ours``, because the joined class exists
-    in this process alone.
+    The ``__init__`` and ``__new__`` of ``kind`` are bypassed, because their arguments are unknown. The copy
+    takes the arguments and attributes of ``original``, if given. If Python can't combine the two classes, the
+    next base class of ``kind`` is tried. The copy pickles as ``ours``, because the combined class exists only
+    in this process.
     """
     for above in kind.__mro__:
         if isinstance(ours, above):
             break
-        with contextlib.suppress(Exception):  # Whatever the type does to its subclasses.
+        with contextlib.suppress(Exception):  # Subclassing an arbitrary type can raise any error.
             return _joined(ours, above, named, original)
     return ours
 
@@ -224,27 +220,26 @@ def _joined(ours: E, kind: type[BaseException], named: type[BaseException], orig
     else:
         error = _bare(joined, text)
     if original is not None:
-        _take_after(error, original)
+        _copy_state(error, original)
     error.__dict__.update(vars(ours))
     return cast("E", error)
 
 
 def _bare(kind: Any, text: str) -> BaseException:
-    # The interpreter's own types take any arguments; which of them may make this one follows from its memory
-    # layout.
+    # Built-in ``__new__`` methods accept any arguments. Find one that matches this class's memory layout.
     for own in kind.__mro__:
         if own.__module__ == "builtins":
             with contextlib.suppress(TypeError):
                 return cast("BaseException", own.__new__(kind, text))
-    raise TypeError(f"nothing can make a {kind}")
+    raise TypeError(f"can't create an instance of {kind}")
 
 
-def _take_after(error: BaseException, original: BaseException) -> None:
-    """Give an error what another one holds: its arguments, ``errno`` and the like, and its attributes."""
+def _copy_state(error: BaseException, original: BaseException) -> None:
+    """Copy the arguments, slots (such as ``errno``) and attributes of ``original`` to ``error``."""
     for kind in type(original).__mro__:
         for slot in vars(kind).values():
             if isinstance(slot, MemberDescriptorType | GetSetDescriptorType) and slot.__name__[:2] != "__":
-                with contextlib.suppress(Exception):  # It is not set, or can't be.
+                with contextlib.suppress(Exception):  # The slot may be unset or read-only.
                     slot.__set__(error, slot.__get__(original))
     held = {name: value for name, value in vars(original).items() if name != "__notes__"}
     error.__dict__.update(held)

@@ -1,33 +1,33 @@
-"""Every exception and warning that effectlog raises.
+"""Defines every exception and warning that effectlog raises.
 
-Two trees, so that user code's ``except Exception`` cannot swallow a control signal::
+There are two hierarchies, so that ``except Exception`` in user code cannot swallow a control exception::
 
     Exception
       EffectLogError              something went wrong; the message says what to do next
         ConfigurationError          a declaration or a setting is not usable (raised early)
           KeyTemplateError            an effect's key can't be built from the call
         StoreError                  the store can't be opened, read or written
-          StoreRefused                refused at open, with the reason and the advice
+          StoreRefused                the store is unsuitable and was not opened
           StoreClosed                 used after close, or after a fork
         EncodingError               a value can't be stored; names its path and type
         DecodingError               a stored value can't be rebuilt here
-        IdempotencyConflict         same idempotency key, other arguments
-        EffectConflict              same effect key, other arguments or another function
-        SignalConflict              same signal, another value
-        SlowDown                    to be raised in an effect: its destination asks for a pause
-        EffectFailed                an effect failed for good (a declared ``final`` error)
-        EffectRejected              a person said no to an effect, or nobody did in time
+        IdempotencyConflict         same idempotency key, different arguments
+        EffectConflict              same effect key, different arguments or another function
+        SignalConflict              same signal, different value
+        SlowDown                    raise it in an effect to pause requests to the destination
+        EffectFailed                an effect failed permanently (a declared ``final`` error)
+        EffectRejected              a person rejected an effect, or it was not approved in time
         RunNotFound · NoSubscriber · NotInAttempt · NotInDoubt · ActionRefused
-        RunFailed · RunCancelled · RunHeld      what ``Run.result()`` raises
+        RunFailed · RunCancelled · RunHeld      raised by ``Run.result()``
     BaseException
       EffectLogControl            ends an attempt from inside; never catch it
         LeaseLost                   the attempt no longer owns its run
         AttemptOver                 the attempt is ending: no effect may start
         EffectHeld                  an effect waits for a decision or an approval
         RunWaiting                  the run waits for a time or a signal
-        RunCancelling               the run was asked to cancel
+        RunCancelling               cancellation of the run was requested
 
-Leaf module: it imports nothing of ours. Every class pickles with its fields.
+These classes depend on no other effectlog code. Pickling an exception preserves its fields.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def _rebuild(cls: type[BaseException], message: str, fields: dict[str, Any]) -> 
 
 
 class EffectLogError(Exception):
-    """Base of every ordinary error of effectlog: a message, and named fields as attributes."""
+    """Base class of effectlog's ordinary errors. Each has a message, and named fields as attributes."""
 
     def __init__(self, message: str, /, **fields: Any) -> None:
         super().__init__(message)
@@ -55,10 +55,10 @@ class EffectLogError(Exception):
 
 
 class EffectLogControl(BaseException):
-    """Base of the signals that end an attempt from inside.
+    """Base class of the exceptions that effectlog raises inside a task to end its attempt.
 
-    They derive from ``BaseException`` so that ``except Exception`` in a task cannot keep a run
-    going that this worker no longer owns. Don't catch them; where you must, raise them again.
+    These exceptions derive from ``BaseException``, so that ``except Exception`` in a task cannot continue a
+    run that the worker no longer owns. Don't catch them, or re-raise them if you must.
     """
 
     def __init__(self, message: str, /, **fields: Any) -> None:
@@ -70,31 +70,31 @@ class EffectLogControl(BaseException):
 
 
 class ConfigurationError(EffectLogError):
-    """A declaration or a setting that can't work, refused before anything is stored."""
+    """A declaration or a setting is invalid. Raised before anything is stored."""
 
 
 class KeyTemplateError(ConfigurationError):
-    """An effect's or a concurrency key can't be built; the message names function and field.
+    """An effect key or a concurrency key can't be built. The message names the function and the field.
 
-    What a key function raises is this error and of its own type, so ``except KeyError`` finds it too.
+    If a key function raised, this error also has that exception's type, so ``except KeyError`` still works.
     """
 
 
 class StoreTrouble(StrEnum):
-    """The ``reason`` of a StoreError whose trouble callers tell apart."""
+    """Values of ``StoreError.reason``, for the failures that callers handle specially."""
 
     RUN_LOCKED = "run locked"
-    """Somebody else's open transaction keeps the run's row."""
+    """The run's row is locked by another session's open transaction."""
     LOCKED_HERE = "locked here"
-    """A transaction that is open in this process keeps the store from writing: commit it first."""
+    """An open transaction in this process blocks the store's writes. Commit that transaction first."""
     TAKES_NO_WRITES = "takes no writes"
-    """Nothing can be written for now, whatever it is: the disk is full, or read-only."""
+    """The store currently accepts no writes at all, because the disk is full or read-only."""
     STORE_GONE = "store gone"
-    """It is not what was opened: its file was replaced. No try brings it back."""
+    """The store's file was replaced after it was opened. Retrying does not help."""
     OUTCOME_UNKNOWN = "outcome unknown"
-    """The answer of a commit was lost."""
+    """The response to a commit was lost, so the commit may or may not have succeeded."""
     SESSION_LOST = "session lost"
-    """This process has no session with the server for now, and starts no effect without one."""
+    """This process has lost its database session, and starts no effects until it reconnects."""
     POOL_EXHAUSTED = "pool exhausted"
     """No connection became free in time."""
     TRANSACTION_LOST = "transaction lost"
@@ -102,10 +102,10 @@ class StoreTrouble(StrEnum):
 
 
 class StoreError(EffectLogError):
-    """The store could not be read or written. Effects that were not started do not start.
+    """The store could not be read or written. Effects that have not started yet are not started.
 
-    Fields: ``transient``, true where trying again can help (a locked file, a lost connection), and
-    ``reason``, where the trouble is one that callers tell apart.
+    ``transient`` is true if a retry can help, such as after a locked file or a lost connection. ``reason`` is
+    set for the failures that callers handle specially.
     """
 
     transient: bool = False
@@ -113,7 +113,7 @@ class StoreError(EffectLogError):
 
 
 class StoreRefused(StoreError):
-    """The store was refused at open; the message names the reason and what to do."""
+    """The store is unsuitable, so effectlog refused to open it. The message gives the reason and the fix."""
 
 
 class StoreClosed(StoreError):
@@ -121,10 +121,11 @@ class StoreClosed(StoreError):
 
 
 class EncodingError(EffectLogError):
-    """A value can't be stored. Fields: ``path`` inside the value, ``type_name``.
+    """A value can't be stored. Fields: ``path`` (the location inside the value), ``type_name``.
 
-    ``effect_key``: the effect that has happened and whose result it is. No attempt can change that, so an
-    uncaught one ends the run; ``resolve`` may supply the value, and ``retry`` then goes on with it.
+    ``effect_key`` is set if the value is the result of an effect that already happened. Another attempt can't
+    fix such a result, so the error ends the run unless caught. To resume the run, supply a result with
+    ``resolve`` and call ``retry``.
     """
 
     path: str
@@ -135,7 +136,7 @@ class EncodingError(EffectLogError):
 class DecodingError(EffectLogError):
     """A stored value can't be rebuilt in this process. Fields: ``path``, ``type_name``.
 
-    ``damaged``: its bytes are no value at all, so that no other process can rebuild it either.
+    ``damaged`` is true if the stored bytes are corrupt, so that no other process can decode them either.
     """
 
     path: str
@@ -144,10 +145,10 @@ class DecodingError(EffectLogError):
 
 
 class IdempotencyConflict(EffectLogError):
-    """The idempotency key already belongs to a run with other arguments.
+    """The idempotency key already belongs to a run with different arguments.
 
-    Fields: ``scope``, ``idempotency_key``, ``parameters`` (those that differ), ``run_id``. ``created``: the
-    ids of runs that the same call of ``enqueue_many`` has stored all the same.
+    Fields: ``scope``, ``idempotency_key``, ``parameters`` (the names that differ), ``run_id``. ``created``
+    lists the ids of the runs that the ``enqueue_many`` call stored despite the conflict.
     """
 
     scope: str
@@ -158,12 +159,12 @@ class IdempotencyConflict(EffectLogError):
 
 
 class EffectConflict(EffectLogError):
-    """An effect key was used again with other arguments or by another function.
+    """An effect key was reused with different arguments or by a different function.
 
-    What is recorded counts under its key alone. A run that is retried after its effect got a new key sends
-    the recorded call again: change keys for new runs, and cancel or finish this one by hand.
+    The journal finds calls only by key, so retrying a run after changing the key sends the recorded call
+    again. Change keys only for new runs, and cancel the affected run or finish it by hand.
 
-    Fields: ``run_id``, ``effect_key``, ``parameters`` (those that differ).
+    Fields: ``run_id``, ``effect_key``, ``parameters`` (the names that differ).
     """
 
     run_id: str
@@ -172,9 +173,9 @@ class EffectConflict(EffectLogError):
 
 
 class SignalConflict(EffectLogError):
-    """Another value was sent under this key before, and it stands.
+    """A signal with a different value was already sent under this key. The first value is kept.
 
-    Fields: ``run_id``, ``key``, ``stored`` (that value), ``by`` (who sent it).
+    Fields: ``run_id``, ``key``, ``stored`` (the first value), ``by`` (its sender).
     """
 
     run_id: str
@@ -184,10 +185,10 @@ class SignalConflict(EffectLogError):
 
 
 class EffectFailed(EffectLogError):
-    """An effect failed for good; raised on the first execution and again on every replay.
+    """An effect failed permanently. Raised on the first execution and again on every replay.
 
-    What is raised is a subclass of this class and of the declared ``final`` type. Fields:
-    ``run_id``, ``effect_key``, ``type_name``, ``message``, ``traceback``.
+    The exception is an instance of both this class and the declared ``final`` type. Fields: ``run_id``,
+    ``effect_key``, ``type_name``, ``message``, ``traceback``.
     """
 
     run_id: str
@@ -198,11 +199,11 @@ class EffectFailed(EffectLogError):
 
 
 class EffectRejected(EffectLogError):
-    """A person said no to an effect, or nobody approved it in time; raised again on every replay.
+    """A person rejected an effect, or the effect was not approved in time. Raised again on every replay.
 
-    Nothing was sent. It is no EffectFailed, whose handlers try another way: a person's no is an answer to
-    that too. Uncaught it ends the run. Fields: ``run_id``, ``effect_key``, ``by`` and ``reason`` (None where
-    nobody said a thing), ``expired`` (nobody answered in time).
+    No request was sent. This error is not an EffectFailed, so that a fallback written for failures can't
+    bypass a rejection. The error ends the run unless caught. Fields: ``run_id``, ``effect_key``, ``by`` and
+    ``reason`` (None if not given), ``expired`` (true if no answer came in time).
     """
 
     run_id: str
@@ -217,11 +218,11 @@ class NotInAttempt(EffectLogError):
 
 
 class NotInDoubt(EffectLogError):
-    """``resolve`` was called for an effect that is not in doubt; ``reason`` says what it is instead.
+    """``resolve`` was called for an effect that is not in doubt. ``reason`` gives the effect's status.
 
-    ``"not begun"``: the run has no such effect, or not yet. ``"being executed"``: a live owner awaits its
-    outcome, which may still be lost, so resolve it again later. ``"settled"``: its outcome is known.
-    Fields: ``run_id``, ``effect_key``, ``reason``, ``state``, ``resolved_by``.
+    ``"not begun"``: the run has not started such an effect. ``"being executed"``: a live worker is still
+    awaiting the outcome and may yet lose it, so call ``resolve`` again later. ``"settled"``: the outcome is
+    known. Fields: ``run_id``, ``effect_key``, ``reason``, ``state``, ``resolved_by``.
     """
 
     run_id: str
@@ -239,9 +240,9 @@ class ActionRefused(EffectLogError):
 
 
 class RunNotFound(EffectLogError):
-    """No run has this id, or this key.
+    """No run has the given id or idempotency key.
 
-    Field: ``run_id``; from ``find_run``: ``task``, ``idempotency_key``.
+    Fields: ``run_id``, or ``task`` and ``idempotency_key`` when raised by ``find_run``.
     """
 
     run_id: str = ""
@@ -287,7 +288,7 @@ class LeaseLost(EffectLogControl):
 
 
 class AttemptOver(EffectLogControl):
-    """The attempt is ending (body over, drained, released): no effect may start any more."""
+    """No more effects may start, because the task body has finished or the run was drained or released."""
 
 
 class EffectHeld(EffectLogControl):
@@ -297,21 +298,21 @@ class EffectHeld(EffectLogControl):
 
 
 class RunWaiting(EffectLogControl):
-    """The run waits for a time or a signal, and nobody executes it meanwhile. Field: ``run_id``."""
+    """The run is being parked until a given time or until a signal arrives. Field: ``run_id``."""
 
     run_id: str
 
 
 class RunCancelling(EffectLogControl):
-    """The run was asked to cancel, so no further effect starts."""
+    """Cancellation of the run was requested, so no further effect starts."""
 
 
 class SlowDown(EffectLogError):
-    """Raise it in an effect whose destination asks for a pause: no request to it begins before that is over.
+    """Raise this error in an effect to pause all requests to the effect's destination.
 
-    ``retry_after``: seconds, or a timedelta; an hour at most is heeded. It costs no attempt, for a day at
-    most. It says nothing about whether the request happened: contract and ``not_applied=`` do, as for any
-    error.
+    ``retry_after`` is the length of the pause, in seconds or as a timedelta, capped at one hour. For up to a
+    day, these pauses do not use up attempts. As with any error, the contract and ``not_applied=`` determine
+    whether the request counts as applied.
     """
 
     retry_after: float | timedelta
@@ -328,4 +329,4 @@ class SlowDown(EffectLogError):
 
 
 class EffectLogWarning(UserWarning):
-    """Category of every warning that effectlog gives."""
+    """The category of every warning that effectlog issues."""

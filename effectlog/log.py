@@ -1,4 +1,4 @@
-"""``EffectLog`` and ``log.sync``: they wire store, engine, runs and workers together, and hold no rules."""
+"""Defines ``EffectLog`` and ``log.sync``, which only wire up store, engine, runs and workers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from effectlog import telemetry
 from effectlog.attempt.others_return import signals_last
 from effectlog.codec import Codec, JsonCodec
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.engine.engine import Engine
@@ -51,26 +51,25 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 MAX_VALUE_BYTES = 1024 * 1024
-"""Bytes that a value may take encoded, unless ``EffectLog(max_value_bytes=)`` says otherwise."""
+"""The default size limit of an encoded value. ``EffectLog(max_value_bytes=)`` overrides it."""
 
 
 class EffectLog(RunOperations):
-    """A log of durable runs and their effects, in one store.
+    """A log of durable runs and their effects, kept in one store.
 
     Args:
         store: a path (``"orders.db"``), a URL (``sqlite:///orders.db``, ``postgresql://…``) or a store.
-        lease: seconds for which a run is owned without a sign of life from its owner.
-        heartbeat: seconds between two renewals, by default a third of the lease.
-        codec: turns arguments and results into bytes, by default tagged JSON.
-        check_store: prove at open that the store enforces ownership; off only for experiments.
-        max_value_bytes: how much one argument set or result may take, encoded.
-        fingerprint_secret: keys the stored fingerprints of arguments, so that who sees only the store can't
-            try out what small values they are of. Every log on the store needs the same one. Of a tuple the
-            first is used for new rows, and the others to compare with older ones.
+        lease: how many seconds a worker keeps ownership of a run without a heartbeat.
+        heartbeat: the seconds between lease renewals. The default is a third of the lease.
+        codec: converts arguments and results to bytes. The default is tagged JSON.
+        check_store: verify on opening that the store enforces run ownership. Disable only for experiments.
+        max_value_bytes: the maximum encoded size of one call's arguments or of one result.
+        fingerprint_secret: the secret key for stored argument fingerprints, so that read access to the store
+            isn't enough to brute-force short values. All logs on a store need the same secret. In a tuple,
+            the first secret is used for new rows and the others only to compare with older rows.
 
     Raises:
-        ConfigurationError: a heartbeat above half of the lease, an unknown kind of store.
-
+        ConfigurationError: the heartbeat is longer than half the lease, or the store type is unknown.
     """
 
     def __init__(
@@ -98,22 +97,22 @@ class EffectLog(RunOperations):
         self._owner: Owner | None = None
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
         self._inline: weakref.WeakSet[RunningAttempts] = weakref.WeakSet()
-        """What ``run`` executes."""
+        """The attempts that ``EffectLog.run`` is executing."""
         self._sync: SyncLog | None = None
         self._unclosed = Unclosed(self._engine)
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- lifecycle ---------------------------------------------------------------------------------
 
     async def __aenter__(self) -> EffectLog:
         return await self.open()
 
     async def open(self) -> EffectLog:
-        """Open the log by hand, as in a REPL or a notebook; ``close`` it at the end. Else use ``async with``.
+        """Open the log without ``async with``, such as in a REPL or a notebook. Call ``close`` afterwards.
 
-        Raises StoreRefused where it can't be trusted, StoreError where it can't be reached.
+        Raises StoreRefused if the store is unsafe to use, and StoreError if the store is unreachable.
         """
         opened = self._engine.start()
-        self._owner = None  # One that was left behind by a fork is the parent's.
+        self._owner = None  # An owner inherited through a fork belongs to the parent process.
         try:
             await asyncio.wrap_future(opened)
             await self._prepare()
@@ -130,7 +129,7 @@ class EffectLog(RunOperations):
         await self.close()
 
     def __enter__(self) -> EffectLog:
-        """As ``async with``, for code without an event loop; use ``log.sync`` then."""
+        """Open the log in code without an event loop. Use ``log.sync`` inside the ``with`` block."""
         refuse_in_coroutine("with EffectLog(...)")
         return self.sync.open()
 
@@ -140,11 +139,11 @@ class EffectLog(RunOperations):
         self.sync.close()
 
     async def close(self) -> None:
-        """Commit what was acknowledged and close the store; everything after it raises StoreClosed.
+        """Commit all acknowledged writes and close the store. Later operations raise StoreClosed.
 
-        A worker or ``run`` that is still at work releases its runs first, and uses up no attempt: requests
-        under way are awaited, to the end of their ``timeout=``, or for one lease where they have none. In a
-        forked child nothing is closed: all of it is its parent's.
+        Active workers and ``run`` calls first release their runs, which does not use up an attempt. Closing
+        waits for each request in flight until its ``timeout=``, or for one lease period if it has no timeout.
+        In a forked child this method does nothing, because the parent owns the log's resources.
         """
         if self._engine.inherited:
             return
@@ -160,7 +159,7 @@ class EffectLog(RunOperations):
                 await owner.stop()
         finally:
             closing = asyncio.get_running_loop().run_in_executor(None, self._engine.close)
-            await asyncio.shield(closing)  # A cancelled caller would take it back before a thread begins.
+            await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
         let_go(self._engine)
 
     async def _prepare(self) -> None:
@@ -178,7 +177,7 @@ class EffectLog(RunOperations):
 
     @property
     def sync(self) -> SyncLog:
-        """The same operations for code without an event loop."""
+        """Blocking versions of the log's methods, for code without an event loop."""
         if self._sync is None:
             self._sync = SyncLog(self)
         return self._sync
@@ -186,17 +185,16 @@ class EffectLog(RunOperations):
     # --- making runs ---------------------------------------------------------------------------
 
     async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
-        """Store one call of a task; on return it is durable and any worker may execute it.
+        """Store a run of the task. When this method returns, the run is durable and workers may execute it.
 
-        With an idempotency key (``task.with_options(idempotency_key=…)``) the key's first run is returned.
-        Inside an attempt a key is required, and an attempt that lost its run creates nothing.
+        If the key given with ``task.with_options(idempotency_key=…)`` already has a run, that run is
+        returned. Inside an attempt, a key is required. An attempt that has lost its lease creates no run.
 
         Raises:
-            TypeError: for arguments that don't fit the task.
-            EncodingError: for an argument that can't be stored.
-            IdempotencyConflict: the key has a run with other arguments.
-            StoreError: nothing was stored.
-
+            TypeError: the arguments don't match the task's signature.
+            EncodingError: an argument can't be stored.
+            IdempotencyConflict: the key belongs to a run with different arguments.
+            StoreError: the store failed, and the run was not stored.
         """
         return await signals_last(self._enqueuer.enqueue(task, args, kwargs))
 
@@ -206,11 +204,11 @@ class EffectLog(RunOperations):
         calls: Iterable[tuple[Any, ...]],
         idempotency_keys: Sequence[str] | None = None,
     ) -> list[Run[R]]:
-        """Store many calls, one tuple of positional arguments each, in transactions of a few hundred.
+        """Store one run per tuple of positional arguments, committing in chunks of a few hundred runs.
 
-        Raises as ``enqueue``; the calls before the refused chunk are stored. For an IdempotencyConflict its
-        own chunk is stored too, but for the calls that conflict, and nothing after it; ``created`` has the
-        new runs' ids.
+        Raises the same errors as ``enqueue``. Chunks before the failing chunk stay stored, and later chunks
+        are not stored. After an IdempotencyConflict, the non-conflicting calls of the failing chunk are
+        stored too, and the error's ``created`` lists the ids of the new runs.
         """
         return await signals_last(self._enqueuer.enqueue_many(task, calls, idempotency_keys))
 
@@ -222,10 +220,10 @@ class EffectLog(RunOperations):
         idempotency_key: str | None = None,
         correlation_id: str | None = None,
     ) -> list[Run[Any]]:
-        """Make one run for each task subscribed to the event, all in one transaction.
+        """Create one run for each task subscribed to the event, all in one transaction.
 
-        A repeated key returns the same runs. Raises NoSubscriber, and records nothing, if no task is
-        subscribed; else as ``enqueue``.
+        Repeating an idempotency key returns the same runs. If no task is subscribed, NoSubscriber is raised
+        and nothing is recorded. Other errors are the same as for ``enqueue``.
         """
         emitting = self._emitter.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
@@ -233,12 +231,11 @@ class EffectLog(RunOperations):
         return await signals_last(emitting)
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
-        """Copy an SQLite store into a new file while it is in use, as it is at one moment; durable on return.
+        """Write a consistent snapshot of a live SQLite store to a new file. The file is durable on return.
 
-        Never copy the file of a store in use by other means: what is committed may still be in its log
-        (``-wal``), and reading the file inside this process takes SQLite's locks away. Raises
-        ConfigurationError where the file exists or the store is no file, StoreError where it can't be
-        written.
+        Never copy a live store's file in any other way. Committed data may still be in the ``-wal`` file, and
+        reading the store's file in this process releases SQLite's locks. Raises ConfigurationError if
+        ``path`` exists or the store is not a file, and StoreError if the copy can't be written.
         """
         if not isinstance(self._engine.store, BacksUp):
             raise ConfigurationError(
@@ -247,23 +244,23 @@ class EffectLog(RunOperations):
         await self._engine.read(self._engine.store.backup(path))
 
     def within(self, transaction: Any) -> Within:
-        """``enqueue`` and ``emit`` inside a transaction of your own on the store's database.
+        """Return an object whose ``enqueue`` and ``emit`` run inside your own database transaction.
 
-        What they make becomes visible when that transaction commits, and was never there if it rolls back.
-        ``transaction``: a connection of asyncpg, psycopg 3, SQLAlchemy (or its session) or Django in a
-        transaction on the store's PostgreSQL database; of sqlite3, aiosqlite, SQLAlchemy or Django on the
-        store's SQLite file.
+        The new runs become visible when your transaction commits, and are discarded if it rolls back.
+        ``transaction`` is a connection with an open transaction on the store's database. PostgreSQL stores
+        accept asyncpg, psycopg 3, SQLAlchemy (including sessions) and Django. SQLite stores accept sqlite3,
+        aiosqlite, SQLAlchemy and Django.
         """
         return Within(self._runtime, self._enqueuer, self._emitter, transaction)
 
     async def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Create a run and execute it here, retries included, until it has ended or is held.
+        """Create a run and execute it in this process, including retries, until it ends or is held.
 
-        With the idempotency key of an existing run: its result is returned, or it is resumed if its owner is
-        gone, or its live owner is waited for. It waits until the run is due, by ``delay=``, ``at=`` or the
-        pause before a retry, and still does when it is called again after a kill. A cancellation of the
-        caller releases the run: no effect begins, and a request under way returns and is recorded first, also
-        where the caller has left by then. Raises as ``enqueue`` and ``Run.result``.
+        If the idempotency key already has a run, this method returns that run's result, first resuming the
+        run if its owner is gone or waiting if its owner is alive. Execution starts only when the run is due
+        (``delay=``, ``at=`` or a retry delay), even after the process is killed and restarted. Cancelling the
+        caller stops new effects and releases the run. A request in flight finishes and is recorded before the
+        release, even if the caller has left. Raises the same errors as ``enqueue`` and ``Run.result``.
         """
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
@@ -286,12 +283,12 @@ class EffectLog(RunOperations):
         retention: Duration | None = None,
         drain: Duration | None = None,
     ) -> Worker:
-        """A worker for runs of ``tasks`` (by default of all declared ones), ``concurrency`` at a time.
+        """Return a worker that executes up to ``concurrency`` runs of ``tasks`` (default: all) at a time.
 
-        Use it with ``async with`` (leaving drains, leaving by an exception releases) or ``serve()``. With
-        ``retention`` (a timedelta, or seconds) it also purges every run that ended longer ago. ``drain``:
-        seconds (or a timedelta) that runs get to finish when it drains, by default as long as they take.
-        What still runs then is released, as ``Worker.drain`` says.
+        Start the worker with ``async with`` or ``serve()``. Leaving the block drains the worker, but an
+        exception releases its runs instead. If ``retention`` is set, the worker purges runs that ended longer
+        ago than that. ``drain`` limits how long draining waits before it releases unfinished runs (default:
+        no limit; see ``Worker.drain``). Both durations accept seconds or a timedelta.
         """
         whole(concurrency, "worker(concurrency", least=1)
         kept = None if retention is None else seconds(retention, "worker(retention", positive=True)
@@ -311,10 +308,7 @@ class EffectLog(RunOperations):
 
 
 class SyncLog(SyncRunOperations):
-    """``EffectLog`` for code without an event loop.
-
-    Each method does what the method of that name does there.
-    """
+    """Blocking versions of the ``EffectLog`` methods, for code without an event loop."""
 
     _log: EffectLog
 
@@ -322,21 +316,21 @@ class SyncLog(SyncRunOperations):
         super().__init__(log)
 
     def open(self) -> EffectLog:
-        """As ``EffectLog.open``."""
+        """Blocking version of ``EffectLog.open``."""
         return self._portal.call(self._log.open(), "log.open()")
 
     def close(self) -> None:
-        """Close the log and the loop behind this object."""
+        """Close the log and stop the background event loop."""
         try:
             self._portal.call(self._log.close(), "log.close()")
-        except StoreClosed:  # The thread behind this object had ended; the log's own has not.
+        except StoreClosed:  # The background loop's thread has ended, but the engine's is still running.
             self._portal.close()
             self._portal.call(self._log.close(), "log.close()")
         finally:
             self._portal.close()
 
     def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[R]:
-        """As ``EffectLog.enqueue``."""
+        """Blocking version of ``EffectLog.enqueue``."""
         return self._run(self._call(self._log.enqueue(task, *args, **kwargs), "log.enqueue(...)"))
 
     def enqueue_many(
@@ -345,7 +339,7 @@ class SyncLog(SyncRunOperations):
         calls: Iterable[tuple[Any, ...]],
         idempotency_keys: Sequence[str] | None = None,
     ) -> list[SyncRun[R]]:
-        """As ``EffectLog.enqueue_many``."""
+        """Blocking version of ``EffectLog.enqueue_many``."""
         runs = self._call(self._log.enqueue_many(task, calls, idempotency_keys), "log.enqueue_many(...)")
         return [self._run(run) for run in runs]
 
@@ -357,18 +351,18 @@ class SyncLog(SyncRunOperations):
         idempotency_key: str | None = None,
         correlation_id: str | None = None,
     ) -> list[SyncRun[Any]]:
-        """As ``EffectLog.emit``."""
+        """Blocking version of ``EffectLog.emit``."""
         emitted = self._log.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
         )
         return [self._run(run) for run in self._call(emitted, "log.emit(...)")]
 
     def within(self, transaction: Any) -> SyncWithin:
-        """As ``EffectLog.within``, on a connection of a blocking driver; it may be used on any thread."""
+        """Blocking version of ``EffectLog.within``, for a sync driver's connection. Works on any thread."""
         return SyncWithin(self._log.within(transaction).blocking(), self._portal)
 
     def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """As ``EffectLog.run``: a script that can be killed and started again, and goes on."""
+        """Blocking version of ``EffectLog.run``, for scripts that must resume after being killed."""
         return self._call(self._log.run(task, *args, **kwargs), "log.run(...)")
 
     def worker(
@@ -380,24 +374,24 @@ class SyncLog(SyncRunOperations):
         retention: Duration | None = None,
         drain: Duration | None = None,
     ) -> SyncWorker:
-        """As ``EffectLog.worker``, for ``with``; it executes on this object's loop."""
+        """Return a worker that runs on the background event loop, for ``with``. See ``EffectLog.worker``."""
         worker = self._log.worker(
             tasks=tasks, concurrency=concurrency, name=name, retention=retention, drain=drain
         )
         return SyncWorker(worker, self._portal)
 
     def backup(self, path: str | os.PathLike[str]) -> None:
-        """As ``EffectLog.backup``."""
+        """Blocking version of ``EffectLog.backup``."""
         self._call(self._log.backup(path), "log.backup(...)")
 
 
 def current_log() -> EffectLog:
-    """Return the log that executes the running task or effect, to ``enqueue``, ``emit`` and find runs.
+    """Return the log that is executing the current task or effect. Use it to enqueue, emit and find runs.
 
-    It is the log whose worker, ``run`` or ``crash_matrix`` executes the attempt, so a task needs no log of
-    its module's own. Code that is no coroutine uses ``current_log().sync``. Raises NotInAttempt elsewhere.
+    This works under a worker, ``run`` and ``crash_matrix``, so a task needs no module-level log. In sync
+    code, use ``current_log().sync``. Raises NotInAttempt outside an attempt.
     """
-    attempt = here_attempt()
+    attempt = attempt_or_none()
     log: EffectLog | None = None if attempt is None else attempt.runtime.log()
     if log is None:
         raise NotInAttempt(

@@ -1,7 +1,4 @@
-"""The words of effectlog as types: states, outcomes, policies, and the records people read.
-
-Leaf module: frozen values only, no behaviour beyond what a value can say of itself.
-"""
+"""Defines the public states, outcomes, policies and records as plain immutable values."""
 
 from __future__ import annotations
 
@@ -19,9 +16,9 @@ if TYPE_CHECKING:
 
 
 class RunState(StrEnum):
-    """Where a run is. ``failed`` is a dead letter; ``held`` waits for a decision about an effect.
+    """The state of a run. A ``failed`` run is a dead letter. A ``held`` run needs a decision about an effect.
 
-    ``waiting``: its body waits for a time, a signal or other runs, and nobody executes it meanwhile.
+    A ``waiting`` run is parked until a time, a signal or the end of other runs, and occupies no worker.
     """
 
     PENDING = "pending"
@@ -34,12 +31,12 @@ class RunState(StrEnum):
 
     @property
     def ended(self) -> bool:
-        """True for the three states that a run leaves only by ``retry``."""
+        """Whether the run has succeeded, failed or been cancelled. Only ``retry`` restarts an ended run."""
         return self in _ENDED
 
     @property
     def settled(self) -> bool:
-        """True where nobody is going to go on with the run by himself: it has ended, or is held."""
+        """Whether the run has ended or is held, so that no worker will pick it up automatically."""
         return self in _SETTLED
 
 
@@ -61,32 +58,32 @@ class AttemptOutcome(StrEnum):
 
 
 class MarkKind(StrEnum):
-    """What a mark stands for. A mark is a journal entry of which no request ever was."""
+    """The kind of a mark. A mark is a journal entry that involves no request to a destination."""
 
     TIMER = "timer"
-    """The time at which a sleep or a deadline is over."""
+    """The time at which a sleep ends or a deadline expires."""
     OVER = "over"
-    """A deadline passed before what was waited for came."""
+    """A deadline expired before the awaited signal arrived."""
     FACT = "fact"
-    """A value that every attempt must see alike."""
+    """A value that must be the same in every attempt."""
     SIGNAL = "signal"
-    """An answer that was sent from outside."""
+    """A value that was sent to the run from outside."""
     DOUBT = "doubt"
-    """Since when a doubt is asked about."""
+    """The time at which look-ups for an effect in doubt began."""
     QUESTION = "question"
-    """What a person is asked before a request."""
+    """The question that asks a person to approve a request."""
     ANSWER = "answer"
-    """What a person said to it, or that nobody did in time."""
+    """A person's answer to a question, or a record that the question expired unanswered."""
     VOID = "void"
-    """The run has ended since, so the question counts no more: it is asked anew."""
+    """A question is void because the run ended after it was asked. A retried run asks again."""
     RESULT = "result"
-    """How another run has ended; its key is that run's id."""
+    """The outcome of another run. The mark's key is that run's id."""
     RATE = "rate"
-    """A destination's limit, which a run may wait for. It is no mark."""
+    """A wait for a destination's rate limit. No mark of this kind is ever stored."""
 
 
 class EffectState(StrEnum):
-    """What the journal holds of an effect."""
+    """The state of an effect in the journal."""
 
     STARTED = "started"
     COMPLETED = "completed"
@@ -94,7 +91,7 @@ class EffectState(StrEnum):
 
 
 class Policy(StrEnum):
-    """The declared answer to doubt: send again, wait for a decision, or ask the destination."""
+    """How to handle an effect in doubt: resend it, hold it for a decision, or query the destination."""
 
     RESEND = "resend"
     HOLD = "hold"
@@ -103,17 +100,17 @@ class Policy(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Applied:
-    """The destination did apply the operation; ``value`` becomes the effect's result."""
+    """The destination applied the operation. ``value`` becomes the effect's result."""
 
     value: Any = None
 
 
 @dataclass(frozen=True, slots=True)
 class NotApplied:
-    """The destination did not apply the operation, so it may be sent.
+    """The destination did not apply the operation, so the request may be sent again.
 
-    ``new_operation=True`` gives the next request a new operation id, for destinations that
-    remember a failed operation under its old one.
+    ``new_operation=True`` gives the next request a new operation id. Use this option for destinations that
+    remember the failure under the old id.
     """
 
     new_operation: bool = False
@@ -121,15 +118,15 @@ class NotApplied:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """The destination can't tell yet; it is asked again after ``retry_after`` (seconds, or a timedelta)."""
+    """The outcome is not known yet. The look-up is repeated after ``retry_after`` (seconds or timedelta)."""
 
     retry_after: Duration | None = None
 
 
 class _Path(StrEnum):
-    """The path of an exception class of ours. The first build named the module as well, so it equals both.
+    """The path ``effectlog.X`` of an error class. It also equals the first build's ``effectlog.errors.X``.
 
-    An enum, because encoders such as msgspec take no other text than plain text and enums.
+    This class is an enum because encoders such as msgspec accept no other subclasses of ``str``.
     """
 
     def __eq__(self, other: object) -> bool:
@@ -157,19 +154,19 @@ _OWN_ERRORS: dict[str, str] = {
 
 
 def error_path(text: str) -> str:
-    """The path of an exception class as it is stored today."""
+    """Normalize the path of an exception class to the form that this build stores."""
     return _OWN_ERRORS.get(text, text)
 
 
 @dataclass(frozen=True, slots=True)
 class ErrorInfo:
-    """An exception as stored: text only, so that reading it can never fail.
+    """A stored exception. It contains only text, so reading it can never fail.
 
-    ``type`` is the public path of its class, such as ``ValueError`` or ``effectlog.EffectConflict``.
-    Some types are no classes: ``effectlog.WorkerLost`` (the process or the lease was gone),
-    ``effectlog.Damaged`` (a stored row can't be read), ``effectlog.UnreadableHere`` (this process does not
-    know the class of a recorded value) and ``effectlog.UnfitSignal`` (a signal was sent with a value that the
-    task can't take, and another may be sent in its place).
+    ``type`` is the public path of the exception class, such as ``ValueError`` or
+    ``effectlog.EffectConflict``. Some types are not classes: ``effectlog.WorkerLost`` (the process died or
+    lost its lease), ``effectlog.Damaged`` (a stored row can't be read), ``effectlog.UnreadableHere`` (the
+    process does not know the class of a recorded value) and ``effectlog.UnfitSignal`` (the task can't accept
+    a signal's value; a replacement may be sent).
     """
 
     type: str
@@ -182,39 +179,39 @@ class ErrorInfo:
 
 @dataclass(frozen=True, slots=True)
 class ScheduleRecord:
-    """When a task runs by itself, and what became of its newest tick."""
+    """A task's schedule and the outcome of its latest tick."""
 
     task: str
     expression: str
-    """Five fields of cron, or ``every N s``."""
+    """A five-field cron expression, or ``every N s``."""
     timezone: str
     missed: str
     overlap: str
     paused: bool
     next_at: datetime
     last_at: datetime | None
-    """The newest tick that was decided, with a run or without."""
+    """The time of the latest processed tick, whether or not that tick created a run."""
     last_run: str | None
-    """The id of the newest run that a tick made."""
+    """The id of the latest run that the schedule created."""
     last_state: RunState | None
-    """The state of that run; None once it is purged."""
+    """The state of ``last_run``, or None if that run was purged."""
     skipped: int
-    """Ticks since that run which made none, because it was not over."""
+    """The number of ticks that were skipped because ``last_run`` had not ended yet."""
 
 
 @dataclass(frozen=True, slots=True)
 class LimitRecord:
-    """What a destination takes, and when a request that nobody waits for yet may begin (``free_at``)."""
+    """The state of a rate limit. ``free_at`` is the earliest start for a request that is not yet queued."""
 
     name: str
     per_second: float | None
-    """None where no rate is declared."""
+    """The allowed requests per second, or None if no rate is declared."""
     burst: int
     free_at: datetime
     paused_until: datetime | None
-    """The end of a pause that the destination asked for."""
+    """The end of a pause that the destination requested."""
     queue_until: datetime | None
-    """When the last of those that wait may ask again."""
+    """The time at which the last call in the queue may try again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,10 +228,7 @@ class AttemptRecord:
 
 @dataclass(frozen=True, slots=True)
 class EffectRecord:
-    """One logical operation of a run.
-
-    ``requests`` counts calls that were or may have been made, and no others.
-    """
+    """One logical operation of a run. ``requests`` counts the calls that were or may have been made."""
 
     key: str
     name: str
@@ -255,11 +249,11 @@ class EffectRecord:
 
 @dataclass(frozen=True, slots=True)
 class DoubtChoice:
-    """One way to decide a doubt.
+    """One way to resolve an effect in doubt.
 
-    ``answer``: ``applied`` (``Applied(value)``), ``not_applied`` (``NotApplied()``) or ``new_operation``
-    (``NotApplied(new_operation=True)``). ``safe``: even where it is wrong, it makes no second effect, by the
-    destination's contract. That is so until ``safe_until`` (None: at any time), and ``because`` says why.
+    ``answer`` is ``applied`` (``Applied(value)``), ``not_applied`` (``NotApplied()``) or ``new_operation``
+    (``NotApplied(new_operation=True)``). ``safe`` means that the contract rules out a duplicate effect even
+    if the choice is wrong. The choice is safe until ``safe_until`` (None: always), and ``because`` says why.
     """
 
     answer: Literal["applied", "not_applied", "new_operation"]
@@ -271,14 +265,14 @@ class DoubtChoice:
 
 @dataclass(frozen=True, slots=True)
 class DoubtRecord:
-    """An effect in doubt, with what is known of it and the choices of whoever decides it.
+    """An effect in doubt, with the known facts and the choices for resolving it.
 
-    ``place``: where it stands in the list of all doubts, from which the next page goes on. ``state`` is its
-    run's. ``first_request``: the first one of which nobody knows the outcome. ``may_be_alive``: attempts that
-    were not seen to end, so that a request of theirs may still arrive. ``next_look``: when the next attempt
-    answers it by its ``policy``; None where that waits for a decision. ``look_error``: what went wrong with
-    the last look-up, while the next one is waited for. ``how_to_ask``, ``repeat`` (what a
-    second request with the same id is there) and ``source`` are the contract's; None where none is declared.
+    ``place`` is the pagination cursor. ``state`` is the run's state. ``first_request`` is the time of the
+    first request with an unknown outcome. ``may_be_alive`` lists attempts that were not seen to end, so their
+    requests may still arrive. ``next_look`` is when the next attempt applies ``policy``, or None if a
+    decision is needed. ``look_error`` is the last look-up's error while another look-up is pending.
+    ``how_to_ask``, ``repeat`` (how the destination treats a repeated id) and ``source`` come from the
+    contract, and are None without a contract.
     """
 
     place: str
@@ -299,27 +293,27 @@ class DoubtRecord:
 
 
 WORKER_LOST = "effectlog.WorkerLost"
-"""The type of the error of an attempt whose owner is gone: nobody raised it."""
+"""The error type recorded when an attempt's owner is gone. It is never raised as an exception."""
 DAMAGED = "effectlog.Damaged"
-"""The type of the error of a run of which something stored can't be read."""
+"""The error type recorded when some of a run's stored data can't be read."""
 UNREADABLE_HERE = "effectlog.UnreadableHere"
-"""The type of the error of an attempt that its process gave back, because it could not read what is recorded.
-"""
+"""The error type recorded when a process releases a run because it can't decode a recorded value."""
 UNFIT_SIGNAL = "effectlog.UnfitSignal"
-"""The type of the error of a run that can't take the value of a signal, and did nothing since."""
+"""The error type recorded when a run can't accept a signal's value and has done nothing after receiving it.
+"""
 UNFIT_ANSWER = "effectlog.UnfitAnswer"
-"""The type of the error of an effect in doubt, of which a person's answer could not be taken."""
+"""The error type recorded when a person's answer about an effect in doubt could not be used."""
 SHUT_OUT = "effectlog.ShutOut"
-"""The type of the error of an attempt that a transaction of its own process kept from the store's file."""
+"""The error type recorded when a transaction in the same process locks an attempt out of the store's file."""
 TRANSACTION_LOST = "effectlog.TransactionLost"
-"""The type of the error of an attempt in which an effect's transaction lost its connection."""
+"""The error type recorded when an effect's transaction loses its connection."""
 
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """What a waiting run waits for: the mark of this kind and key, until then (None: without end).
+    """Describes the wait of a parked run. ``kind`` and ``key`` identify the awaited mark.
 
-    ``run_ids``: the runs whose ends it waits for.
+    ``until`` is when the wait ends, or None if it has no time limit. ``run_ids`` lists the awaited runs.
     """
 
     kind: MarkKind
@@ -331,7 +325,7 @@ class Waiting:
 
 @dataclass(frozen=True, slots=True)
 class MarkRecord:
-    """A recorded time, fact or signal of a run. ``by`` and ``evidence`` are the sender's words."""
+    """A recorded time, fact or signal of a run. A signal's sender supplies ``by`` and ``evidence``."""
 
     kind: MarkKind
     key: str
@@ -342,7 +336,7 @@ class MarkRecord:
 
 
 class Answered(StrEnum):
-    """How a question was answered; ``expired``: nobody did in time."""
+    """How an approval question was answered. ``expired`` means that no answer came in time."""
 
     APPROVED = "approved"
     REJECTED = "rejected"
@@ -351,12 +345,11 @@ class Answered(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class QuestionRecord:
-    """What a person is or was asked before a request of an effect. Times are in UTC.
+    """A question that asks a person to approve an effect's request. Times are in UTC.
 
-    ``text`` has every value in quotes, with escapes for what can't be seen. ``parts`` is the same in pieces:
-    the template's own words, a value, words, a value, and so on. ``not_shown`` names the parameters that the
-    text leaves out or shows in part. ``place``: where it stands in the list of all questions, from which the
-    next page goes on.
+    In ``text``, every value is quoted and invisible characters are escaped. ``parts`` splits the question
+    into alternating template text and values. ``not_shown`` names the parameters that the text omits or shows
+    only in part. ``place`` is the pagination cursor.
     """
 
     place: str
@@ -372,7 +365,7 @@ class QuestionRecord:
     asked_at: datetime
     expires_at: datetime | None
     open: bool
-    """It can be answered now."""
+    """Whether the question can be answered now."""
     answer: Answered | None
     by: str | None
     reason: str | None
@@ -396,7 +389,7 @@ class RunSummary:
     dead_letter: bool
     waiting: Waiting | None
 
-    if not TYPE_CHECKING:  # A type checker knows which fields there are.
+    if not TYPE_CHECKING:  # Hidden from type checkers, so that they still report unknown fields.
 
         def __getattr__(self, name: str) -> Any:
             if name in RunRecord.__slots__:

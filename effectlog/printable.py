@@ -1,7 +1,7 @@
-"""Values as people read them: text from outside, times, durations, counts. Leaf module.
+"""Formats untrusted text, times, durations and counts for display.
 
-Keys, names and errors must not steer a terminal. Stored text is kept as it is; whatever shows or logs it
-makes it printable, at the last moment.
+Keys, names and errors must not be able to send control sequences to a terminal. Text is stored unchanged, and
+is escaped only when it is displayed or logged.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
 _LONGEST = 80
-"""Characters of a quoted key."""
-_AWAITED = {"rate": "a place: rate", "doubt": "another look at the doubt about"}
-"""What a run waits for, where the stored word alone doesn't say it."""
+"""The maximum number of characters of a key that a message quotes."""
+_AWAITED = {"rate": "a slot: rate limit", "doubt": "the next check of the in-doubt effect"}
+"""Display labels for the kinds of wait whose stored name is not self-explanatory."""
 _UNSEEN = frozenset(
     map(
         chr,
@@ -34,21 +34,21 @@ _UNSEEN = frozenset(
         ),
     )
 )
-"""Printable as Python counts, with nothing to see: fillers, joiners, selectors. And the escape's own sign."""
+"""The backslash, and invisible characters that Python considers printable (fillers, joiners, selectors)."""
 
 
 def printable(text: object) -> str:
-    """The text with escapes instead of control characters and lone surrogates; its lines stay lines."""
+    """Escape control characters and lone surrogates, but keep line breaks."""
     return "\n".join(map(_escaped, str(text).split("\n")))
 
 
 def one_line(text: object) -> str:
-    """The same in one line, so that no text can pass for a line of somebody else's."""
+    """Escape the text and collapse it to one line, so that it can't forge another line of output."""
     return _escaped(" ".join(str(text).split()))
 
 
 def shown(value: object) -> str:
-    """A key, or what was given in its place, as a message quotes it: cut where it would fill the screen."""
+    """Return the ``repr`` of a key or other value for use in a message, truncated if it is long."""
     text = value if isinstance(value, str) else repr(value)
     if len(text) <= _LONGEST:
         return repr(value)
@@ -57,12 +57,12 @@ def shown(value: object) -> str:
 
 
 def spelled_out(text: str) -> str:
-    """The text with an escape for whatever can't be seen, or changes how the rest is seen."""
+    """Escape characters that are invisible or that change how the surrounding text is displayed."""
     return "".join(char if char.isprintable() and char not in _UNSEEN else _escape(char) for char in text)
 
 
 def quoted(spelled: str) -> str:
-    """A value that is spelled out, set off from the words around it."""
+    """Put an already escaped value in double quotes, to separate it from the surrounding words."""
     return '"' + spelled.replace('"', '\\"') + '"'
 
 
@@ -77,10 +77,10 @@ def _escape(char: str) -> str:
 
 
 def shell_word(text: str) -> str:
-    """Text as one word of a command to paste: printable, and to a shell exactly that text."""
+    """Quote the text as one printable shell word, for a command that the user can paste."""
     if text.isprintable():
         return shlex.quote(text)
-    # Bash, zsh and ksh read these escapes; byte by byte, so that no locale changes what they mean.
+    # Bash, zsh and ksh support ``$'...'``. Each byte is escaped separately, so that the locale is irrelevant.
     return "$'" + "".join(char if char.isprintable() else _bytes(char) for char in _quoted(text)) + "'"
 
 
@@ -93,20 +93,19 @@ def _bytes(char: str) -> str:
 
 
 def effect_command(verb: str, run_id: str, key: str, options: str, value: str = "") -> str:
-    """The command ``effectlog VERB RUN KEY value options`` for this effect or signal, to paste."""
+    """Return a pasteable ``effectlog VERB RUN KEY value options`` command for an effect or signal."""
     named = f"{shell_word(run_id)} {shell_word(key)}{value and ' '}{value}"
-    if key.startswith("-"):  # It would be taken for an option.
+    if key.startswith("-"):  # The CLI would parse the key as an option.
         return f"effectlog {verb} {options} -- {named}"
     return f"effectlog {verb} {named} {options}"
 
 
 def shortened(text: str, limit: int) -> str:
-    """The text, cut with an ellipsis where it is longer than ``limit``."""
     return text if len(text) <= limit else text[: max(1, limit - 1)] + "…"
 
 
 def error_text(error: ErrorInfo | None) -> str:
-    """An error in one line of a table, where everybody knows whose the errors of effectlog are."""
+    """Format an error for a table cell, omitting the ``effectlog.`` prefix of its type."""
     if error is None:
         return ""
     name = _OURS.sub(r"\1", error.type)
@@ -114,13 +113,13 @@ def error_text(error: ErrorInfo | None) -> str:
 
 
 def ago(moment: datetime, now: datetime | None = None) -> str:
-    """How long ago it was, or how far ahead it is, in one unit: ``3 min ago``, ``in 5 s``."""
+    """Format a time relative to now, such as ``3 min ago`` or ``in 5 s``."""
     seconds = ((now or datetime.now(UTC)) - moment).total_seconds()
     return f"in {span(-seconds)}" if seconds < 0 else f"{span(seconds)} ago"
 
 
 def span(seconds: float) -> str:
-    """A duration in the largest unit that fits."""
+    """Format a duration in the largest suitable unit."""
     if 0 < seconds < 1:
         return f"{seconds * 1000:.0f} ms"
     for unit, size in (("d", 86400), ("h", 3600), ("min", 60)):
@@ -130,14 +129,13 @@ def span(seconds: float) -> str:
 
 
 def pace(per_second: float | None) -> str:
-    """A rate as people say it: ``90 a second``, ``one in 2 min``."""
+    """Format a rate, such as ``90 a second`` or ``one in 2 min``."""
     if per_second is None:
         return "none"
     return f"{per_second:g} a second" if per_second >= 1 else f"one in {span(1 / per_second)}"
 
 
 def moment(at: datetime | None) -> str:
-    """A time as people read it, always in UTC."""
     return "-" if at is None else f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
@@ -146,10 +144,10 @@ def awaited(
     held: Mapping[str, Sequence[str]] = MappingProxyType({}),
     short: Callable[[str], str] = str,
 ) -> str:
-    """What a run waits for: ``signal delivery:A-42 until 2026-12-03 10:00:00 UTC``.
+    """Describe a run's wait, such as ``signal delivery:A-42 until 2026-12-03 10:00:00 UTC``.
 
-    ``held``: runs that are held, with their effects in doubt. Whoever waits for one of them waits for a
-    person. ``short`` makes the ids of runs short.
+    ``held`` maps held runs to their effects in doubt. These effects are shown because a run that awaits a
+    held run also depends on a person's decision. ``short`` abbreviates run ids.
     """
     if waiting.run_ids:
         doubts = [
@@ -166,34 +164,33 @@ def awaited(
 
 
 def counted(count: int, noun: str) -> str:
-    """``1 run``, ``2 runs``."""
+    """Format a count with its noun, such as ``1 run`` or ``2 runs``."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def totals(noun: str, states: Iterable[str]) -> str:
-    """How many there are, and of each state: ``60 effects: 59 completed, 1 in doubt``."""
+    """Format the total and the count per state, such as ``60 effects: 59 completed, 1 in doubt``."""
     found = Counter(states)
     each = ", ".join(f"{count:,} {state}" for state, count in found.most_common())
     return f"{counted(found.total(), noun)}: {each}"
 
 
 def sent_by_retry(in_doubt: int, store: str = "") -> str:
-    """What ``effectlog retry`` may send again; ``in_doubt`` counts the doubts of the runs it is about.
+    """Describe which effects ``effectlog retry`` may resend, given the number of effects in doubt.
 
-    ``store``: the ``--store`` that commands need, with a space before it.
+    ``store`` is the ``--store`` option for the suggested command, with a leading space.
     """
     kept = "completed effects are not sent again"
     if not in_doubt:
         return kept
     doubts = "1 effect is" if in_doubt == 1 else f"{in_doubt:,} effects are"
-    return f"{kept}, but {doubts} in doubt and may be: see 'effectlog doubts{store}' first"
+    return f"{kept}, but {doubts} in doubt and may be resent: see 'effectlog doubts{store}' first"
 
 
 def size(count: int) -> str:
-    """Bytes in the unit that people read."""
     amount = float(count)
     for unit in ("B", "KiB", "MiB"):
-        if amount < 1024:  # noqa: PLR2004 - what a KiB is
+        if amount < 1024:  # noqa: PLR2004 - bytes per KiB
             return f"{amount:.0f} {unit}"
         amount /= 1024
     return f"{amount:.1f} GiB"

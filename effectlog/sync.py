@@ -1,6 +1,6 @@
-"""``log.sync``: the log's operations for code without an event loop.
+"""Implements ``log.sync``, the blocking API for code without an event loop.
 
-The loop of ``runs.portal`` runs the async originals, so nothing is implemented twice.
+A ``Portal`` runs the async methods on a background event loop, so nothing is implemented twice.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.errors import EffectLogError
 from effectlog.runs.join import results_in_attempt
 from effectlog.runs.portal import Portal, refuse_in_coroutine
@@ -52,16 +52,13 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 def __getattr__(name: str) -> Any:
-    if name == "SyncLog":  # The first build had it here; ``effectlog.log`` imports this module.
+    if name == "SyncLog":  # The first build's import path. Resolved lazily to avoid an import cycle.
         return import_module("effectlog.log").SyncLog
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 class SyncRunOperations:
-    """``RunOperations`` for code without an event loop.
-
-    Each method does what the method of that name does there.
-    """
+    """Blocking versions of the ``RunOperations`` methods, for code without an event loop."""
 
     def __init__(self, log: RunOperations) -> None:
         self._log = log
@@ -71,11 +68,11 @@ class SyncRunOperations:
         return f"<sync of {self._log!r}>"
 
     def get_run(self, run_id: str) -> SyncRun[Any]:
-        """As ``EffectLog.get_run``."""
+        """Blocking version of ``EffectLog.get_run``."""
         return self._run(self._call(self._log.get_run(run_id), "log.get_run(...)"))
 
     def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> SyncRun[R]:
-        """As ``EffectLog.find_run``."""
+        """Blocking version of ``EffectLog.find_run``."""
         return self._run(self._call(self._log.find_run(task, idempotency_key), "log.find_run(...)"))
 
     @overload
@@ -116,7 +113,7 @@ class SyncRunOperations:
         values: bool = True,
         **filters: Unpack[RunFilters],
     ) -> list[RunRecord] | list[RunSummary]:
-        """As ``EffectLog.list_runs``."""
+        """Blocking version of ``EffectLog.list_runs``."""
         found = self._log.list_runs(limit=limit, before=before, values=values, **filters)
         return self._call(found, "log.list_runs(...)")
 
@@ -129,14 +126,14 @@ class SyncRunOperations:
         limit: int = 100,
         after: str | None = None,
     ) -> list[DoubtRecord]:
-        """As ``EffectLog.list_doubts``."""
+        """Blocking version of ``EffectLog.list_doubts``."""
         found = self._log.list_doubts(
             destination=destination, effect=effect, before=before, limit=limit, after=after
         )
         return self._call(found, "log.list_doubts(...)")
 
     def list_questions(self, *, limit: int = 100, after: str | None = None) -> list[QuestionRecord]:
-        """As ``EffectLog.list_questions``."""
+        """Blocking version of ``EffectLog.list_questions``."""
         return self._call(self._log.list_questions(limit=limit, after=after), "log.list_questions(...)")
 
     def cancel_runs(
@@ -147,7 +144,7 @@ class SyncRunOperations:
         force: bool = False,
         **filters: Unpack[RunFilters],
     ) -> list[str]:
-        """As ``EffectLog.cancel_runs``."""
+        """Blocking version of ``EffectLog.cancel_runs``."""
         done = self._log.cancel_runs(limit=limit, before=before, force=force, **filters)
         return self._call(done, "log.cancel_runs(...)")
 
@@ -159,42 +156,42 @@ class SyncRunOperations:
         force: bool = False,
         **filters: Unpack[RunFilters],
     ) -> list[str]:
-        """As ``EffectLog.retry_runs``."""
+        """Blocking version of ``EffectLog.retry_runs``."""
         done = self._log.retry_runs(limit=limit, before=before, force=force, **filters)
         return self._call(done, "log.retry_runs(...)")
 
     def purge(self, older_than: Duration, state: RunState | str | None = None) -> int:
-        """As ``EffectLog.purge``."""
+        """Blocking version of ``EffectLog.purge``."""
         return self._call(self._log.purge(older_than, state), "log.purge(...)")
 
     def list_limits(self) -> list[LimitRecord]:
-        """As ``EffectLog.list_limits``."""
+        """Blocking version of ``EffectLog.list_limits``."""
         return self._call(self._log.list_limits(), "log.list_limits()")
 
     def list_schedules(self) -> list[ScheduleRecord]:
-        """As ``EffectLog.list_schedules``."""
+        """Blocking version of ``EffectLog.list_schedules``."""
         return self._call(self._log.list_schedules(), "log.list_schedules()")
 
     def pause(self, task: Task[..., Any, Any] | str) -> None:
-        """As ``EffectLog.pause``."""
+        """Blocking version of ``EffectLog.pause``."""
         self._call(self._log.pause(task), "log.pause(...)")
 
     def resume(self, task: Task[..., Any, Any] | str) -> None:
-        """As ``EffectLog.resume``."""
+        """Blocking version of ``EffectLog.resume``."""
         self._call(self._log.resume(task), "log.resume(...)")
 
     def send(self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
-        """As ``EffectLog.send``."""
+        """Blocking version of ``EffectLog.send``."""
         return self._call(self._log.send(run_id, key, value, by=by, evidence=evidence), "log.send(...)")
 
     def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
-        """As ``EffectLog.approve``."""
+        """Blocking version of ``EffectLog.approve``."""
         return self._call(self._log.approve(run_id, key, by=by, question=question), "log.approve(...)")
 
     def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
     ) -> RunState:
-        """As ``EffectLog.reject``."""
+        """Blocking version of ``EffectLog.reject``."""
         rejecting = self._log.reject(run_id, key, by=by, reason=reason, question=question)
         return self._call(rejecting, "log.reject(...)")
 
@@ -209,7 +206,7 @@ class SyncRunOperations:
         evidence: str | None = None,
         if_requests: int | None = None,
     ) -> None:
-        """As ``EffectLog.resolve``."""
+        """Blocking version of ``EffectLog.resolve``."""
         resolving = self._log.resolve(
             run_id,
             effect_key,
@@ -229,14 +226,14 @@ class SyncRunOperations:
 
 
 class SyncWithin:
-    """``Within`` over a blocking driver."""
+    """Blocking version of ``Within``, for sync database drivers."""
 
     def __init__(self, within: BlockingWithin, portal: Portal) -> None:
         self._within = within
         self._portal = portal
 
     def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[R]:
-        """As ``Within.enqueue``."""
+        """Blocking version of ``Within.enqueue``."""
         return SyncRun(without_waiting(self._within.enqueue(task, *args, **kwargs)), self._portal)
 
     def emit(
@@ -247,14 +244,14 @@ class SyncWithin:
         idempotency_key: str | None = None,
         correlation_id: str | None = None,
     ) -> list[SyncRun[Any]]:
-        """As ``Within.emit``."""
+        """Blocking version of ``Within.emit``."""
         emitted = self._within.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
         )
         return [SyncRun(run, self._portal) for run in without_waiting(emitted)]
 
     def send(self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
-        """As ``Within.send``."""
+        """Blocking version of ``Within.send``."""
         return without_waiting(self._within.send(run_id, key, value, by=by, evidence=evidence))
 
     def resolve(
@@ -268,7 +265,7 @@ class SyncWithin:
         evidence: str | None = None,
         if_requests: int | None = None,
     ) -> None:
-        """As ``Within.resolve``."""
+        """Blocking version of ``Within.resolve``."""
         resolving = self._within.resolve(
             run_id,
             effect_key,
@@ -281,18 +278,18 @@ class SyncWithin:
         without_waiting(resolving)
 
     def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
-        """As ``Within.approve``."""
+        """Blocking version of ``Within.approve``."""
         return without_waiting(self._within.approve(run_id, key, by=by, question=question))
 
     def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
     ) -> RunState:
-        """As ``Within.reject``."""
+        """Blocking version of ``Within.reject``."""
         return without_waiting(self._within.reject(run_id, key, by=by, reason=reason, question=question))
 
 
 class SyncRun(Generic[R_co]):
-    """``Run`` for code without an event loop."""
+    """Blocking version of ``Run``, for code without an event loop."""
 
     def __init__(self, run: Run[R_co], portal: Portal) -> None:
         self._run = run
@@ -309,40 +306,40 @@ class SyncRun(Generic[R_co]):
 
     @property
     def id(self) -> str:
-        """As ``Run.id``."""
+        """The run's id. See ``Run.id``."""
         return self._run.id
 
     @property
     def created(self) -> bool:
-        """As ``Run.created``."""
+        """Whether the call that returned this handle created the run. See ``Run.created``."""
         return self._run.created
 
     def result(self, timeout: Duration | None = None) -> R_co:
-        """As ``Run.result``."""
-        if here_attempt() is not None:
+        """Blocking version of ``Run.result``."""
+        if attempt_or_none() is not None:
             return results_in_attempt("result()", [self._run], timeout)[0]
         with waiting_at(users_line()):
             return self._portal.call(self._run.result(timeout), "run.result(...)")
 
     def record(self) -> RunRecord:
-        """As ``Run.record``."""
+        """Blocking version of ``Run.record``."""
         return self._portal.call(self._run.record(), "run.record()")
 
     def cancel(self, force: bool = False, children: bool = False) -> RunState:
-        """As ``Run.cancel``."""
+        """Blocking version of ``Run.cancel``."""
         return self._portal.call(self._run.cancel(force, children), "run.cancel(...)")
 
     def send(self, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
-        """As ``Run.send``."""
+        """Blocking version of ``Run.send``."""
         return self._portal.call(self._run.send(key, value, by=by, evidence=evidence), "run.send(...)")
 
     def retry(self, force: bool = False) -> None:
-        """As ``Run.retry``."""
+        """Blocking version of ``Run.retry``."""
         self._portal.call(self._run.retry(force), "run.retry(...)")
 
 
 class SyncWorker:
-    """``Worker`` for ``with``: leaving it drains, leaving it by an exception releases."""
+    """A ``Worker`` for a ``with`` block. A normal exit drains the worker; an exception releases its runs."""
 
     def __init__(self, worker: Worker, portal: Portal) -> None:
         self._worker = worker
@@ -364,12 +361,12 @@ class SyncWorker:
         self._portal.call(self._worker.__aexit__(kind, error, trace), "worker.__aexit__(...)")
 
     def _abandon(self) -> None:
-        """At the end of a process that never left the worker: it did not crash."""
+        """Release the runs if the process exits inside the ``with`` block, so that no crash is counted."""
         if self._worker.inherited:
-            return  # And a process that ends starts no thread to ask on.
+            return  # The parent owns the worker, and an exiting process can't start the portal's thread.
         with contextlib.suppress(EffectLogError):
             self._portal.call(self._worker.abandon(), "worker.release()")
 
     def drain(self, timeout: Duration | None = None) -> bool:
-        """As ``Worker.drain``."""
+        """Blocking version of ``Worker.drain``."""
         return self._portal.call(self._worker.drain(timeout), "worker.drain(...)")

@@ -1,7 +1,7 @@
-"""Warnings that belong to no call in particular: logged, and raised away from the caller's own frames.
+"""Issues warnings and sanitizes effectlog's log records.
 
-The invariants: a warning never fails, whatever the user's logging and warning filters are made of, and
-nothing from outside in it (a destination's error, a key, a name) can steer a terminal or forge a line.
+Invariants: ``warn`` never raises, however the user has configured logging and warning filters. Untrusted text
+in a warning (a destination's error, a key, a name) can't control a terminal or forge a log line.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ if TYPE_CHECKING:
     from types import FrameType
 
 logger = logging.getLogger("effectlog")
-logger.addHandler(logging.NullHandler())  # Where nobody has set up logging, nothing is printed.
+logger.addHandler(logging.NullHandler())  # Print nothing unless the application configures logging.
 by_log = False
-"""Whether a warning is said by the log, as in the command line's worker, and not by ``warnings``."""
+"""Whether warnings go to the logger instead of the ``warnings`` module, as they do in the CLI worker."""
 show_effect_keys = True
-"""Whether log lines name effect keys and idempotency keys: ``telemetry.configure(effect_keys=…)`` says so."""
+"""Whether log lines show effect keys and idempotency keys. Set by ``telemetry.configure(effect_keys=…)``."""
 _KEYS = "_effect_keys"
-"""A field of ``extra`` that no handler sees: a function that returns the keys a line may name."""
+"""The ``extra`` field for a function that returns the keys a log line may contain. Handlers never see it."""
 HIDDEN = "(hidden)"
 
 
@@ -45,9 +45,9 @@ def line_about(
     trace_id: str | None = None,
     effect_keys: Callable[[], Iterable[str]] = tuple,
 ) -> dict[str, Any]:
-    """Return the ``extra`` of a log line about a run; its text may name the keys of ``effect_keys()``.
+    """Return the ``extra`` for a log line about a run. ``effect_keys()`` lists keys the line may contain.
 
-    ``trace_id``: only for a line that is written outside of the run's spans.
+    Pass ``trace_id`` only for a line that is logged outside the run's spans.
     """
     line = {"run_id": run_id, "task": task, "attempt": attempt}
     keys = {"idempotency_key": idempotency_key, "correlation_id": correlation_id, "trace_id": trace_id}
@@ -57,7 +57,7 @@ def line_about(
 
 
 def _handle(record: logging.LogRecord) -> None:
-    """Hand a record on; what a user's filter or handler raises must not end a heartbeat, or an attempt."""
+    """Sanitize and emit a record. A failing filter or handler must not end a heartbeat or attempt."""
     try:
         _hide_effect_keys(record)
         _make_printable(record)
@@ -67,19 +67,19 @@ def _handle(record: logging.LogRecord) -> None:
 
 
 def _print_error() -> None:
-    """As logging does where a handler of its own fails."""
+    """Print the current exception, as ``logging`` does when a handler fails."""
     if logging.raiseExceptions:
         traceback.print_exc()
 
 
 def _make_record(*about: Any) -> logging.LogRecord:
-    """Make a record with our fields, also where the application gives all records some of these names."""
+    """Create a record with effectlog's fields, even if a custom record factory sets the same names."""
     *most, extra, stack = about
     make: Any = logging.Logger.makeRecord
     plain: Any = logging.LogRecord
     try:
         record: logging.LogRecord = make(logger, *most, None, stack)
-    except Exception:  # Its factory may ask for the request of a web page, and a worker has none.
+    except Exception:  # The application's record factory may need a web request, which a worker lacks.
         _print_error()
         record = plain(*most, stack)
     vars(record).update(extra or {})
@@ -107,11 +107,11 @@ def _make_printable(record: logging.LogRecord) -> None:
         record.msg, record.args = one_line(message), ()
     for name, field in list(
         vars(record).items()
-    ):  # A format may show the run, the task and the effect as well.
+    ):  # A log format may also print fields such as the run, the task and the effect.
         if isinstance(field, str) and not field.isprintable():
             setattr(record, name, one_line(field))
     if traced := record.exc_text or _traceback(record):
-        # Where a record has its traceback as text, the formatters of logging show that one.
+        # The standard formatters print ``exc_text``, if it is set, instead of formatting the traceback.
         record.exc_text = printable(traced)
 
 
@@ -121,11 +121,11 @@ def _traceback(record: logging.LogRecord) -> str:
 
 
 def guard_logger() -> None:
-    """Hand all records of ours on as above, from now on; called when a log is opened, and may be repeated.
+    """Install the sanitizing hooks on effectlog's logger. Called whenever a log is opened; idempotent.
 
-    Every module of ours gets the logger by its name, so all of them are covered.
+    All effectlog modules use the same logger, so the hooks cover all their records.
     """
-    logger.handle = _handle  # type: ignore[method-assign]  # its class can't be chosen any more
+    logger.handle = _handle  # type: ignore[method-assign]  # too late to set the logger's class
     logger.makeRecord = _make_record  # type: ignore[method-assign, assignment]
 
 
@@ -133,42 +133,42 @@ _PACKAGE = f"{Path(__file__).parent}{os.sep}"
 
 
 def users_level() -> int:
-    """The ``stacklevel`` by which a warning given by the calling function points to the user's own line."""
+    """Return the ``stacklevel`` that makes the calling function's warning point to the user's code."""
     return _users_frame()[1] - 1
 
 
 def users_frame() -> FrameType:
-    """The nearest frame of a caller outside this package."""
+    """Return the nearest calling frame outside effectlog."""
     return _users_frame()[0]
 
 
 def users_line() -> tuple[str, int]:
-    """File and line of the nearest caller outside this package."""
+    """Return the file and line of the nearest caller outside effectlog."""
     frame = _users_frame()[0]
     return frame.f_code.co_filename, frame.f_lineno
 
 
 def _users_frame() -> tuple[FrameType, int]:
     level = 2
-    frame = sys._getframe(2)  # noqa: SLF001 - from Python 3.12 on there is skip_file_prefixes for warnings
+    frame = sys._getframe(2)  # noqa: SLF001 - warnings has skip_file_prefixes only since Python 3.12
     while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
         frame, level = frame.f_back, level + 1
     return frame, level
 
 
 _shown: dict[Any, Any] = {}
-"""What ``warnings`` has shown, so that it shows it once.
+"""The registry that ``warnings`` uses to show each warning only once.
 
-Python would keep that in the user's module for good, and many texts name a run.
+Python's default registry is never cleared and would grow without bound, because many warnings name a run.
 """
 _SHOWN_AT_MOST = 1000
 
 About: TypeAlias = "Callable[..., Any] | tuple[str, int] | None"
-"""What a warning points to: a user's function, or a file and a line."""
+"""The source location of a warning: a user's function, or a file and a line."""
 
 
 def warn(message: str, about: About = None, **extra: Any) -> None:
-    """As ``warn_caller``, where no caller could answer for an error: the log has what could not be raised."""
+    """Warn when no caller could handle an exception. If a filter makes the warning an error, log it."""
     try:
         warn_caller(message, extra, about)
     except EffectLogWarning:
@@ -176,7 +176,7 @@ def warn(message: str, about: About = None, **extra: Any) -> None:
 
 
 def warn_caller(message: str, extra: Mapping[str, Any], about: About = None) -> None:
-    """Warn once: by the log, or by ``warnings`` at the caller's line, unless ``about`` is another place."""
+    """Warn through the logger or ``warnings``. The warning points to ``about`` or the caller's line."""
     if by_log:
         _log(message, extra)
         return
@@ -197,11 +197,11 @@ def warn_caller(message: str, extra: Mapping[str, Any], about: About = None) -> 
 
 
 def warn_if_silenced(about: About) -> None:
-    """Warn where the application's set-up of logging has disabled our logger, which hides dead letters."""
+    """Warn if the application has disabled effectlog's logger, because failed runs would go unnoticed."""
     if logger.disabled:
         warn(
-            "the logger 'effectlog' is disabled, so no line says that a run has failed or is held. "
-            "logging.config.dictConfig and fileConfig do that to every logger that exists by then: set "
+            "the logger 'effectlog' is disabled, so nothing is logged when a run fails or is held. "
+            "logging.config.dictConfig and fileConfig disable all existing loggers by default: set "
             "disable_existing_loggers to False there",
             about,
         )

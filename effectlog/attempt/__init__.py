@@ -1,1 +1,1 @@
-"""One claimed execution of a run: its journal, its lease, its effects in flight, and why it is stopping."""
+"""Tracks one claimed execution of a run: its journal, lease, active effects and stop reason."""

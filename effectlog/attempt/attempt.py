@@ -1,8 +1,8 @@
-"""One attempt of one run: its journal, what of it is under way, and whether it may still act.
+"""Tracks an attempt's journal, its active calls, and whether it may still start effects.
 
-Shared by the threads and tasks of the attempt, and by the engine's thread. The invariants: once the
-attempt is ending no effect starts, and it has ended only when every request has returned and its
-outcome was handed to the engine, or ownership is lost.
+The attempt's threads and asyncio tasks share this state with the engine's thread. No effect starts once the
+attempt is stopping. The attempt ends only when it loses the run, or when every request has returned and its
+outcome has been submitted to the engine.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from effectlog import user_warnings
-from effectlog.attempt.in_flight import InFlight, take_note
+from effectlog.attempt.in_flight import InFlight, retrieve_exception
 from effectlog.attempt.lease_loss import why_lost
 from effectlog.attempt.pauses import PauseAwareTimer
 from effectlog.attempt.resting import Resting
@@ -48,24 +48,24 @@ logger = logging.getLogger("effectlog")
 
 
 AGAIN_AFTER = 1.0
-"""Seconds after which a run goes on at the earliest whose body has left an effect in doubt."""
+"""Minimum seconds before a run resumes after its body abandoned an effect in doubt."""
 
 
 class Attempt:
     """The state of one claimed execution."""
 
     unreadable_here = False
-    """A recorded value is of a class that this process does not know."""
+    """Whether a recorded value has a class that this process does not know."""
     moved_at = 0.0
     """When an effect call last began or ended (monotonic)."""
     _lost_in_time = False
-    """The lease was lost before it was over by this owner's own clock."""
+    """Whether the lease was lost before it had expired by this owner's clock."""
     lost_to_store = False
-    """The store was away for too long; what it took is told once, when it is back."""
+    """Whether a store outage cost the lease. Such losses are logged together when the store recovers."""
     shut_out: StoreError | None = None
-    """Why an effect could not begin: a transaction of this process, perhaps of the body, kept it out."""
+    """The error set when an open transaction in this process, perhaps the body's, blocked an effect."""
     not_before = 0.0
-    """Monotonic time before which a destination does not want to be asked again. A release keeps it."""
+    """The earliest retry time (monotonic) that a destination requested. It still applies after a release."""
 
     def __init__(
         self,
@@ -85,10 +85,10 @@ class Attempt:
         self.owner = owner
         self._call_effect = call_effect
         self.lease_until = lease_until
-        """Monotonic time at which this owner stops trusting its lease; moved by each renewal."""
+        """Monotonic time at which this owner stops trusting its lease. Each renewal extends it."""
         self.began = time.monotonic()
         self.paused_for = self.pause_credit = 0.0
-        """Seconds for which the process stood still meanwhile, and those of them that timers counted."""
+        """Seconds the process was suspended during the attempt: in total, and as seen by timers."""
         self.fence = c.Fence(run.row.id, run.row.attempt)
         self.chain = c.Chain()
         self.journal: dict[str, EffectRow] = {effect.key: effect for effect in run.effects}
@@ -96,13 +96,13 @@ class Attempt:
         self.stop_reason: StopReason | None = None
         self.reason, self._unrenewed, self.back_in = "", "", 0.0
         self.interrupted = False
-        """Its body and its requests are interrupted, whatever the reason for its end."""
+        """Whether the body and its requests have been interrupted, regardless of ``stop_reason``."""
         self.refused = False
-        """An effect wanted to start while the attempt was ending."""
+        """Whether an effect tried to start while the attempt was stopping."""
         self.drained = False
-        """Its worker stops."""
+        """Whether the attempt's worker is shutting down."""
         self.cut_off: set[str] = set()
-        """The names of the effects that were called in time, and could not start before the body was over."""
+        """The names of effects that the body called but that could not start before the body ended."""
         self.resting = Resting()
         self.called: set[str] = set()
         """The keys of all effects that this attempt has called."""
@@ -111,19 +111,19 @@ class Attempt:
         self.want_renewal: Callable[[], None] = lambda: None
         self.notice_pause: Callable[[], Coroutine[Any, Any, None]] | None = None
         self.others: Callable[[], int] = lambda: 0
-        """How many other attempts are being executed on its loop."""
+        """Returns how many other attempts are running on the same event loop."""
         self.store_trouble: Callable[[], str] = lambda: ""
-        """What keeps the store from renewing the lease; empty if nothing is known to."""
+        """Returns why the store can't renew the lease, or an empty string if no problem is known."""
         self._in_flight: dict[str, InFlight] = {}
         self._left_behind: set[asyncio.Task[Any]] = set()
-        """Bring calls to their ends whose callers have left."""
+        """The asyncio tasks that finish effect calls whose callers were cancelled."""
         self._quiet: list[Callable[[], None]] = []
         self._returned_at: dict[str, float] = {}
         self._answered: set[str] = set()
         self._warned: set[str] = set()
         self._lock = threading.RLock()
         self._stop_signal: threading.Event | None = None
-        # The rules foresee, on rows of our own, what the store will hold once an outcome is committed.
+        # Applying the store's rules to local rows predicts the stored state before an outcome is committed.
         self._foreseen = WorkingSet(now=0.0, lease_now=0.0, lease_clock="")
         deadline = (
             None
@@ -139,7 +139,7 @@ class Attempt:
 
     @property
     def extra(self) -> dict[str, Any]:
-        """What a log line about this attempt carries beside its text."""
+        """The ``extra`` fields for log records about this attempt."""
         run = self.run
         return user_warnings.line_about(
             self.run_id,
@@ -152,30 +152,29 @@ class Attempt:
 
     @property
     def store_name(self) -> str:
-        """The store's name, as it is shown to people."""
         return self.engine.store.name
 
     @property
     def trace(self) -> str | None:
-        """The attempt's own span as stored text, for the runs that it makes."""
+        """The attempt's serialised span context, which is passed to the runs that the attempt creates."""
         return self.observer.trace
 
     def keep_trace(self, trace: str) -> None:
-        """Store the span's context: if this process is killed, it is all that is left of the span."""
+        """Store the span's context, the only part of the span that survives if this process is killed."""
         self.run.attempts[-1].trace = trace
         note = c.NoteTrace(self.fence, trace)
         self.engine.post(note, until=self.lease_until, resolve=lambda *_: None)
 
     def call_effect(self, call: EffectCall | WaitCall) -> Any:
-        """Make one effect call or wait: the result of a sync one, the coroutine of an async one."""
+        """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
         return self._call_effect(self, call)
 
-    # --- may it act? ---------------------------------------------------------------------------
+    # --- stopping ------------------------------------------------------------------------------
 
     def check_open(self, effect: str | None = None) -> None:
-        """Raise the fitting control signal if nothing may start any more.
+        """Raise the matching control signal if the attempt is stopping or its lease has expired.
 
-        ``effect``: the name of one that was called in time.
+        ``effect`` is the calling effect's name, if it was called before the attempt began to stop.
         """
         if self.stop_reason is None and time.monotonic() >= self.lease_until:
             self.end(StopReason.LOST)
@@ -186,16 +185,16 @@ class Attempt:
             raise self.signal()
 
     def check_way(self, effect: str | None = None) -> None:
-        """As ``check_open``, before this effect is sent, or a run is made.
+        """Like ``check_open``, but called just before sending an effect or creating a run.
 
-        A body that has stopped waiting for a call with a question or a doubt takes another way.
+        Also ends the attempt if the body has moved past a call that awaits approval or is in doubt.
         """
         if self.resting.others_bind(effect) and self.waits.in_way_of_body:
-            self.leave_resting("its body went on without a call that waits for an answer")
+            self.leave_resting("its body continued without a call that waits for an answer")
         self.check_open()
 
     def leave_resting(self, why: str) -> None:
-        """End the attempt for its open calls: held for a person, or waiting until the next look-up."""
+        """End the attempt. Hold the run if a call needs a person, or else park it until the next look-up."""
         key, until = self.resting.first()
         delay = max(AGAIN_AFTER, until - time.monotonic())
         if self.resting.needs_person:
@@ -206,7 +205,7 @@ class Attempt:
             self.end(StopReason.WAITING, why)
 
     def signal(self) -> EffectLogControl:
-        """The control signal for how this attempt is ending."""
+        """Return the control signal that matches the attempt's stop reason."""
         where = f"run {self.run_id}, attempt {self.fence.attempt}"
         if self.stop_reason is StopReason.LOST:
             why = why_lost(
@@ -229,9 +228,9 @@ class Attempt:
         return self.signal()
 
     def end(self, stop_reason: StopReason, reason: str = "", *, back_in: float = 0.0) -> None:
-        """Begin to end, unless an earlier reason stands: then what still goes on is interrupted, if need be.
+        """Start stopping the attempt. Even if an earlier reason is kept, the new one may interrupt the body.
 
-        ``back_in``: seconds before a run that is given back may be claimed again.
+        ``back_in`` is the number of seconds before a released run may be claimed again.
         """
         with self._lock:
             if self.stop_reason is None or stop_reason.overrides(self.stop_reason):
@@ -246,7 +245,7 @@ class Attempt:
         if stop_reason is StopReason.LOST:
             self._lost_in_time = time.monotonic() < self.lease_until
             self._unrenewed = self.store_trouble()
-            self.lost_to_store = bool(self._unrenewed) and self.engine.outage.took_a_run(self._unrenewed)
+            self.lost_to_store = bool(self._unrenewed) and self.engine.outage.count_lost_run(self._unrenewed)
         self.stop_reason = stop_reason
         self.reason = reason or str(stop_reason)
         self.back_in = back_in
@@ -254,14 +253,14 @@ class Attempt:
             self._stop_signal.set()
 
     def release_when_quiet(self, reason: str = "", *, back_in: float = 0.0) -> None:
-        """Let no effect begin, and release the attempt once none is under way; the rest as for ``end``."""
+        """Block new effects, and release the run once the active ones finish. See ``end``."""
         self.end(StopReason.RELEASING)
         release = partial(self.end, StopReason.RELEASED, reason, back_in=back_in)
         if self.when_quiet(release):
             release()
 
     def drain(self) -> None:
-        """Release it as its worker stops, which limits how long requests are awaited."""
+        """Release the run because the worker is shutting down. The worker limits the wait for requests."""
         self.drained = True
         self.release_when_quiet()
 
@@ -275,37 +274,36 @@ class Attempt:
         self._stop_signal.wait(seconds)
 
     def refuse(self, reason: str, *, back_in: float = 0.0) -> None:
-        """Release the run because this process can't go on with it, though nothing is wrong with the run."""
+        """Release the run because this process can't continue it, although the run itself is healthy."""
         self.refused = True
         self.end(StopReason.UNABLE, reason, back_in=back_in)
 
     @property
     def lost(self) -> bool:
-        """Its lease is lost."""
         return self.stop_reason is StopReason.LOST
 
     @property
     def released(self) -> bool:
-        """The worker releases it."""
+        """Whether the worker is releasing the run or has released it."""
         return self.stop_reason in (StopReason.RELEASED, StopReason.RELEASING)
 
     # --- time ----------------------------------------------------------------------------------
 
     def timer(self, seconds: float, callback: Callable[[], object]) -> PauseAwareTimer:
-        """Call back after this many seconds in which this process got to run."""
+        """Call ``callback`` after this many seconds, not counting time while the process is suspended."""
         return PauseAwareTimer(seconds, callback, self.pause_credit_by_now, self.pause_credit)
 
     async def pause_credit_by_now(self) -> float:
-        """As ``pause_credit``, once a standstill that ended this very moment has been noticed as well."""
+        """Return ``pause_credit``, updated to include a suspension that has only just ended."""
         if self.notice_pause is not None:
             with contextlib.suppress(EffectLogError):
                 await self.engine.read(self.notice_pause())
         return self.pause_credit
 
-    # --- what is under way ---------------------------------------------------------------------
+    # --- active calls --------------------------------------------------------------------------
 
     def enter(self, key: str, task: asyncio.Task[Any] | None) -> InFlight | None:
-        """Reserve a key, for an async call by this task. Returns who holds it; None if it is now ours."""
+        """Reserve a key and return None, or return the call that holds it. ``task`` is the async caller."""
         self.called.add(key)
         with self._lock:
             other = self._in_flight.get(key)
@@ -315,7 +313,7 @@ class Attempt:
             return other
 
     def leave(self, key: str) -> None:
-        """Free a key, and wake who waits for it or for the attempt to become quiet."""
+        """Free a key and wake its waiters. If no calls remain, run the ``when_quiet`` callbacks."""
         with self._lock:
             mine = self._in_flight.pop(key)
             self.moved_at = time.monotonic()
@@ -325,7 +323,7 @@ class Attempt:
             callback()
 
     def when_quiet(self, callback: Callable[[], None]) -> bool:
-        """Call back once no effect call is under way; True if that is so already."""
+        """Return True if no effect call is active. Otherwise run ``callback`` when the last one ends."""
         with self._lock:
             if not self._in_flight:
                 return True
@@ -333,7 +331,7 @@ class Attempt:
             return False
 
     def cancel_requests(self) -> None:
-        """Cancel the tasks of async effect calls under way."""
+        """Cancel the asyncio tasks of all active async effect calls."""
         with self._lock:
             calls = list(self._in_flight.values())
         for call in calls:
@@ -341,53 +339,52 @@ class Attempt:
 
     @property
     def under_way(self) -> int:
-        """How many effect calls are."""
+        """The number of active effect calls."""
         return len(self._in_flight)
 
     @property
     def any_call(self) -> InFlight | None:
-        """One of the effect calls under way; None if there is none."""
+        """An arbitrary active effect call, or None if there is none."""
         return next(iter(list(self._in_flight.values())), None)
 
     def begin_request(self, key: str, timeout: float | None) -> None:
-        """Note that the request of this call begins now, and how long it may take."""
+        """Set the deadline for this call's request, which starts now."""
         self._in_flight[key].due_at = (
             None if timeout is None else time.monotonic() - self.pause_credit + timeout
         )
 
     def requests_due_at(self, otherwise: float) -> float:
-        """When (monotonic) all effect calls under way are due by their ``timeout``, or ``otherwise``."""
+        """Return the latest monotonic deadline of the active calls. ``otherwise`` is the default deadline."""
         return max((self.due_at(key, otherwise) for key in list(self._in_flight)), default=otherwise)
 
     def due_at(self, key: str, otherwise: float) -> float:
-        """When (monotonic) the request of this call has used up its ``timeout``, or ``otherwise``."""
+        """Return the monotonic deadline of this call's request, or ``otherwise`` if it has no timeout."""
         call = self._in_flight.get(key)
         return otherwise if call is None or call.due_at is None else call.due_at + self.pause_credit
 
     def own_request(self, key: str, request: asyncio.Task[Any]) -> None:
-        """Take over the task that makes the request of this call: nobody else cancels it."""
+        """Register the asyncio task that makes this call's request. Only the attempt may cancel it."""
         self._in_flight[key].task = request
 
     def leave_behind(self, key: str) -> None:
-        """Note that the caller has left: the request is the last one of this call."""
+        """Note that the caller was cancelled, so the call's current request will not be retried."""
         self._in_flight[key].left_behind = True
 
     def is_left_behind(self, key: str) -> bool:
-        """Its caller has left."""
         return self._in_flight[key].left_behind
 
     def go_on(self, call: Coroutine[Any, Any, Any]) -> None:
-        """Bring a call to its end whose caller has left."""
+        """Finish an effect call in the background after its caller was cancelled."""
         task = asyncio.get_running_loop().create_task(call)
         self._left_behind.add(task)
         task.add_done_callback(self._forget)
 
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._left_behind.discard(task)
-        take_note(task)  # The journal has what it means.
+        retrieve_exception(task)  # The journal already has the call's outcome.
 
     def doing(self) -> str:
-        """What this attempt is busy with, for people."""
+        """Describe the attempt's task, run and active effects for a message."""
         keys = list(self._in_flight)
         effects = ", ".join(
             map(repr, keys) if user_warnings.show_effect_keys else keys and [user_warnings.HIDDEN]
@@ -397,20 +394,20 @@ class Attempt:
     # --- the journal ---------------------------------------------------------------------------
 
     def learn(self, effect: EffectRow | None) -> None:
-        """Adopt a row as the store has it, unless a newer one is known."""
+        """Copy a stored row into the attempt's journal, unless the journal has a newer version."""
         with self._lock:
             known = None if effect is None else self.journal.get(effect.key)
             if effect is not None and (known is None or effect.version >= known.version):
                 self._take_over(effect)
 
     def _take_over(self, effect: EffectRow) -> None:
-        """Adopt a row. An earlier owner's request that has returned meanwhile may have left only just now."""
+        """Adopt a row. If an earlier owner's request has returned, assume that it was only just sent."""
         known, self.journal[effect.key] = self.journal.get(effect.key), effect
         if known is not None and {*known.executing} - {*effect.executing, self.fence.attempt}:
             self._returned_at[effect.key] = time.monotonic()
 
     def relearn(self, key: str, effect: EffectRow | None) -> None:
-        """Adopt the row with which the store refused a command: it is the newest, whatever was foreseen."""
+        """Adopt the row that the store returned with a refusal. It overrides any locally predicted row."""
         with self._lock:
             if effect is None:
                 self.journal.pop(key, None)
@@ -418,7 +415,7 @@ class Attempt:
                 self._take_over(effect)
 
     def record(self, command: c.FinishEffect) -> EffectRow:
-        """Hand an outcome to the engine and foresee what the store will hold; returns that row."""
+        """Submit an outcome to the engine, and return the row that the store is predicted to hold."""
         with self._lock:
             foreseen = self.journal[command.key]
             self._foreseen.now = time.time()
@@ -431,7 +428,7 @@ class Attempt:
         return foreseen
 
     def committed(self, command: c.FinishEffect, effect: EffectRow) -> None:
-        """Adopt an outcome that was committed beside the engine, together with the effect's own writes."""
+        """Adopt an outcome that a transactional effect committed with its writes, bypassing the engine."""
         self.learn(effect)
         with self._lock:
             self._returned_at[command.key] = time.monotonic()
@@ -441,7 +438,7 @@ class Attempt:
     def post(
         self, command: c.FinishEffect, resolve: Callable[[list[c.Outcome] | None, BaseException | None], None]
     ) -> None:
-        """Hand in an outcome; one that comes too late for the lease is evidence, and worth trying as long."""
+        """Submit an outcome. Retry for at least one lease period, because even a late outcome is evidence."""
         until = max(self.lease_until, time.monotonic() + self.runtime.lease)
         self.engine.post(command, until=until, resolve=resolve, chain=self.chain)
 
@@ -466,14 +463,15 @@ class Attempt:
     def settle_left(
         self, effect: EffectRow, settle: float, *, also_own: bool, known: float | None = None
     ) -> float:
-        """Seconds until requests made before must have shown at the destination.
+        """Return the seconds until earlier requests must be visible at the destination.
 
-        Requests of earlier attempts count from this attempt's begin, when their owner was gone, or from when
-        that is ``known``; with ``also_own``, requests that it made, or saw return, from their return.
+        Requests of earlier attempts are timed from ``known``, or else from the start of this attempt, when
+        their owner was gone. With ``also_own``, requests that this attempt made or saw return are timed from
+        their return.
         """
         since = self._returned_at.get(effect.key) if also_own else None
         if effect.attempt != self.fence.attempt or any(n != self.fence.attempt for n in effect.executing):
-            sent = self.began if known is None else known  # Before this machine was started, perhaps.
+            sent = self.began if known is None else known  # ``known`` may predate this machine's boot.
             since = sent if since is None else max(since, sent)
         return 0.0 if since is None else max(0.0, since + settle - time.monotonic())
 
@@ -484,28 +482,28 @@ class Attempt:
                 call.key,
                 f"effect key {call.key!r} ({call.spec.name}) was used again in attempt {self.fence.attempt} "
                 f"of run {self.run_id}: the recorded result is returned and nothing is sent. If these are "
-                "two operations, put what tells them apart into the key, for new runs: this one would send the "
+                "two operations, give them different keys, but only for new runs: this run would send the "
                 "recorded call again",
             )
         self._answered.add(call.key)
 
     def warn(self, about: str, message: str) -> None:
-        """Warn once about one thing."""
+        """Issue a warning, at most once per attempt for each value of ``about``."""
         with self._lock:
             if about in self._warned:
                 return
             self._warned.add(about)
         user_warnings.warn_caller(message, self.extra)
 
-    # --- after it ------------------------------------------------------------------------------
+    # --- cleanup -------------------------------------------------------------------------------
 
     def let_go(self) -> None:
-        """Drop what it holds, once nothing executes it any more.
+        """Free the attempt's data after it has finished executing.
 
-        A connection that the body opened for a client's pool keeps the context in which it was made, and
-        with that this object, for as long as it lives.
+        A pooled connection that the body opened keeps a reference to the context in which it was created.
+        That context keeps the attempt alive for as long as the connection exists.
         """
-        self.interrupt = lambda _: None  # Without this circle the rest is freed at once, and not collected.
+        self.interrupt = lambda _: None  # Break the reference cycle, so memory is freed immediately.
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())

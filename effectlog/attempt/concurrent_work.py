@@ -1,8 +1,8 @@
-"""What else of an attempt is at work, and so keeps its run from being parked or held.
+"""Detects concurrent work in an attempt that prevents the run from being parked or held.
 
-Parking must interrupt nothing of the run: only a wait in the body's own task or thread parks, and only while
-no effect, no bound call and no other task of the attempt is under way. Calls at rest end the attempt once
-nothing else of it gets on.
+Parking must not interrupt any work. A wait parks the run only from the body's own asyncio task or thread, and
+only while no effect, bound call or other asyncio task of the attempt is active. Calls that wait in the worker
+for a decision or a look-up end the attempt once its other work stops progressing.
 """
 
 from __future__ import annotations
@@ -22,37 +22,37 @@ if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
 
 LEAVE_BEHIND_AFTER = 60.0
-"""Seconds for which tasks that have called no effect keep the run from being parked."""
-STANDSTILL = 5.0
-"""Seconds without an effect call that begins or ends, after which nothing gets on: what is left of the
-attempt waits for a lock or a place that a call at rest holds, or is plain code."""
+"""Seconds for which asyncio tasks that have called no effect can delay parking the run."""
+STALLED_AFTER = 5.0
+"""An attempt counts as stalled after this many seconds without an effect call starting or ending. Its
+remaining work either calls no effects or needs a lock or pool slot that a waiting call holds."""
 LONGEST_REQUEST = 60.0
-"""The same while an effect is under way, which may need such a lock too."""
+"""Replaces ``STALLED_AFTER`` while an effect is running, since the effect may also be blocked on a lock."""
 TURN = 0.05
-"""Seconds in which a pool begins with the next of the calls that were handed to it."""
+"""Seconds to allow for a pool to start its next queued call."""
 
 
 class Parking:
-    """Whether one wait may park its run, asked again and again until it may."""
+    """Decides whether a wait may park its run. The wait polls ``blocked_by`` until parking is allowed."""
 
     def __init__(self, attempt: Attempt, own_calls: int = 0) -> None:
         self._attempt = attempt
         self._own_calls = own_calls
-        """How many effect calls are the wait's own."""
+        """How many of the active effect calls belong to the wait itself."""
         self._since = time.monotonic()
         self.said = 0.0
-        """When somebody was last told what keeps the run from being parked (monotonic)."""
+        """When the reason for not parking the run was last logged (monotonic)."""
 
     def blocked_by(self) -> str:
-        """What keeps the run from being parked now; empty if nothing does."""
+        """Return why the run can't be parked now, or an empty string if it can."""
         waits = self._attempt.waits
-        if self._own_calls and not waits.in_own_strand:
+        if self._own_calls and not waits.in_body:
             return self._blocked_beside()
         if self._attempt.under_way > self._own_calls:
             return "an effect is under way"
         if waits.bound_calls:
             return "a bound call is under way"
-        if not waits.in_own_strand:
+        if not waits.in_body:
             return "it waits beside the body"
         others = self._others()
         callers = [task for task in others if waits.has_called(task)]
@@ -61,38 +61,38 @@ class Parking:
         return ""
 
     def _blocked_beside(self) -> str:
-        """The same for an effect's wait beside the body."""
+        """Like ``blocked_by``, for an effect that waits outside the body's own asyncio task or thread."""
         resting = self._attempt.resting
-        if not resting or others_get_on(self._attempt):
-            return "others of the run get on"
+        if not resting or others_progressing(self._attempt):
+            return "other work in the run is making progress"
         return "a person is needed first" if resting.needs_person else ""
 
     def left_behind(self) -> list[str]:
-        """The names of the tasks that go on without the run."""
+        """Return the names of the asyncio tasks that would keep running after the run is parked."""
         return [task.get_name() for task in self._others()]
 
     def _others(self) -> list[asyncio.Task[Any]]:
         return _tasks_beside(self._attempt, running_loop())
 
 
-def others_get_on(attempt: Attempt) -> bool:
-    """Whether something of the attempt is at work, and not waiting for the calls that rest."""
+def others_progressing(attempt: Attempt) -> bool:
+    """Whether the attempt has work in progress that is not blocked by its waiting calls."""
     callers = attempt.resting.callers()
     if attempt.under_way > len(callers):
         return not is_stuck(attempt)
     still = _still_for(attempt)
-    if still < TURN and not attempt.waits.in_own_strand:
+    if still < TURN and not attempt.waits.in_body:
         return True
-    return still < STANDSTILL and _others_at_work(attempt, callers)
+    return still < STALLED_AFTER and _others_at_work(attempt, callers)
 
 
 def is_stuck(attempt: Attempt) -> bool:
-    """Whether the effect calls under way may be waiting for each other, or for a lock of the body."""
+    """Whether the active effect calls may be deadlocked, on each other or on a lock that the body holds."""
     return _still_for(attempt) >= LONGEST_REQUEST
 
 
 def _still_for(attempt: Attempt) -> float:
-    """Seconds since an effect call of the attempt has begun or ended."""
+    """Return the seconds since an effect call of the attempt last started or ended."""
     return (time.monotonic() - attempt.moved_at) / attempt.runtime.patience
 
 
@@ -101,7 +101,7 @@ def _others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -
         return True
     known = attempt.resting.at_work()
     if known is not None and not known.done() and known not in callers:
-        return True  # Each call at rest asks again and again, and a loop may have thousands of tasks.
+        return True  # Avoid a scan: every waiting call polls this, and a loop may have thousands of tasks.
     body = attempt.waits.body
     loop = body.get_loop() if isinstance(body, asyncio.Task) else running_loop()
     at_rest = set(callers)
@@ -112,7 +112,7 @@ def _others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -
 
 
 def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> list[asyncio.Task[Any]]:
-    """The tasks of the attempt on this loop, but for its body's own."""
+    """Return the attempt's asyncio tasks on this loop, except the task that runs the body."""
     if loop is None:
         return []
     here: object = attempt
@@ -125,7 +125,7 @@ def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> l
 def _context_of(task: asyncio.Task[Any]) -> Context:
     if sys.version_info >= (3, 12):
         return task.get_context()
-    # 3.11 doesn't show a task's context; the collector knows what a task refers to.
+    # Python 3.11 doesn't expose a task's context, so find it through the garbage collector.
     return next((found for found in gc.get_referents(task) if isinstance(found, Context)), _NOWHERE)
 
 

@@ -1,4 +1,4 @@
-"""One effect call under way, for other calls of its key to wait on."""
+"""Tracks an active effect call, so that other calls with the same key can wait for it."""
 
 from __future__ import annotations
 
@@ -13,28 +13,27 @@ if TYPE_CHECKING:
 
 
 class InFlight:
-    """One effect call under way, for others of the same key to wait on."""
+    """An active effect call that other calls with the same key can wait for."""
 
     __slots__ = ("_done", "_lock", "_over", "due_at", "left_behind", "task")
 
     def __init__(self, lock: threading.RLock, task: asyncio.Task[Any] | None) -> None:
-        """``task`` makes the call, or its request; None for a sync one."""
+        """``task`` is the asyncio task that makes the call or its request, or None for a sync call."""
         self.task = task
         self._lock = lock
         self._done = False
         self._over: Future[None] | None = None
         self.due_at: float | None = None
-        """When its request has used up its ``timeout``, by the attempt's own time."""
+        """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
         self.left_behind = False
-        """Its caller was cancelled, so nothing follows its request."""
+        """Whether the caller was cancelled, in which case the request is not retried."""
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
-        """The loop that an async call runs on."""
         return None if self.task is None else self.task.get_loop()
 
     def over(self) -> Future[None]:
-        """A future that is done when the call is; made only where somebody waits."""
+        """Return a future that completes when the call ends. The future is created on first use."""
         with self._lock:
             if self._over is None:
                 self._over = Future()
@@ -43,13 +42,12 @@ class InFlight:
             return self._over
 
     def cancel(self) -> None:
-        """Cancel the task that makes an async call; a sync one can't be."""
+        """Cancel the asyncio task of an async call. Do nothing for a sync call."""
         if self.task is not None:
-            with contextlib.suppress(RuntimeError):  # Its loop is closed.
+            with contextlib.suppress(RuntimeError):  # The task's event loop is closed.
                 self.task.get_loop().call_soon_threadsafe(self.task.cancel)
 
     def finish(self) -> None:
-        """Say that the call is over."""
         with self._lock:
             self._done = True
             over = self._over
@@ -57,14 +55,14 @@ class InFlight:
             over.set_result(None)
 
 
-def take_note(task: asyncio.Task[Any]) -> None:
-    """Ask how a task ended; else asyncio reports an exception for which nobody waits."""
+def retrieve_exception(task: asyncio.Task[Any]) -> None:
+    """Retrieve a task's exception, so that asyncio doesn't log it as never retrieved."""
     if not task.cancelled():
         task.exception()
 
 
 async def contained(function: Coroutine[Any, Any, Any], what: str) -> Any:
-    """Run a task's or an effect's function; its ``sys.exit()`` would otherwise end the loop of all tasks."""
+    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop."""
     try:
         return await function
     except SystemExit as error:
@@ -72,7 +70,6 @@ async def contained(function: Coroutine[Any, Any, Any], what: str) -> Any:
 
 
 def running_loop() -> asyncio.AbstractEventLoop | None:
-    """The loop running on this thread, if any."""
     try:
         return asyncio.get_running_loop()
     except RuntimeError:

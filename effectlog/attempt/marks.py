@@ -1,8 +1,8 @@
-"""Recording marks of an attempt without waiting for them: whatever it writes later is chained behind them.
+"""Submits marks without waiting for the commit, ordered before the attempt's later writes.
 
-How an awaited run has *failed* is recorded only in front of what follows from it. So whoever has acted on a
-failure sees it again in every attempt; and where it merely left the body, trying both runs again can heal it.
-How yet another run has ended follows from nothing that this one did.
+An awaited run's *failure* is recorded only just before the body's next write. A body that has acted on the
+failure therefore sees it again in every attempt. If the body just let the error propagate, retrying both runs
+can still succeed. Recording another awaited run's outcome doesn't count as acting on a failure.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ logger = logging.getLogger("effectlog")
 
 
 def post_mark(attempt: Attempt, command: c.Mark) -> None:
-    """Hand in a mark; if it can't be recorded, the attempt counts as lost."""
+    """Submit a mark to the engine. If the mark can't be recorded, the attempt counts as lost."""
     if command.kind is not MarkKind.RESULT:
         record_failures(attempt)
 
@@ -44,7 +44,7 @@ def post_mark(attempt: Attempt, command: c.Mark) -> None:
 
 
 def record_failures(attempt: Attempt) -> None:
-    """Record how awaited runs have failed, because something follows from it now."""
+    """Record the failures of awaited runs, because the body is about to act on them."""
     attempt.waits.unfit = None
     if not attempt.waits.failures:
         return
@@ -54,7 +54,7 @@ def record_failures(attempt: Attempt) -> None:
 
 
 def stopped_by(attempt: Attempt, outcome: c.Outcome) -> EffectLogControl:
-    """End an attempt of which the store has refused something, and return the signal to raise."""
+    """End the attempt after the store refused one of its commands. Return the control signal to raise."""
     cancelling = isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CANCELLING
     attempt.end(StopReason.CANCELLED if cancelling else StopReason.LOST)
     return attempt.signal()

@@ -1,7 +1,7 @@
-"""A control signal leaves a call only once no effect call of the run is under way.
+"""Delays a control signal until all of the run's active effect calls have finished.
 
-A body may have several at a time. A task group cancels what is beside the task that raises, and a client that
-the body leaves is closed: a request would be interrupted, and its effect in doubt.
+A body may run several effects concurrently. An exception makes a task group cancel its other tasks, and makes
+``with`` blocks close their clients. Either would interrupt a request and leave its effect in doubt.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ T = TypeVar("T")
 
 
 def wait_blocking(attempt: Attempt) -> None:
-    """Wait on this thread until no effect call of the attempt is under way.
+    """Block this thread until the attempt has no active effect calls.
 
-    One with a running loop goes on: the loop's own calls could never return.
+    Return immediately if the thread runs an event loop, because blocking would deadlock the loop's calls.
     """
     if running_loop() is None:
         for other in _others(attempt):
@@ -35,9 +35,9 @@ def wait_blocking(attempt: Attempt) -> None:
 
 
 async def wait(attempt: Attempt) -> None:
-    """Wait on this loop, also where the body's own time limit or task group cancels the caller meanwhile.
+    """Wait for the active effect calls, even if the body's timeout or task group cancels the caller.
 
-    The signal then leaves in place of the cancellation, so no ``except TimeoutError`` takes another way.
+    The control signal then replaces the cancellation, so ``except TimeoutError`` can't run a fallback.
     """
     cancelled = 0
     for other in _others(attempt):
@@ -45,21 +45,21 @@ async def wait(attempt: Attempt) -> None:
             await asyncio.wait([asyncio.wrap_future(other)], timeout=1.0)
         except asyncio.CancelledError:
             cancelled += 1
-            if attempt.interrupted or cancelled > 1:  # By the attempt itself, or by an ending loop.
+            if attempt.interrupted or cancelled > 1:  # The attempt or a closing loop cancelled it.
                 raise
 
 
 def _others(attempt: Attempt) -> Iterator[Future[None]]:
-    """The end of a call under way, again and again while there is one to wait for.
+    """Yield the completion future of an active call, until no calls remain or they appear deadlocked.
 
-    A request may be waiting for a lock that the caller holds. A worker that stops limits the wait by itself.
+    A request may need a lock that the caller holds. During shutdown, the worker limits the wait instead.
     """
     while (other := attempt.any_call) and (attempt.drained or not is_stuck(attempt)):
         yield other.over()
 
 
 async def signals_last(operation: Coroutine[object, object, T]) -> T:
-    """Await what a body does beside effects; a control signal leaves it as it leaves an effect."""
+    """Await an operation that isn't an effect. Delay any control signal until active effects finish."""
     try:
         return await operation
     except EffectLogControl:

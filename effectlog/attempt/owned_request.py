@@ -1,8 +1,7 @@
-"""A request that is made beside the body belongs to its attempt, and not to the task that awaits it.
+"""Protects a request made outside the body's own asyncio task from its caller's cancellation.
 
-Task groups, time limits and frameworks cancel whoever awaits a call. By then the request has left, and what
-it returns is the only evidence there may ever be: so it has a task of its own, which the attempt alone
-cancels.
+Task groups, timeouts and frameworks may cancel a caller after its request has been sent. The response may be
+the only evidence of the outcome, so the request runs in a separate task that only the attempt cancels.
 """
 
 from __future__ import annotations
@@ -14,7 +13,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from effectlog.attempt.in_flight import contained, take_note
+from effectlog.attempt.in_flight import contained, retrieve_exception
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class CallerLeft(BaseException):
-    """The caller was cancelled; its request goes on, or has returned in the meantime."""
+    """The caller was cancelled. Its request is still running or has just returned."""
 
     def __init__(self, request: asyncio.Task[Any], cancelled: asyncio.CancelledError) -> None:
         super().__init__()
@@ -33,10 +32,10 @@ class CallerLeft(BaseException):
 
 
 async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, Any]) -> Any:
-    """Run the function of this effect as a task of the attempt. Raises CallerLeft for a cancelled caller.
+    """Run the effect's function in a task that the attempt owns. Raise CallerLeft on cancellation.
 
-    Whoever cancels a caller closes the client behind it: so it stays until the request has returned, or has
-    used up its time. A time limit has the caller back at once.
+    A cancelled caller waits until the request returns or times out, because unwinding would close the client
+    that the request uses. A caller that was cancelled by a timeout does not wait.
     """
     loop, function = asyncio.get_running_loop(), contained(function, "effect")
     on_own_loop = isinstance(attempt.waits.body, int)
@@ -58,10 +57,10 @@ async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, An
 
 
 class _OutlivesMain(asyncio.Task[Any]):
-    """A request on a loop that a sync body runs itself, as by ``asyncio.run``.
+    """A request on an event loop that a sync body started, for example with ``asyncio.run``.
 
-    Once its main task is over, such a loop cancels all others and waits for them. This one returns first, or
-    uses up its time.
+    When its main task ends, such a loop cancels and awaits all other tasks. This task defers that
+    cancellation until the request's deadline.
     """
 
     def __init__(
@@ -78,12 +77,12 @@ class _OutlivesMain(asyncio.Task[Any]):
 
 
 class _Over(asyncio.Future[None]):
-    """What the caller awaits, and by whom it is cancelled."""
+    """The future that the caller awaits. It records whether a timeout cancelled it."""
 
     in_time_limit = False
 
     def tell(self, request: asyncio.Task[Any]) -> None:
-        take_note(request)  # Its caller may have left.
+        retrieve_exception(request)  # The caller may have been cancelled.
         if not self.done():
             self.set_result(None)
 
@@ -93,13 +92,13 @@ class _Over(asyncio.Future[None]):
 
 
 _TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
-"""Functions that cancel when a time is over: of asyncio.timeout and async_timeout, of anyio, of asyncio."""
+"""The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
 _ENDS_LOOP = frozenset({"_cancel_all_tasks"})
-"""What cancels the tasks that are left when ``asyncio.run`` ends."""
+"""The function that cancels the remaining tasks when ``asyncio.run`` ends."""
 
 
 def _called_by(names: frozenset[str]) -> bool:
-    frame = sys._getframe(2)  # noqa: SLF001 - nothing else tells who cancels
+    frame = sys._getframe(2)  # noqa: SLF001 - only the stack shows the source of a cancellation
     while frame.f_back is not None:
         if frame.f_code.co_name in names:
             return True
@@ -108,12 +107,12 @@ def _called_by(names: frozenset[str]) -> bool:
 
 
 def _due_at(attempt: Attempt, key: str) -> float:
-    """When (monotonic) a request has used up its time: that of its ``timeout=``, or else one lease."""
+    """Return a request's monotonic deadline, from its ``timeout=`` or else one lease period from now."""
     return attempt.due_at(key, time.monotonic() + attempt.runtime.lease)
 
 
 async def _wait_for(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> None:
-    """Wait until the request has returned or is due; being cancelled again changes nothing about that."""
+    """Wait until the request returns or reaches its deadline, even if the caller is cancelled again."""
     due_at = _due_at(attempt, key)
     with shielded_from_anyio():
         while not request.done() and (attempt.interrupted or time.monotonic() < due_at):
@@ -125,6 +124,6 @@ async def _wait_for(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> N
 
 
 def shielded_from_anyio() -> AbstractContextManager[object]:
-    """A scope of anyio, where that is in use: it cancels a task again and again until it leaves."""
+    """Return a shielding scope if anyio is imported, because anyio repeats a cancellation until exit."""
     anyio = sys.modules.get("anyio")
     return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)

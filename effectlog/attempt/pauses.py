@@ -1,8 +1,8 @@
-"""How long this whole process stood still: stopped by a signal or a debugger, or paused with its host.
+"""Measures how long the process was suspended by a signal, a debugger or a paused host.
 
-Nothing of that is the running code's doing, so a ``timeout`` does not count it, and people are warned instead
-of being left with a mystery. It decides nothing about leases. The invariant: time in which the process
-computed, or merely one of its loops was blocked, is never excused.
+The running code doesn't cause a suspension, so a ``timeout`` excludes that time and a warning explains the
+gap. The measurement never affects leases. Time spent computing, or with only an event loop blocked, never
+counts as a suspension.
 """
 
 from __future__ import annotations
@@ -17,37 +17,36 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
 INTERVAL = 0.5
-"""Seconds between two looks, at most."""
+"""Maximum seconds between two clock checks."""
 LEAST = 0.5
-"""Seconds by which a look must be late: less is everyday waiting for a processor."""
+"""Seconds a clock check must be late to count as a suspension. Shorter delays are normal CPU scheduling."""
 
 
 class PauseDetector:
-    """Looks at the clocks again and again, from a thread that nothing but a standstill keeps from it."""
+    """Detects suspensions by polling the clocks from a thread that is otherwise never blocked."""
 
     def __init__(self) -> None:
         self._seen = _clocks()
 
     def look(self) -> tuple[float, float]:
-        """Seconds of standstill since the last look: those that timers counted, and all of them."""
+        """Return the seconds suspended since the last check: as seen by timers, and in total."""
         before, self._seen = self._seen, _clocks()
         passed, used, all_passed = (now - then for now, then in zip(self._seen, before, strict=True))
-        # Somebody who holds the interpreter lock makes us as late, but computes meanwhile.
+        # A thread that holds the GIL also delays this check, but unlike a suspension it uses CPU time.
         if all_passed < INTERVAL + LEAST or used > passed / 2:
             return 0.0, 0.0
         return (passed if passed >= INTERVAL + LEAST else 0.0), all_passed
 
 
 def _clocks() -> tuple[float, float, float]:
-    """The clock of timers, processor time, and a clock that goes on while the machine sleeps."""
+    """Return monotonic time, CPU time, and boot time, which keeps advancing while the machine sleeps."""
     return time.monotonic(), time.process_time(), SystemClock().boot()
 
 
 class PauseAwareTimer:
-    """Calls back after this many seconds, without those for which the process stood still.
+    """Runs a callback after ``seconds``, not counting time while the process is suspended.
 
-    ``pause_credit`` returns the seconds of standstill so far, of which ``already`` lie before the timer's
-    begin.
+    ``pause_credit`` returns the total seconds suspended. ``already`` is that total when the timer starts.
     """
 
     def __init__(
@@ -66,7 +65,6 @@ class PauseAwareTimer:
         self._timer = self._loop.call_at(self._at, self._due)
 
     def cancel(self) -> None:
-        """Never call back any more."""
         self._timer.cancel()
         if self._asking is not None:
             self._asking.cancel()

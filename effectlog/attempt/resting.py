@@ -1,4 +1,4 @@
-"""The calls of an attempt that wait for a person or a look-up in their places, while the others get on."""
+"""Tracks calls that wait in the worker for a person or a look-up while other work continues."""
 
 from __future__ import annotations
 
@@ -13,77 +13,77 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 LOOK = 0.5
-"""Seconds between two looks into the store, for all of them together."""
+"""Seconds between polls of the store. All waiting calls of an attempt share one poll."""
 
 
 class _Open(NamedTuple):
     caller: asyncio.Task[Any] | None
-    """Who makes the call; None for a thread."""
+    """The asyncio task that makes the call, or None for a thread."""
     until: float
-    """When the run is to go on for it, if the call is left (monotonic); infinite where it needs a person."""
+    """When to resume the run if the call is abandoned (monotonic). Infinite if the call needs a person."""
     rests: bool
-    """It waits; else it is asking."""
+    """True while the call is idle, False while it is querying the store or the destination."""
     binds: bool
-    """Its caller may not take another way: the effect may have happened, or be approved."""
+    """Whether the caller must not run a fallback, because the effect may have happened or be approved."""
 
 
 class Resting:
-    """The calls that have an open question or a doubt. Whoever leaves one could take another way."""
+    """The calls that await approval or are in doubt. A caller that abandons one could run a fallback."""
 
     def __init__(self) -> None:
         self._calls: dict[str, _Open] = {}
         self.doubts: dict[str, str] = {}
-        """The effects that need a decision, and why. Those stay that are left without one."""
+        """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
-        """The effects that need an approval; likewise."""
+        """The effects that need an approval. Entries remain if the call ends unanswered."""
         self.at_work: Callable[[], asyncio.Task[Any] | None] = lambda: None
-        """A task that was found at work beside them."""
+        """A weak reference to the asyncio task last found running alongside the waiting calls."""
         self._looked_at = 0.0
 
     def open(self, key: str, until: float = math.inf, *, rests: bool = False, binds: bool = True) -> None:
-        """The call of this effect has a question or a doubt from now on, or waits for the answer."""
+        """Register or update a call that awaits approval or is in doubt."""
         loop = running_loop()
         caller = None if loop is None else asyncio.current_task(loop)
         self._calls[key] = _Open(caller, until, rests, binds)
 
     def until(self, key: str) -> float:
-        """When the run is to go on for this open call."""
+        """Return the monotonic time at which the run should resume for this call."""
         return self._calls[key].until
 
     def binds(self, key: str) -> bool:
-        """The caller of this effect may not take another way."""
+        """Whether the caller of this effect must not run a fallback."""
         return key in self._calls and self._calls[key].binds
 
     def leave(self, key: str) -> None:
-        """The call ends without an answer, because the attempt does."""
+        """Remove a call that ends unanswered because the attempt is ending."""
         self._calls.pop(key, None)
 
     def close(self, key: str) -> None:
-        """It has its answer, so it may be sent or fail."""
+        """Remove a call whose question or doubt is settled, so that it can be sent or fail."""
         self.leave(key)
         self.doubts.pop(key, None)
         self.questions.discard(key)
 
     def others_bind(self, key: str | None) -> bool:
-        """The caller of another effect may not."""
+        """Whether any call other than ``key`` forbids its caller to run a fallback."""
         return any(other != key and call.binds for other, call in list(self._calls.items()))
 
     def first(self) -> tuple[str, float]:
-        """The effect for which the run goes on first, and when."""
+        """Return the effect key and resume time of the call that is due first."""
         calls = [(key, call.until) for key, call in list(self._calls.items())]
         return min(calls, key=lambda found: found[1])
 
     @property
     def needs_person(self) -> bool:
-        """One of them goes on only by a person's answer."""
+        """Whether any of the calls needs a person's answer to continue."""
         return any(call.until == math.inf for call in list(self._calls.values()))
 
     def callers(self) -> list[asyncio.Task[Any] | None]:
-        """The tasks whose calls wait; None for each thread."""
+        """Return the asyncio task of each idle call, or None for a call made from a thread."""
         return [call.caller for call in list(self._calls.values()) if call.rests]
 
     def is_time_to_look(self) -> bool:
-        """Whether the caller is to read the run anew, for itself and the others."""
+        """Whether the caller should reread the run now, on behalf of all waiting calls."""
         now = time.monotonic()
         if now - self._looked_at < LOOK:
             return False

@@ -1,4 +1,4 @@
-"""Why an attempt takes nothing new any more."""
+"""Lists the reasons why an attempt stops accepting new work."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class StopReason(StrEnum):
-    """Why an attempt takes nothing new any more."""
+    """The reason why an attempt no longer accepts new work."""
 
     OVER = "its body is over"
     LOST = "its lease is lost"
@@ -19,10 +19,10 @@ class StopReason(StrEnum):
     UNABLE = "this process can't go on with it"
 
     def overrides(self, earlier: StopReason) -> bool:
-        """Whether it takes the place of an earlier reason.
+        """Whether this reason replaces an earlier reason.
 
-        The first one stands, but a lost lease overrides every other. And requests may take their time before
-        a release, in which anything else may happen to the attempt.
+        The first reason normally wins, but a lost lease overrides all others. ``RELEASING`` can also be
+        replaced, because the attempt may stop for another reason while it waits for its requests.
         """
         if earlier is StopReason.RELEASING:
             return self not in (StopReason.RELEASING, StopReason.OVER)
@@ -30,5 +30,5 @@ class StopReason(StrEnum):
 
     @property
     def interrupts(self) -> bool:
-        """Whether the body and its requests are interrupted for it."""
+        """Whether this reason interrupts the body and its requests."""
         return self in (StopReason.CANCELLED, StopReason.RELEASED, StopReason.TIMED_OUT)

@@ -1,4 +1,4 @@
-"""What one attempt knows of its run's marks, what of it is its body's own, and what it is parked for."""
+"""Tracks an attempt's marks, the task or thread that runs its body, and why it is parked."""
 
 from __future__ import annotations
 
@@ -22,65 +22,65 @@ if TYPE_CHECKING:
 
 
 class Waits:
-    """The marks of a run as one attempt sees them, and what it is parked for."""
+    """One attempt's view of its run's marks, and the wait that the run is parked for."""
 
     def __init__(self, marks: Iterable[MarkRow]) -> None:
         self.marks: dict[tuple[MarkKind, str], MarkRow] = {(mark.kind, mark.key): mark for mark in marks}
         self.parked: c.Wait | None = None
         self.look_up_in = 0.0
-        """Seconds after which a held run goes on to look up another effect; 0 where there is none."""
+        """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
         self.why: ErrorInfo | None = None
-        """What went wrong with the last look-up, where the run is parked for a doubt."""
+        """The error of the last look-up, if the run is parked for an effect in doubt."""
         self.body: asyncio.Future[Any] | int | None = None
-        """The body's own task, or the ident of its thread."""
+        """The asyncio task that runs the body, or the ident of the body's thread."""
         self.recorded = False
-        """A timer or a passed deadline was recorded in this attempt."""
+        """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
         self.failures: list[c.Mark] = []
-        """How awaited runs have failed, as long as nothing has followed from it."""
+        """Failures of awaited runs that are not recorded yet, because the body has not acted on them."""
         self.unfit: Exception | None = None
-        """A signal's value can't be taken, and nothing has followed from it."""
+        """The error for a signal of the wrong type, kept until the body's next write."""
         self.slowed = False
-        """A destination asked for a pause: an attempt that ends with its answer counts as no error."""
+        """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
         self.side_by_side = False
-        """An effect or a wait was called beside the body's own task or thread."""
+        """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
         self.bound_calls = 0
-        """Calls of what ``current_attempt().bind`` made that are under way."""
+        """The number of active calls to functions wrapped by ``current_attempt().bind``."""
         self._asked: set[tuple[MarkKind, str]] = set()
         self._callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
-        """The tasks beside the body that have called an effect or a wait."""
+        """The asyncio tasks, other than the body's, that have called an effect or a wait."""
 
     def learn(self, mark: MarkRow) -> None:
         self.marks.setdefault((mark.kind, mark.key), mark)
 
     def end_of(self, run_id: str) -> RunEnd | None:
-        """How an awaited run has ended, if that is known."""
+        """Return how an awaited run ended, or None if that is not known yet."""
         self._asked.add((MarkKind.RESULT, run_id))
         mark = self.marks.get((MarkKind.RESULT, run_id))
         return None if mark is None else mark.run_end
 
-    def ask_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
+    def claim_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
         """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
         if (kind, key) in self._asked:
             raise ConfigurationError(
-                f"{what}: key {key!r} was used before in this attempt, and would be answered as before; give "
-                "each wait and each fact of a run a key of its own"
+                f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
+                "give each wait and each fact of a run a key of its own"
             )
         self._asked.add((kind, key))
         return self.marks.get((kind, key))
 
-    def note_asked(self, kind: MarkKind, key: str) -> None:
-        """A signal may be asked for again: its answer is the same."""
+    def note_reached(self, kind: MarkKind, key: str) -> None:
+        """Note that the attempt has reached a mark. A signal may be read repeatedly, with the same value."""
         self._asked.add((kind, key))
 
-    def not_asked_for(self, *kinds: MarkKind) -> list[MarkRow]:
-        """The marks of these kinds that this attempt has not come to."""
+    def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
+        """Return the marks of these kinds that this attempt has not reached yet."""
         recorded = [mark for identity, mark in self.marks.items() if identity not in self._asked]
         return [mark for mark in recorded if mark.kind in kinds]
 
     # --- other work ----------------------------------------------------------------------------
 
     def note_caller(self) -> asyncio.Task[Any] | None:
-        """Note the running task, if any, as one that calls effects: it is never left behind. Returns it."""
+        """Return the running asyncio task, if any, and register it so that parking never abandons it."""
         loop = running_loop()
         task = None if loop is None else asyncio.current_task(loop)
         self.side_by_side |= self.body != (threading.get_ident() if task is None else task)
@@ -91,12 +91,12 @@ class Waits:
         return task
 
     def has_called(self, task: asyncio.Task[Any]) -> bool:
-        """The task has called an effect or a wait in this attempt."""
+        """Whether the asyncio task has called an effect or a wait in this attempt."""
         return self._callers is not None and task in self._callers
 
     @property
-    def in_own_strand(self) -> bool:
-        """The calling code is the body's own task or thread."""
+    def in_body(self) -> bool:
+        """Whether the calling code runs in the body's own asyncio task or thread."""
         if isinstance(self.body, int):
             return threading.get_ident() == self.body and running_loop() is None
         loop = running_loop()
@@ -104,20 +104,20 @@ class Waits:
 
     @property
     def body_here(self) -> asyncio.Future[Any] | int | None:
-        """The body, or the task for which a sync one runs a loop, as by ``asyncio.run``."""
+        """The body's task or thread. If a sync body runs its own event loop, that loop's main task."""
         if isinstance(self.body, int) and not self.bound_calls:
-            return _run_to_its_end() or self.body
+            return _main_task() or self.body
         return self.body
 
     @property
     def in_way_of_body(self) -> bool:
-        """The calling code is what the body itself goes on with."""
+        """Whether the calling code is the body itself, or the main task of a loop that the body runs."""
         loop = running_loop()
-        return self.in_own_strand or (loop is not None and asyncio.current_task(loop) is self.body_here)
+        return self.in_body or (loop is not None and asyncio.current_task(loop) is self.body_here)
 
 
-def _run_to_its_end() -> asyncio.Task[Any] | None:
-    """The task for which the loop of this thread was started, if it was for one."""
+def _main_task() -> asyncio.Task[Any] | None:
+    """Return the main task that this thread's event loop was started to run, if any."""
     frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as below
     while frame is not None:
         name = _STARTS_LOOP.get(frame.f_code)
@@ -130,17 +130,17 @@ def _run_to_its_end() -> asyncio.Task[Any] | None:
 
 _STARTS_LOOP = {
     asyncio.BaseEventLoop.run_until_complete.__code__: "future",
-    asyncio.Runner.run.__code__: "task",  # The other has no frame where the loop is uvloop's.
+    asyncio.Runner.run.__code__: "task",  # With uvloop, ``run_until_complete`` has no Python frame.
 }
-"""What starts a loop for one task, and how it names that."""
+"""Maps each function that runs a loop for one task to the local variable that holds the task."""
 
 
 def _beneath_wait_for() -> bool:
-    """The calling code is awaited by ``asyncio.wait_for``, which makes no task of its own since Python 3.12.
+    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
 
-    Its time would begin anew at each waking.
+    The timeout of ``wait_for`` would restart each time a parked run resumes.
     """
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - what ``inspect`` reads as well
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - ``inspect`` uses it too
     while frame is not None:
         if frame.f_code is asyncio.wait_for.__code__:
             return True

@@ -1,4 +1,4 @@
-"""The command line: one file a command; ``main`` puts them together."""
+"""The command-line interface, with ``main`` as its entry point."""
 
 from effectlog.cli.main import main
 

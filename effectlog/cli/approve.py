@@ -1,4 +1,4 @@
-"""``approve``: say yes to what a person is asked before a request. Here is also what ``reject`` shares."""
+"""The ``approve`` command, and the code that it shares with ``reject``."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 
 
 def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """What both answers take."""
+    """Add the arguments and options that ``approve`` and ``reject`` share."""
     for option in (
         store_option,
         json_option,
-        click.option("--by", required=True, metavar="WHO", help="Who answers; stored with the answer."),
+        click.option("--by", required=True, metavar="WHO", help="Your name; stored with the answer."),
         click.option(
             "--question",
             metavar="ID",
             callback=id_value,
-            help="The question that you read; may be left out where there was one only.",
+            help="Id of the question that you read. Optional if the effect has had only one question.",
         ),
         click.argument("effect_key", metavar="KEY"),
         click.argument("run_id", metavar="RUN"),
@@ -41,12 +41,12 @@ def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.command()
 @answer_options
 def approve(run_id: str, effect_key: str, **options: Any) -> None:
-    """Approve an effect, as its question shows it; a held run then goes on by itself."""
+    """Approve an effect exactly as its question describes it. A held run then resumes automatically."""
     answer("approve", run_id, effect_key, **options)
 
 
 def answer(verb: str, run_id: str, effect_key: str, *, as_json: bool, store: str, **given: Any) -> None:
-    """Give the answer, and say what became of the run."""
+    """Record the approval or rejection, and print the run's new state."""
 
     async def decide() -> tuple[str, RunState]:
         async with open_log(store) as log:

@@ -1,4 +1,4 @@
-"""JSON from the command line as values: an effect's answer, a task's arguments."""
+"""Parses effect results and task arguments that are given as JSON on the command line."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from effectlog.printable import shown
 
 
 def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool = True) -> Any:
-    """The value of a JSON text, of the file behind ``@``, or of standard input for ``-``; else a usage error.
+    """Parse JSON given inline, as ``@FILE``, or as ``-`` (standard input). Bad input raises a usage error.
 
-    ``example``: a right text. ``finite``: refuse NaN and infinite numbers, as an answer must.
+    Error messages show ``example`` as valid input. ``finite`` refuses NaN and infinity, as results require.
     """
     with usage_of(name):
         if typed != "-" and not typed.startswith("@"):
-            advice = f"; quote texts, as in '{example}', or give @FILE where the shell changes quotes"
+            advice = f"; quote strings, as in '{example}', or use @FILE if your shell alters quotes"
             return read_json(typed, shown(typed), finite=finite, advice=advice)
         source = "standard input" if typed == "-" else typed[1:]
         if not (sys.stdin if typed == "-" else source):
@@ -40,12 +40,12 @@ def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool =
         try:
             text = data.decode(encoding)
         except UnicodeDecodeError:
-            raise ConfigurationError(f"{source} is no text in {encoding}; save it as UTF-8") from None
-        return read_json(text, source, finite=finite, advice=f"; quote texts, as in {example}")
+            raise ConfigurationError(f"{source} is not valid {encoding}; save it as UTF-8") from None
+        return read_json(text, source, finite=finite, advice=f"; quote strings, as in {example}")
 
 
 def json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
-    """As ``json_value``, for the two kinds that can be a task's arguments: array and object."""
+    """Parse a task's arguments with ``json_value``, accepting only a JSON array or object."""
     parsed = json_value(text, name, '["text", 5]', finite=False)
     if isinstance(parsed, list | dict):
         return parsed
@@ -57,10 +57,10 @@ def json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
 
 
 def call_arguments(task: Any, given: list[Any] | dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """What to call the task with: each JSON value converted as its parameter is declared.
+    """Return the task's args and kwargs, with each JSON value converted to its parameter's annotated type.
 
-    Raises Python's own TypeError for arguments that don't fit the signature, DecodingError naming the
-    parameter for a value that can't be what is declared.
+    Raises TypeError if the arguments don't match the signature. Raises DecodingError, naming the parameter,
+    if a value can't be converted.
     """
     spec = spec_of(task)
     values = bound(spec, tuple(given), {}) if isinstance(given, list) else bound(spec, (), given)
@@ -75,7 +75,7 @@ def call_arguments(task: Any, given: list[Any] | dict[str, Any]) -> tuple[tuple[
 def _annotations(task: Any) -> dict[str, Any]:
     try:
         return typing.get_type_hints(inspect.unwrap(plain(task.__wrapped__)), include_extras=True)
-    except Exception:  # An annotation that can't be resolved declares nothing.
+    except Exception:  # If an annotation can't be resolved, treat the task as unannotated.
         return {}
 
 

@@ -1,4 +1,4 @@
-"""``ask``: have workers look up doubts anew."""
+"""The ``ask`` command, which makes workers look up effects in doubt again."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from effectlog.cli.options import (
     destination_option,
     json_option,
     moment,
+    print_parsed_times,
     requested_before_option,
-    say_times,
     store_option,
 )
 from effectlog.cli.output import echo
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("module", metavar="MODULE")
 @click.option(
-    "--effect", required=True, metavar="NAME", help="The effect's stored name, or the end of it: pay."
+    "--effect", required=True, metavar="NAME", help="The effect's stored name or its suffix, such as pay."
 )
 @destination_option
 @requested_before_option
@@ -41,17 +41,17 @@ if TYPE_CHECKING:
 def ask(
     module: str, effect: str, destination: str | None, before: str | None, as_json: bool, store: str
 ) -> None:
-    """Have workers ask the destination again about doubts that are held, or wait for the next question.
+    """Have workers look up effects in doubt again, if they are held or waiting for their next look-up.
 
-    MODULE declares the effect and its look-up. Each run is executed once more, which sends nothing that is
-    recorded, uses no attempt, and begins a new budget. For when a provider that was down is back.
+    Use this after a provider's outage. MODULE declares the effect and its look-up. Each run is executed again
+    with a fresh look-up budget. This does not use up an attempt or resend recorded effects.
     """
     load(module)
     effects = looked_up(effect)
     until = None if before is None else moment(before, "--before")
-    say_times(as_json=as_json)
+    print_parsed_times(as_json=as_json)
 
-    async def have_them_ask() -> tuple[Asked, str]:
+    async def request_look_ups() -> tuple[Asked, str]:
         async with open_log(store) as log:
             told = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
             if as_json or (told.skipped and not told.asked):
@@ -61,7 +61,7 @@ def ask(
             workers = await log.run_service.engine.read(served_tasks(log.run_service))
             return told, "" if workers else f"no worker is alive: start one with 'effectlog worker {module}'"
 
-    told, more = run(have_them_ask())
+    told, more = run(request_look_ups())
     if as_json:
         echo(dumps({"effects": told.effects, "asked": told.asked, "skipped": dict(told.skipped)}))
         return

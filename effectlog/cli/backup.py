@@ -1,4 +1,4 @@
-"""``backup``: copy a store while it is in use."""
+"""The ``backup`` command, which copies a store while it is in use."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from effectlog.runs.json_output import dumps
 @json_option
 @store_option
 def backup(file: str, as_json: bool, store: str) -> None:
-    """Copy an SQLite store into a new FILE while it is in use. PostgreSQL has tools of its own."""
+    """Copy an SQLite store into a new FILE while the store is in use. For PostgreSQL, use its own tools."""
     if flaw := path_flaw(file):
         raise click.BadParameter(f"{file!r} {flaw}; correct the name", param_hint="FILE")
 
@@ -28,4 +28,4 @@ def backup(file: str, as_json: bool, store: str) -> None:
     if as_json:
         echo(dumps({"file": file}))
         return
-    echo(f"{file}: a whole store, which can be opened as it is")
+    echo(f"{file}: a complete copy of the store, ready to open")

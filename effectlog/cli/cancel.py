@@ -1,4 +1,4 @@
-"""``cancel``: cancel runs, or ask their owners to."""
+"""The ``cancel`` command, which cancels runs or requests that their owners cancel them."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
 @filter_options
-@click.option("--tree", is_flag=True, help="Each with all the runs that it made, and what those made.")
-@click.option("--force", is_flag=True, help="At once, even while a live owner executes it.")
+@click.option("--tree", is_flag=True, help="Also cancel all descendants of each run.")
+@click.option("--force", is_flag=True, help="Cancel immediately, even if a live owner is executing the run.")
 @json_option
 @store_option
 def cancel(
     run_ids: tuple[str, ...], filters: RunFilters, tree: bool, force: bool, as_json: bool, store: str
 ) -> None:
-    """Cancel runs: waiting ones at once, running ones by asking their owner."""
+    """Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately."""
     action = _cancel_tree if tree else _cancel
     apply_to_runs(
-        action, "cancelled or asked to", run_ids, filters, force=force, as_json=as_json, store=store
+        action, "cancelled or cancelling", run_ids, filters, force=force, as_json=as_json, store=store
     )
 
 
@@ -39,7 +39,7 @@ async def _cancel_tree(log: EffectLog, run_id: str, force: bool) -> str:
     moved = (await cancel_tree(log.run_service, run_id, force=force)).values()
     asked = sum(one.changed and one.state is RunState.RUNNING for one in moved)
     done = sum(one.changed for one in moved) - asked
-    told = f"run {run_id} with all that it made: {counted(done, 'run')} cancelled"
+    told = f"run {run_id} and its descendants: {counted(done, 'run')} cancelled"
     told += f", {counted(asked, 'run')} asked to cancel" if asked else ""
     return told + (f", {len(moved) - done - asked:,} had ended before" if len(moved) > done + asked else "")
 
@@ -51,7 +51,7 @@ async def _cancel(log: EffectLog, run_id: str, force: bool) -> str:
         raise ActionRefused(f"run {run_id} is not cancelled: {reason}", run_id=run_id, reason=reason)
     if moved.state is RunState.RUNNING:
         return (
-            f"run {run_id} is asked to cancel; its owner hears it with its next effect or heartbeat, and lets sync "
-            "code go on to its end. --force cancels the run at once, and leaves a request under way in doubt"
+            f"run {run_id} is asked to cancel; its owner notices at the next effect or heartbeat, and lets "
+            "sync code finish. --force cancels the run at once, and leaves a request in flight in doubt"
         )
     return f"run {run_id} is cancelled"

@@ -1,4 +1,4 @@
-"""``check-store``: try every guarantee on a store."""
+"""The ``check-store`` command, which tests a store against every required guarantee."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 @click.command(name="check-store")
 @click.argument("url", required=False)
-@click.option("--store", metavar="URL", help="As URL.")
+@click.option("--store", metavar="URL", help="Alternative to the URL argument.")
 @json_option
 def check_store(url: str | None, store: str | None, as_json: bool) -> None:
-    """Try on the store every guarantee that effectlog needs. Takes seconds; leaves nothing behind."""
+    """Test that the store provides every guarantee effectlog needs. Takes seconds and leaves no data."""
     address = url or store
     if address is None:
         raise click.UsageError("name the store: effectlog check-store URL")
     check(checked_store(address), create=True)
-    # The suite is for tests; no other command may need it.
+    # Imported here because no other command may depend on the conformance suite.
     from effectlog.testing.conformance import check_store as try_guarantees  # noqa: PLC0415
 
     async def opened() -> Store:
@@ -47,7 +47,7 @@ def check_store(url: str | None, store: str | None, as_json: bool) -> None:
 
 
 def show(report: Report) -> None:
-    """One line for each guarantee, and one over all."""
+    """Print one line per guarantee, then a summary line."""
     for name in report.passed:
         echo(f"given    {name}")
     for name, reason in report.skipped.items():

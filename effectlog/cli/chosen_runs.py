@@ -1,4 +1,4 @@
-"""What ``retry`` and ``cancel`` share: one action for each run that was named or chosen by a filter."""
+"""Applies ``retry`` or ``cancel`` to runs that are selected by id or by filter."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from effectlog.cli.failure import Failure
-from effectlog.cli.once_more import ask_once_more
+from effectlog.cli.once_more import confirm
 from effectlog.cli.open_store import open_log, run
-from effectlog.cli.options import say_times
+from effectlog.cli.options import print_parsed_times
 from effectlog.cli.output import echo
 from effectlog.errors import EffectLogError
 from effectlog.model import RunState
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Told:
-    """What became of the runs, for people as it happens, or for programs at the end."""
+    """Reports each run's outcome, either as text immediately or as JSON at the end."""
 
     as_json: bool
     done: list[str] = field(default_factory=list)
@@ -65,19 +65,19 @@ def apply_to_runs(
     otherwise: RunState | None = None,
     careful: bool = False,
 ) -> None:
-    """Act on the named runs, or on those that the filters choose.
+    """Apply the action to the named runs, or to the runs that match the filters.
 
-    ``otherwise`` is the state meant without one. ``careful``: ask once more where something was done since a
-    run had failed.
+    ``otherwise`` is the default state filter. With ``careful``, ask for confirmation if an ``on_dead=`` run
+    has performed effects since a selected run failed.
     """
     given = any(value is not None for value in filters.values())
     if bool(run_ids) == given:
-        raise click.UsageError("name runs, or choose them by --state or another filter")
-    say_times(as_json=as_json)
+        raise click.UsageError("give either run ids or a filter such as --state")
+    print_parsed_times(as_json=as_json)
     told = Told(as_json)
     wanted: RunFilters = {**filters, "state": filters["state"] or otherwise}
     if careful and (since := run(_aftermath(run_ids, wanted, done, store))) is not None:
-        ask_once_more(since, "Retry all the same?")
+        confirm(since, "Retry all the same?")
     if not given:
         run(_to_named(action, run_ids, told, force=force, store=store))
         return
@@ -85,13 +85,13 @@ def apply_to_runs(
 
 
 async def _aftermath(run_ids: tuple[str, ...], wanted: RunFilters, command: str, store: str) -> str | None:
-    """What was done since the named or chosen runs had failed."""
+    """Describe the effects that ``on_dead=`` runs have performed since the selected runs failed."""
     async with open_log(store) as log:
         service, named = log.run_service, []
         if not run_ids:
             return await aftermath_among(service, await typed_filter(service, command, wanted))
         for typed in run_ids:
-            with suppress(EffectLogError):  # It is told when the run is to be retried.
+            with suppress(EffectLogError):  # The retry itself reports this error later.
                 named.append(await run_id_of(service, typed))
         return await aftermath_of(service, named)
 
@@ -99,7 +99,7 @@ async def _aftermath(run_ids: tuple[str, ...], wanted: RunFilters, command: str,
 async def typed_filter(
     log: RunService, command: str, filters: RunFilters, *, before: str | None = None, limit: int = 0
 ) -> RunFilter:
-    """The filter for what was typed, in which a run may be named by the beginning or end of its id."""
+    """Build a run filter from the options, expanding abbreviated run ids (a prefix or a suffix)."""
     parent = filters.get("parent_id")
     if parent is not None:
         filters = {**filters, "parent_id": await run_id_of(log, parent)}
@@ -109,8 +109,8 @@ async def typed_filter(
     return chosen
 
 
-async def tell_why_none(log: RunService, chosen: RunFilter) -> None:
-    """Say on standard error why a task has no such run: nobody knows it, or its schedule makes none now."""
+async def explain_no_runs(log: RunService, chosen: RunFilter) -> None:
+    """Explain an empty result on standard error: an unknown task, or a schedule that is paused or not due."""
     if chosen.task is None:
         return
     schedules = [schedule for schedule in await list_schedules(log) if schedule.task == chosen.task]
@@ -119,12 +119,12 @@ async def tell_why_none(log: RunService, chosen: RunFilter) -> None:
     for schedule in schedules if chosen.state in (None, RunState.PENDING) else ():
         does = f"makes the next run {ago(schedule.next_at)}"
         if schedule.paused:
-            does = f"is paused: 'effectlog resume {shell_word(schedule.task)}' lets it go on"
+            does = f"is paused: 'effectlog resume {shell_word(schedule.task)}' resumes it"
         echo(f"effectlog: the schedule of {one_line(schedule.task)} {does}", err=True)
 
 
 async def _to_named(action: Action, run_ids: tuple[str, ...], told: Told, *, force: bool, store: str) -> None:
-    """Try every named run; report those that were refused together, as one failure."""
+    """Apply the action to every named run, then raise a single Failure that lists any refusals."""
     async with open_log(store) as log:
         for typed in dict.fromkeys(run_ids):
             try:
@@ -140,7 +140,7 @@ async def _to_named(action: Action, run_ids: tuple[str, ...], told: Told, *, for
 async def _to_chosen(
     action: Action, done: str, filters: RunFilters, told: Told, *, force: bool, store: str
 ) -> None:
-    """Whatever the filter finds is tried; what a live owner or another state prevents is passed over."""
+    """Apply the action to every matching run, skipping runs whose state or live owner prevents it."""
     async with open_log(store) as log:
 
         async def act(run_id: str) -> None:
@@ -149,7 +149,7 @@ async def _to_chosen(
         chosen = await typed_filter(log.run_service, done, filters)
         changed, told.refused = await log.run_service.each(chosen, act)
         if not changed and not told.refused:
-            await tell_why_none(log.run_service, chosen)
+            await explain_no_runs(log.run_service, chosen)
     for reason in () if told.as_json else told.refused.values():
         echo(f"skipped: {one_line(reason)}")
     skipped = f", {len(told.refused):,} skipped" if told.refused else ""

@@ -1,4 +1,4 @@
-"""``demo``: kill a worker and count what is sent."""
+"""The ``demo`` command, which kills a worker and counts the requests sent."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ if TYPE_CHECKING:
 @click.command()
 @json_option
 def demo(as_json: bool) -> None:
-    """Kill a worker right after a charge was accepted, and see what is sent twice. Takes seconds."""
-    from effectlog.demo import run_demo  # noqa: PLC0415 - nobody else needs it
+    """Kill a worker right after a charge is accepted, and show whether it is sent twice. Takes seconds."""
+    from effectlog.demo import run_demo  # noqa: PLC0415 - only this command needs it
 
     outcomes = run_demo(quiet=as_json)
     if as_json:
-        echo(dumps([_told(outcome) for outcome in outcomes]))
+        echo(dumps([_outcome_json(outcome) for outcome in outcomes]))
     if not all(outcome.as_promised for outcome in outcomes):
-        raise Failure("the demo did not go as promised; see the counts above")
+        raise Failure("the demo did not produce the expected counts; see the output above")
 
 
-def _told(outcome: Outcome) -> dict[str, Any]:
+def _outcome_json(outcome: Outcome) -> dict[str, Any]:
     return {
         "title": outcome.part.title,
         "as_promised": outcome.as_promised,

@@ -1,7 +1,4 @@
-"""``doctor``: reads the facts about store, workers and runs, has them judged, and shows them.
-
-Writes nothing.
-"""
+"""The read-only ``doctor`` command, which reports the health of the store, workers and runs."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ import click
 from effectlog.cli.failure import Failure
 from effectlog.cli.open_store import open_to_read, run
 from effectlog.cli.options import json_option, pasteable_store, store_option, usage_of
-from effectlog.cli.output import echo, read_together
+from effectlog.cli.output import echo, stderr_is_stdout
 from effectlog.cli.tables import Column, table
 from effectlog.doctor.examination import examine
 from effectlog.inputs.times import read_moment
@@ -44,7 +41,7 @@ _WORKERS = (
 
 
 def report(found: Health) -> str:
-    """All of it for people."""
+    """Format the health report as text."""
     parts = [_facts(found.store | found.clock), _states(found.states)]
     if found.pending:
         parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
@@ -100,12 +97,12 @@ def _worker(worker: WorkerFacts) -> tuple[object, ...]:
     default="7d",
     show_default=True,
     metavar="D",
-    help="Dead letters count that are not older: 12h, 7d, 4w, or a time.",
+    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
 )
 @json_option
 @store_option
 def doctor(since: str, as_json: bool, store: str) -> None:
-    """Say how store, workers and runs are. Exit status 1 if something needs a person."""
+    """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
     now = datetime.now(UTC)
     with usage_of("--since"):
         recent = max(now - read_moment(since, now)[0], timedelta(0))
@@ -115,11 +112,11 @@ def doctor(since: str, as_json: bool, store: str) -> None:
             return await examine(log.run_service, recent)
 
     found = run(look())
-    if not as_json:  # The commands are to be pasted.
+    if not as_json:  # Add --store to the suggested commands so that they can be pasted.
         named = pasteable_store(click.get_current_context(), store)
         found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
     echo(dumps(found) if as_json else report(found))
     if found.problems:
-        told = f"{counted(len(found.problems), 'thing')} to look after"
-        # A timer that keeps standard error alone has to say what is wrong as well.
-        raise Failure(told if read_together() and not as_json else f"{told}: {'; '.join(found.problems)}")
+        told = f"{counted(len(found.problems), 'problem')} found"
+        # Repeat the problems on standard error, because a scheduled job may capture only that stream.
+        raise Failure(told if stderr_is_stdout() and not as_json else f"{told}: {'; '.join(found.problems)}")

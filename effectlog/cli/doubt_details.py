@@ -1,4 +1,4 @@
-"""An effect in doubt as text: what is known about it, and the commands that decide it, ready to paste."""
+"""Formats the details of an effect in doubt, with ready-to-paste commands that resolve it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _OPTIONS = {
 
 
 def counted_doubts(found: Counter[tuple[str, str]]) -> str:
-    """How many there are of which effect, and at which destination, most first."""
+    """Format the number of doubts per effect and destination, highest count first."""
     parts = [
         f"{count:,} of {one_line(effect)}" + (f" at {one_line(contract)}" if contract else "")
         for (effect, contract), count in found.most_common()
@@ -36,27 +36,27 @@ def counted_doubts(found: Counter[tuple[str, str]]) -> str:
 
 
 async def nothing_found(log: EffectLog) -> str:
-    """What to say to who looks for doubts and finds none, perhaps because they have another name."""
+    """Return the message for an empty search. It lists all other doubts, in case the name was wrong."""
     others = await count_doubts(log.run_service, DoubtFilter())
-    return f"nothing of that is in doubt, but {counted_doubts(others)}" if others else "nothing is in doubt"
+    return f"no doubts match; other doubts: {counted_doubts(others)}" if others else "nothing is in doubt"
 
 
 class Suggested(Struct, frozen=True):
-    """What the suggested commands need: their options, and what each effect returns, by its stored name."""
+    """Inputs for suggested commands: their options, and each effect's result type by stored effect name."""
 
     store: str
     modules: str
     answers: Mapping[str, Kind]
 
     def applied(self, effect: str) -> str:
-        """The options that say that this effect happened, with an example in the place of its answer."""
+        """Return the ``--applied`` option for this effect, with a placeholder for the result."""
         return f"--applied {shell_word(self.answers[effect].example)}{self.modules}"
 
 
 async def suggested(
     log: EffectLog, effects: Iterable[tuple[str, str]], store: str, modules: str
 ) -> Suggested:
-    """What commands about these effects need, given as (task, effect's name)."""
+    """Collect the inputs for suggested commands. ``effects`` holds (task name, effect name) pairs."""
     answers: dict[str, Kind] = {}
     for task, effect in effects:
         if effect not in answers:
@@ -65,7 +65,7 @@ async def suggested(
 
 
 def doubt_lines(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
-    """What is known, then the commands."""
+    """Yield the details of the doubt, then the commands that resolve it."""
     effect = doubt.effect
     yield f"IN DOUBT  {one_line(effect.key)}"
     yield f"  effect         {one_line(effect.name)}"
@@ -95,7 +95,7 @@ def _contract_lines(doubt: DoubtRecord) -> Iterator[str]:
     account = "" if doubt.account is None else f" (account {one_line(doubt.account)})"
     yield f"  contract       {one_line(doubt.effect.destination)}{account}: a repeat {doubt.repeat}"
     if doubt.how_to_ask:
-        yield f"  how to ask     {one_line(doubt.how_to_ask)}"
+        yield f"  how to check   {one_line(doubt.how_to_ask)}"
     if doubt.source:
         yield f"  source         {one_line(doubt.source)}"
 
@@ -103,10 +103,10 @@ def _contract_lines(doubt: DoubtRecord) -> Iterator[str]:
 def _what_next(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
     if doubt.next_look is not None:
         when = "" if doubt.state is RunState.RUNNING else f", {ago(doubt.next_look)}"
-        yield f"  next           the next attempt answers it by its policy ({doubt.policy}){when}"
+        yield f"  next           the next attempt applies the effect's policy ({doubt.policy}){when}"
         if doubt.policy is not Policy.LOOK_UP:
             return
-    yield "  Ask the destination, then say what you found (and who you are):"
+    yield "  Check at the destination, then record the outcome (replace YOU with your name):"
     for choice in doubt.choices:
         yield f"  {choice.means}"
         if choice.answer == "not_applied":

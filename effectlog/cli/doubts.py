@@ -1,4 +1,4 @@
-"""``doubts``: every effect in doubt, whatever its run, with the commands that decide it."""
+"""The ``doubts`` command, which lists the effects in doubt across all runs."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 
 @click.command()
 @destination_option
-@click.option("--effect", metavar="E", help="Only of this effect: its stored name, or the end of it.")
+@click.option("--effect", metavar="E", help="Only doubts of this effect (its stored name or a suffix).")
 @requested_before_option
 @click.option(
     "--limit", type=click.IntRange(1), default=100, show_default=True, metavar="N", help="At most N doubts."
 )
-@click.option("--after", metavar="PLACE", help="Only those after this one: the next page.")
-@module_option("Import MODULE, which declares the effects: the commands then show what an answer looks like.")
+@click.option("--after", metavar="PLACE", help="Start after this position, to get the next page.")
+@module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
 @json_option
 @store_option
 @click.pass_context
@@ -53,7 +53,7 @@ def doubts(
     as_json: bool,
     store: str,
 ) -> None:
-    """List effects in doubt over all runs, oldest first, each with what is known and what may be decided."""
+    """List effects in doubt across all runs, oldest first, with details and commands to resolve them."""
     until = None if before is None else moment(before, "--before")
     for module in modules:
         load(module)

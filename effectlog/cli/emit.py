@@ -1,4 +1,4 @@
-"""``emit``: make a run for each task that subscribes to an event."""
+"""The ``emit`` command, which creates a run for each task that subscribes to an event."""
 
 from __future__ import annotations
 
@@ -15,13 +15,11 @@ from effectlog.runs.named import check_key
 @click.command()
 @click.argument("event")
 @click.argument("payload", metavar="PAYLOAD_JSON")
-@click.option(
-    "--key", metavar="K", help="Idempotency key: one set of runs per key, however often it is emitted."
-)
+@click.option("--key", metavar="K", help="Idempotency key. Emitting the same key again creates no new runs.")
 @json_option
 @store_option
 def emit(event: str, payload: str, key: str | None, as_json: bool, store: str) -> None:
-    """Make one run for each task subscribed to EVENT and print their ids.
+    """Create one run for each task subscribed to EVENT and print the run ids.
 
     PAYLOAD_JSON may be @FILE, or - for standard input.
     """

@@ -1,4 +1,4 @@
-"""``enqueue``: make a run of a task."""
+"""The ``enqueue`` command, which creates a run of a task."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("task", metavar="MODULE:TASK")
 @click.argument("arguments", metavar="[ARGS_JSON]", default="[]")
-@click.option("--key", metavar="K", help="Idempotency key: one run per key, however often it is enqueued.")
+@click.option("--key", metavar="K", help="Idempotency key. Enqueuing the same key again creates no new run.")
 @json_option
 @store_option
 def enqueue(task: str, arguments: str, key: str | None, as_json: bool, store: str) -> None:
-    """Make a run of a task and print its id.
+    """Create a run of a task and print its id.
 
-    ARGS_JSON is an array of positional or an object of keyword arguments; dates, UUIDs, dataclasses and
-    the like are given as JSON and become what the parameter is declared to be. @FILE reads them from a
-    file, and - from standard input.
+    ARGS_JSON is an array of positional arguments or an object of keyword arguments. Each JSON value is
+    converted to its parameter's annotated type, such as a date, UUID or dataclass. Use @FILE to read the
+    arguments from a file, or - for standard input.
     """
     given = json_arguments(arguments, "ARGS_JSON")
     found = find_task(task)
@@ -49,7 +49,7 @@ def enqueue(task: str, arguments: str, key: str | None, as_json: bool, store: st
             try:
                 made = await log.enqueue(keyed, *args, **kwargs)
             except IdempotencyConflict:
-                # An earlier build made Decimal("19.9") of 19.90, and the same command still names that run.
+                # Older builds parsed 19.90 as Decimal("19.9"). The same command must still match their runs.
                 rounded, named = call_arguments(found, as_floats(given))
                 made = await log.enqueue(keyed, *rounded, **named)
             await print_made([made], key, as_json=as_json)
@@ -65,4 +65,4 @@ async def print_made(runs: Sequence[Run[Any]], key: str | None, *, as_json: bool
         for made in runs:
             echo(made.id)
     if not all(made.created for made in runs):
-        echo(f"effectlog: key {shown(key)} had its run already; nothing was added", err=True)
+        echo(f"effectlog: key {shown(key)} already has a run; nothing was added", err=True)

@@ -1,4 +1,4 @@
-"""The variables of the environment that stand for options: one rule for all of them. Leaf module."""
+"""Maps every command-line option to an environment variable."""
 
 from __future__ import annotations
 
@@ -11,18 +11,17 @@ import click
 from click.types import StringParamType
 
 STORE = "EFFECTLOG_STORE"
-"""The store, for every command."""
 
 
 class Files(StringParamType):
-    """Paths, which a variable separates as ``PATH`` does."""
+    """File paths. In an environment variable, multiple paths are separated as in ``PATH``."""
 
     def split_envvar_value(self, rv: str) -> list[str]:
         return [rv] if os.path.lexists(rv) else rv.split(os.pathsep)
 
 
 class Pairs(StringParamType):
-    """``NAME=VALUE``. A variable has one, or one on each line, or several words, quoted as in a shell."""
+    """``NAME=VALUE`` pairs. An environment variable lists them one per line or as shell-quoted words."""
 
     def split_envvar_value(self, rv: str) -> list[str]:
         return [pair for line in rv.splitlines() if line.strip() for pair in self._split(line.strip())]
@@ -42,9 +41,9 @@ class Pairs(StringParamType):
 
 
 def with_environment(command: click.Command) -> click.Command:
-    """The command, every option of which may be given by a variable that its help names.
+    """Give each of the command's options an environment variable, and show the variable in the help.
 
-    ``--older-than`` of ``purge`` is ``EFFECTLOG_PURGE_OLDER_THAN``; ``--store`` is the same for all.
+    For example, ``purge --older-than`` reads ``EFFECTLOG_PURGE_OLDER_THAN``. All commands share ``STORE``.
     """
     for option in command.params:
         if isinstance(option, click.Option) and option.envvar is None:
@@ -56,13 +55,13 @@ def with_environment(command: click.Command) -> click.Command:
 
 
 def _value(option: click.Option, _ctx: click.Context) -> str | None:
-    """The option's variable, from an env file that Windows may have saved with its mark and its line ends."""
+    """Read the option's variable, tolerating the byte order mark and line endings of a Windows env file."""
     text = os.environ.get(f"{option.envvar}") or os.environ.get(f"\ufeff{option.envvar}", "")
-    # A file or a run may have been made under the name with the line end: their own readers decide.
+    # Don't strip --store or --key here: an existing file name or run key may include the line ending.
     return (text if {"--store", "--key"} & set(option.opts) else text.rstrip("\r\n")) or None
 
 
 def variable(command: str, option: click.Option) -> str:
-    """The name of the variable for an option."""
+    """Return the name of the option's environment variable."""
     flag = max(option.opts, key=len).lstrip("-")
     return STORE if flag == "store" else f"EFFECTLOG_{command}_{flag}".replace("-", "_").upper()

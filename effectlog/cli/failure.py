@@ -1,4 +1,4 @@
-"""How a failure is shown: one line on standard error, exit status 1."""
+"""The exception that reports a failed command."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from effectlog.printable import one_line
 
 
 class Failure(click.ClickException):
-    """The command could not do what it was asked: one line on standard error, exit status 1."""
+    """A command failure, reported as one line on standard error with exit status 1."""
 
     exit_code = 1
 
     def show(self, file: IO[Any] | None = None) -> None:
-        """Write the line."""
         echo(f"effectlog: {one_line(self.message)}", file=file, err=file is None)

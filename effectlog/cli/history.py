@@ -1,4 +1,4 @@
-"""What a run has recorded, as tables: of a long run its totals, what is open, and the newest."""
+"""Formats a run's history as tables, abridging the long ones."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NEWEST = 20
-"""Rows of each table that are shown of a long run; up to twice as many are shown whole."""
+"""Number of recent rows shown from a long table. Tables up to twice this length are shown in full."""
 _ATTEMPTS = (
     Column("ATTEMPT", right=True),
     Column("OUTCOME"),
@@ -54,9 +54,9 @@ _QUESTIONS = (
 
 
 def history(record: RunRecord, *, whole: bool) -> Iterator[str]:
-    """A table for each kind of record that the run has, then what is noted of effects.
+    """Yield a table for each kind of record in the run, then the decisions and evidence for its effects.
 
-    ``whole``: every row of them.
+    With ``whole``, long tables are not abridged.
     """
     chosen = _all if whole else _some
     attempts = _grouped(record.attempts)
@@ -73,7 +73,7 @@ def history(record: RunRecord, *, whole: bool) -> Iterator[str]:
 
 
 def value_text(value: object) -> str:
-    """A value as JSON; no more than the beginning of one that would fill the screen."""
+    """Format a value as JSON, truncated if it would fill the screen."""
     text = json.dumps(jsonable(value), ensure_ascii=False)
     if len(text) <= NEWEST * width():
         return text
@@ -85,7 +85,7 @@ def _all(rows: Sequence[T], _: Callable[[T], bool] | None = None) -> Sequence[T]
 
 
 def _some(rows: Sequence[T], is_open: Callable[[T], bool] | None = None) -> Sequence[T]:
-    """The rows of a short table; of a long one the newest, and before them the newest that are open."""
+    """Return all rows of a short table. For a long table, return recent open rows, then the newest rows."""
     if len(rows) <= 2 * NEWEST:
         return rows
     left = [] if is_open is None else list(filter(is_open, rows[:-NEWEST]))
@@ -100,17 +100,17 @@ def _block(
     chosen: Sequence[T],
     cells: Callable[[T], tuple[object, ...]],
 ) -> Iterator[str]:
-    """The table of the chosen rows; with the totals of all where some are left out."""
+    """Yield a table of the chosen rows, preceded by totals if any rows are omitted."""
     if not rows:
         return
     shown = table(columns, map(cells, chosen))
     if len(chosen) < len(rows):
-        shown = f"{totals(noun, states)}. The newest, and what is open; --all shows all:\n{shown}"
+        shown = f"{totals(noun, states)}. Newest and open rows only; --all shows all:\n{shown}"
     yield shown
 
 
 def _grouped(attempts: Iterable[AttemptRecord]) -> list[list[AttemptRecord]]:
-    """Each alone, but for those in a row that were given back for one and the same reason."""
+    """Group consecutive attempts that were released or parked for the same reason."""
     found: list[list[AttemptRecord]] = []
     for (outcome, error), group in groupby(attempts, lambda attempt: (attempt.outcome, attempt.error)):
         same = list(group)
@@ -134,7 +134,7 @@ def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
 
 
 def _state(effect: EffectRecord) -> str:
-    return "in doubt" if effect.in_doubt else str(effect.state) + (" for good" if effect.final else "")
+    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
 
 
 def _effect(effect: EffectRecord) -> tuple[object, ...]:
@@ -153,13 +153,13 @@ def _answer(question: QuestionRecord) -> str:
 
 
 def _question(question: QuestionRecord) -> tuple[object, ...]:
-    """One that takes no answer any more; its whole text is in the JSON."""
+    """Return the table row for a closed question. The JSON output has the question's full text."""
     said = question.text if question.reason is None else f"{question.text} {question.reason}"
     return question.effect_key, _answer(question), moment(question.answered_at), question.by, said
 
 
 def _notes(effect: EffectRecord) -> Iterator[str]:
-    """Who decided an effect, and what was kept as evidence. A doubt tells its own."""
+    """Yield the effect's resolver and evidence. For effects in doubt, ``doubt_lines`` shows these instead."""
     if effect.in_doubt or not (effect.resolved_by or effect.evidence):
         return
     yield one_line(effect.key)

@@ -1,4 +1,4 @@
-"""``limits``: what each destination takes, and when its next request may begin."""
+"""The ``limits`` command, which lists the rate limits of destinations."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _COLUMNS = (
 @json_option
 @store_option
 def limits(as_json: bool, store: str) -> None:
-    """List the limits of destinations: rate, pauses that they asked for, and when a new request may begin."""
+    """List the rate limits of destinations, any pauses they requested, and when a new request may start."""
 
     async def look() -> list[LimitRecord]:
         async with open_to_read(store) as log:
@@ -42,8 +42,8 @@ def limits(as_json: bool, store: str) -> None:
         echo(table(_COLUMNS, [_row(limit) for limit in found]))
     else:
         echo(
-            "no limits: only effects with destination= have one. The first request to a destination with rate= "
-            "stores it, and so does a pause that the destination asks for"
+            "no limits: only effects with destination= have a rate limit. It is stored on the first "
+            "request to a destination with rate=, or when the destination asks for a pause"
         )
 
 

@@ -1,4 +1,4 @@
-"""Importing the user's modules, from the current directory as well, and finding tasks in them."""
+"""Imports the user's modules, searching the current directory too, and finds their tasks."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from effectlog.errors import ConfigurationError
 
 
 def load(module: str) -> Any:
-    """Import a module; raises ConfigurationError saying where its code failed."""
+    """Import a module. If the import fails, raise ConfigurationError with the failing file and line."""
     if module.endswith(".py") or "/" in module:
         name = module.removeprefix("./").removesuffix(".py").replace("/", ".")
         raise ConfigurationError(f"{module} is a file; give the module's name, as in {name}")
     if ":" in module:
         name = module.partition(":")[0]
         raise ConfigurationError(
-            f"{module} names a part of a module; give the module alone, as in {name}: all its tasks count"
+            f"{module} names a part of a module; give the module alone, as in {name}, to load all its tasks"
         )
     here = str(Path.cwd())
     if here not in sys.path:
@@ -44,9 +44,9 @@ def _reason(error: BaseException) -> str:
 
 
 def find_task(address: str) -> Any:
-    """The task behind ``MODULE:TASK``, where TASK is its name in the module (``Class.method`` too).
+    """Return the task named by ``MODULE:TASK``. TASK is a name in the module, or ``Class.method``.
 
-    Raises ConfigurationError, with the tasks that the module has.
+    If there is no such task, raises ConfigurationError listing the module's tasks.
     """
     module_name, colon, path = address.partition(":")
     if not (module_name and colon and path):

@@ -1,7 +1,7 @@
-"""What the worker command writes on standard error: the log, the application's own records and all warnings.
+"""Sends the worker command's logs, application logs and warnings to standard error.
 
-The invariants: an application that has set up logging itself keeps what it set up; an operator who asks for a
-format or a level gets lines; no text that is logged can pass for a record.
+An application's own logging configuration is preserved. An operator who sets a log format or level always
+gets log output. Logged text can never be mistaken for a separate log record.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from click.core import ParameterSource
 from effectlog import telemetry, user_warnings
 from effectlog.cli.output import echo
 from effectlog.clock import utc
-from effectlog.context import current_request, here_attempt
+from effectlog.context import attempt_or_none, current_request
 from effectlog.error_info import log_text
 from effectlog.printable import printable
 
@@ -29,9 +29,9 @@ logger = logging.getLogger("effectlog")
 
 _LEVELS = ["debug", "info", "warning", "error"]
 _SILENT = (logging.NullHandler, logging.FileHandler)
-"""Handlers that show nothing on standard error."""
+"""Handler types that write nothing to standard error."""
 _DRIVERS = ("aiosqlite", "asyncio", "psycopg")
-"""What works for the store would fill the log at the level debug, with values in it."""
+"""Libraries used by the store. Their debug output would flood the log and expose stored values."""
 _FIELDS = {
     "run": "run_id",
     "task": "task",
@@ -41,12 +41,12 @@ _FIELDS = {
     "correlation_id": "correlation_id",
     "trace_id": "trace_id",
 }
-"""What a line calls the fields of ``extra``."""
+"""Maps each field name in the output to its key in a log record's ``extra``."""
 _LEVEL, _FORMAT, _KEPT = "effectlog.log_level", "effectlog.log_format", "effectlog.warnings"
 
 
 def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--log-level`` and ``--log-format``, for ``set_up``."""
+    """Add the ``--log-level`` and ``--log-format`` options, which ``set_up`` reads."""
     command = click.option(
         "--log-format",
         type=click.Choice(["text", "json"]),
@@ -56,7 +56,7 @@ def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         expose_value=False,
         callback=_keep(_FORMAT),
-        help="Lines for people, or one JSON object a line.",
+        help="Log as readable text, or as one JSON object per line.",
     )(command)
     return click.option(
         "--log-level",
@@ -67,7 +67,7 @@ def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
         show_envvar=True,
         expose_value=False,
         callback=_keep(_LEVEL),
-        help="The least that is logged, by the application as well.",
+        help="Minimum level to log. Applies to the application's loggers as well.",
     )(command)
 
 
@@ -81,13 +81,13 @@ def _keep(name: str) -> Callable[[click.Context, click.Parameter, str], None]:
 
 @contextmanager
 def warnings_kept() -> Iterator[None]:
-    """Keep what is warned of while modules are imported for the log, which they may still set up."""
+    """Buffer warnings during imports to log them later, since the imported modules may configure logging."""
     kept: list[tuple[Any, ...]] = []
     shown, warnings.showwarning = warnings.showwarning, lambda *warning: kept.append(warning)
     try:
         yield
     except BaseException:
-        _show(kept, shown)  # There will be no log.
+        _show(kept, shown)  # Logging will never be configured, so print the warnings now.
         raise
     finally:
         warnings.showwarning = shown
@@ -100,11 +100,8 @@ def _show(kept: list[tuple[Any, ...]], show: Callable[..., object]) -> None:
 
 
 def set_up() -> None:
-    """Write records to standard error, unless the application has set up logging.
-
-    Warn by the log from now on.
-    """
-    # dictConfig disables the loggers that exist, and this command was imported before the application.
+    """Log to standard error, unless the application has configured logging. Redirect warnings to the log."""
+    # The application's dictConfig may have disabled this logger, which was created before that call.
     logger.disabled = False
     context = click.get_current_context()
     (level, level_given), (form, form_given) = context.meta[_LEVEL], context.meta[_FORMAT]
@@ -123,8 +120,8 @@ def set_up() -> None:
                 _set_level(driver, logging.INFO, context)
     elif given:
         logger.warning(
-            "effectlog: logging is set up already, by the application or by what started this process, so "
-            "--log-level and --log-format do nothing"
+            "effectlog: the application or its launcher has already configured logging, so --log-level and "
+            "--log-format do nothing"
         )
     user_warnings.by_log = True
     logging.captureWarnings(capture=True)
@@ -133,7 +130,7 @@ def set_up() -> None:
 
 
 def _is_exporter(handler: logging.Handler) -> bool:
-    """Whether OpenTelemetry's instrumentation put it there, which exports records and prints none."""
+    """Whether this is an OpenTelemetry handler, which exports records without printing them."""
     return any(kind.__module__.startswith("opentelemetry.") for kind in type(handler).__mro__)
 
 
@@ -149,7 +146,7 @@ def _reset() -> None:
 
 
 def announce(line: str) -> None:
-    """Say that the worker serves: a line of its own for people, and one of the log for programs."""
+    """Announce that the worker is ready: as a log record in JSON format, otherwise as a plain line."""
     if click.get_current_context().meta[_FORMAT][0] == "json":
         logger.info("%s", line)
     else:
@@ -157,17 +154,16 @@ def announce(line: str) -> None:
 
 
 class TextLines(logging.Formatter):
-    """Records for people, with times in UTC and the run to which each belongs.
+    """Formats log records as text, with a UTC timestamp and the run that each record belongs to.
 
-    A record's further lines are indented: what stands at the beginning of a line is never text from outside.
+    Continuation lines are indented, so untrusted text never appears at the start of a line.
     """
 
     def format(self, record: logging.LogRecord) -> str:
-        """The record, with its traceback."""
         text = _message(record)
-        if record.name != logger.name:  # Ours begin with the package's name anyway.
+        if record.name != logger.name:  # effectlog's own messages already start with the package name.
             text = f"{record.name}: {text}"
-        where = _belongings(record)
+        where = _context_fields(record)
         if where["run"] is not None and str(where["run"]) not in text:
             text += f" (run {where['run']}, attempt {where['attempt']} of {where['task']})"
         parts = (text, _exception(record), record.stack_info)
@@ -177,16 +173,16 @@ class TextLines(logging.Formatter):
 
 
 class JsonLines(logging.Formatter):
-    """Each record as one JSON object on one line, in ASCII."""
+    """Formats each log record as a single-line ASCII JSON object."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """The line; every one has all fields."""
+        """Return the JSON line, which always contains every field."""
         line = {
             "time": _time(record),
             "level": record.levelname,
             "logger": record.name,
             "message": _message(record),
-            **_belongings(record),
+            **_context_fields(record),
             "exception": _exception(record),
         }
         return json.dumps(line, default=str)
@@ -196,9 +192,9 @@ def _time(record: logging.LogRecord) -> str:
     return utc(record.created).isoformat(timespec="milliseconds")
 
 
-def _belongings(record: logging.LogRecord) -> dict[str, Any]:
-    """What a record is about: as it says itself, or else the attempt and the span that the code runs in."""
-    fields, here, attempt = vars(record), current_request(), here_attempt()
+def _context_fields(record: logging.LogRecord) -> dict[str, Any]:
+    """Return the record's run and trace fields, defaulting to those of the current attempt and span."""
+    fields, here, attempt = vars(record), current_request(), attempt_or_none()
     found: dict[str, Any] = dict.fromkeys(
         ("run", "task", "attempt", "effect_key", "idempotency_key", "correlation_id", "trace_id", "span_id")
     )
@@ -222,5 +218,5 @@ def _exception(record: logging.LogRecord) -> str | None:
 def _message(record: logging.LogRecord) -> str:
     try:
         return record.getMessage()
-    except Exception as error:  # The line must not be lost, nor become another one.
-        return f"{record.msg} ({type(error).__name__}: its arguments do not fit)"
+    except Exception as error:  # A formatting error must not drop or replace the log line.
+        return f"{record.msg} ({type(error).__name__}: the arguments do not match the format)"

@@ -1,7 +1,7 @@
-"""The command line: ``effectlog``, and ``python -m effectlog``.
+"""The entry point for ``effectlog`` and ``python -m effectlog``.
 
-Every command is a thin program on the public face. Exit status: 0, 1 (it failed; one line on standard
-error), 2 (it was called wrongly).
+Every command is a thin wrapper around the public API. The exit status is 0 on success, 1 on failure (with one
+line on standard error), and 2 on a usage error.
 """
 
 from __future__ import annotations
@@ -23,34 +23,34 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 COMMANDS = {
-    "demo": "Kill a worker right after a charge was accepted, and see what is sent twice.",
+    "demo": "Kill a worker right after a charge is accepted, and show whether it is sent twice.",
     "worker": "Execute runs of the tasks that the MODULEs declare.",
-    "enqueue": "Make a run of a task and print its id.",
-    "emit": "Make one run for each task subscribed to EVENT and print their ids.",
+    "enqueue": "Create a run of a task and print its id.",
+    "emit": "Create one run for each task subscribed to EVENT and print the run ids.",
     "runs": "List runs, newest first, with their attempts and requests.",
-    "show": "Show one run: attempts, effects, and the commands that decide its doubts.",
-    "doubts": "List effects in doubt over all runs, oldest first, each with what may be decided.",
-    "questions": "List what people are asked to approve over all runs, with the commands that answer.",
-    "approve": "Approve an effect, as its question shows it; a held run then goes on by itself.",
-    "reject": "Reject an effect for good: nothing is sent, and its run is told.",
-    "ask": "Have workers ask the destination again about effects in doubt.",
-    "reconcile": "Answer effects in doubt by an export of the destination: a plan first, then its answers.",
-    "resolve": "Decide an effect in doubt; a held run then goes on by itself.",
-    "send": "Send a run the signal KEY; a run that waits for it goes on, and what comes early is kept.",
-    "limits": "List the limits of destinations: rates, pauses that they asked for, and who waits.",
-    "schedules": "List the schedules of tasks: next and last tick, and what became of it.",
-    "pause": "Let a task's schedule make no runs until it is resumed.",
-    "resume": "Let a task's schedule go on from now.",
+    "show": "Show one run: attempts, effects, and the commands that resolve its doubts.",
+    "doubts": "List effects in doubt across all runs, oldest first, with commands to resolve them.",
+    "questions": "List open approval questions across all runs, with commands to answer them.",
+    "approve": "Approve an effect exactly as its question describes it. A held run then resumes.",
+    "reject": "Reject an effect permanently. No request is sent, and the run is notified.",
+    "ask": "Have workers look up effects in doubt at the destination again.",
+    "reconcile": "Resolve effects in doubt from the destination's CSV export, showing a plan first.",
+    "resolve": "Resolve an effect in doubt. A held run then resumes automatically.",
+    "send": "Send the signal KEY to a run. A signal that arrives before the run waits for it is kept.",
+    "limits": "List the rate limits of destinations, any pauses, and when a new request may start.",
+    "schedules": "List task schedules with their next tick, last tick and last run.",
+    "pause": "Pause a task's schedule, so that it creates no runs until it is resumed.",
+    "resume": "Resume a task's schedule from the current time.",
     "retry": "Give failed or cancelled runs another round of attempts.",
-    "cancel": "Cancel runs: waiting ones at once, running ones by asking their owner.",
-    "purge": "Remove runs that ended long ago, each whole.",
-    "backup": "Copy an SQLite store into a new FILE while it is in use.",
-    "migrate": "Make the store, or bring its schema up to date.",
-    "doctor": "Say how store, workers and runs are.",
-    "ui": "Serve a page on this machine: what needs you, runs, workers.",
-    "check-store": "Try on the store every guarantee that effectlog needs.",
+    "cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
+    "purge": "Delete runs that ended long ago, with all their records.",
+    "backup": "Copy an SQLite store into a new FILE while the store is in use.",
+    "migrate": "Create the store, or bring its schema up to date.",
+    "doctor": "Report the health of the store, workers and runs.",
+    "ui": "Serve a local web page that shows pending decisions, runs and workers.",
+    "check-store": "Test that the store provides every guarantee effectlog needs.",
 }
-"""Every command and what it does, so that none is imported to be listed."""
+"""The summary of each command, kept here so that ``--help`` does not have to import the commands."""
 GROUPS = {
     "Every day": ("worker", "enqueue", "emit", "runs", "show", "doctor", "ui"),
     "Decide": (
@@ -67,21 +67,21 @@ GROUPS = {
     ),
     "Operate": ("schedules", "pause", "resume", "limits", "purge", "backup", "migrate"),
 }
-"""How the help lists them; those of no group come last."""
+"""The sections of the command list in ``--help``. Ungrouped commands are listed last."""
 
 
 @contextmanager
 def _printable_usage() -> Iterator[None]:
-    """Click shows its own errors by itself, with what was typed or pasted in them."""
+    """Escape unprintable characters in Click's errors, which quote user input and are printed directly."""
     try:
         yield
     except click.ClickException as error:
-        vars(error)["message"] = printable(error.message)  # Declared final, and read when it is shown.
+        vars(error)["message"] = printable(error.message)  # Click declares ``message`` as Final.
         raise
 
 
 class _Commands(click.Group):
-    """A group that imports only the command that is called; its failures are one line, never a traceback."""
+    """A group that imports commands lazily and reports each failure as one line, without a traceback."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:  # noqa: ARG002 - click's signature
         return list(COMMANDS)
@@ -137,9 +137,9 @@ def command_line() -> None:
 
 
 def main() -> None:
-    """Run the command line and end the process with its exit status."""
+    """Run the command line and exit with the command's status."""
     try:
         command_line(prog_name="effectlog")
-    except OSError as error:  # No command was reached: the help, or the version, could not be written.
+    except OSError as error:  # Writing the help or the version failed, before any command ran.
         Failure(f"{type(error).__name__}: {error}").show()
         sys.exit(Failure.exit_code)

@@ -1,4 +1,4 @@
-"""``migrate``: make a store, or bring it up to date."""
+"""The ``migrate`` command, which creates a store or updates its schema."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from effectlog.store.protocol import TellsMigrations
 @json_option
 @store_option
 def migrate(as_json: bool, store: str) -> None:
-    """Make the store, or bring its schema up to date, and prove that it can be trusted."""
+    """Create the store, or bring its schema up to date, and check that the store is safe to use."""
 
     async def bring_up_to_date() -> tuple[str, tuple[str, ...]]:
         async with open_log(store, create=True) as log:
@@ -23,12 +23,12 @@ def migrate(as_json: bool, store: str) -> None:
             return opened.name, opened.migrated if isinstance(opened, TellsMigrations) else ()
 
     name, added = run(bring_up_to_date())
-    echo(dumps({"store": name, "migrated": added}) if as_json else f"{name}: {_told(added)}")
+    echo(dumps({"store": name, "migrated": added}) if as_json else f"{name}: {_migration_summary(added)}")
 
 
-def _told(added: tuple[str, ...]) -> str:
+def _migration_summary(added: tuple[str, ...]) -> str:
     if not added:
         return "the schema was up to date"
     if added[0].startswith("0001_"):
-        return "the store is made"
+        return "the store was created"
     return f"the schema is brought up to date by {', '.join(name.removesuffix('.sql') for name in added)}"

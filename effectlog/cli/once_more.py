@@ -1,4 +1,4 @@
-"""Asking once more: a person in a terminal has to agree, a program is warned and goes on."""
+"""Asks for confirmation in a terminal; when run non-interactively, only prints a warning."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from effectlog.cli.output import echo
 from effectlog.printable import one_line
 
 
-def ask_once_more(warning: str, question: str) -> None:
-    """Show the warning. Raises click.Abort where somebody reads it and doesn't agree."""
+def confirm(warning: str, question: str) -> None:
+    """Print the warning. In a terminal, ask for confirmation and raise click.Abort if the user declines."""
     echo(f"effectlog: {one_line(warning)}", err=True)
     if sys.stdin.isatty() and sys.stderr.isatty():
         click.confirm(question, abort=True, err=True)

@@ -1,4 +1,4 @@
-"""Opening the store that a command works on. A command that only reads never makes one."""
+"""Opens the store for a command; read-only commands never create a store."""
 
 from __future__ import annotations
 
@@ -22,33 +22,31 @@ T = TypeVar("T")
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a command's coroutine to its end."""
     return asyncio.run(coroutine)
 
 
 def log_on(store: str, *, create: bool = False, **options: Any) -> EffectLog:
-    """The log on this store, not opened yet; without ``create`` a missing file is an error."""
+    """Return an unopened EffectLog for the store. A missing file is an error unless ``create`` is set."""
     check(store, create=create)
-    # Never an option: command lines are shown to every user of the machine.
+    # The secret has no command-line option, because every user of the machine can see command lines.
     secret = os.environ.get("EFFECTLOG_FINGERPRINT_SECRET", "")
     if stray := stray_character(secret):
-        warn(f"EFFECTLOG_FINGERPRINT_SECRET {stray}, which counts: every process needs the very same secret")
+        warn(f"EFFECTLOG_FINGERPRINT_SECRET {stray}, which is kept: all processes need the identical secret")
     options.setdefault("fingerprint_secret", secret or None)
     return EffectLog(store, **options)
 
 
 @asynccontextmanager
 async def open_log(store: str, *, create: bool = False, **options: Any) -> AsyncIterator[EffectLog]:
-    """The same, open, and closed at the end."""
     async with log_on(store, create=create, **options) as log:
         yield log
 
 
 @asynccontextmanager
 async def open_to_read(store: str) -> AsyncIterator[EffectLog]:
-    """The same for a command that only reads, and needs no more rights than that.
+    """Open an EffectLog for a read-only command, which needs only read permission on the store.
 
-    Whether the store can be trusted with work is asked by those who are going to work.
+    A store that is opened read-only skips the startup safety check, which only writers need.
     """
     check(store, create=False)
     opened = resolve_store(store)
@@ -59,12 +57,14 @@ async def open_to_read(store: str) -> AsyncIterator[EffectLog]:
 
 
 def check(store: str, *, create: bool) -> None:
-    """Refuse a store that no command can work on: one in memory, or a missing file without ``create``."""
+    """Raise if the store is in memory, or if its file is missing and ``create`` is false."""
     path = sqlite_path(store)
     if path == ":memory:":
-        raise ConfigurationError("a store in memory is gone with its process; give a file or a database")
+        raise ConfigurationError(
+            "an in-memory store is gone when the command exits; give a file or a database"
+        )
     if path is not None and not create and not Path(path).exists():
         raise StoreRefused(
-            f"there is no store at {Path(path).absolute()}; a worker, an enqueue or 'effectlog migrate' "
-            "makes one"
+            f"there is no store at {Path(path).absolute()}; to create it, start a worker, enqueue a run or "
+            "use 'effectlog migrate'"
         )

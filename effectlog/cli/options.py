@@ -1,4 +1,4 @@
-"""What the commands' options mean: the store, states, durations, filters."""
+"""Options that several commands share: the store, states, durations and filters."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _TIMES = "effectlog.times"
 
 @contextmanager
 def usage_of(name: str | None) -> Iterator[None]:
-    """Turn a reader's refusal into a usage error of this option or argument."""
+    """Convert a ConfigurationError into a usage error for the named option or argument."""
     try:
         yield
     except ConfigurationError as error:
@@ -37,34 +37,34 @@ def usage_of(name: str | None) -> Iterator[None]:
 
 
 def duration(text: str, name: str | None) -> timedelta:
-    """The duration that an option names; else a usage error."""
+    """Parse an option's value as a duration, or raise a usage error."""
     with usage_of(name):
         return read_duration(text)
 
 
 def moment(text: str, name: str) -> datetime | timedelta:
-    """The time that an option names, or its duration before now; else a usage error."""
+    """Parse an option's value as an absolute time or as an age, or raise a usage error."""
     with usage_of(name):
         time, remark = read_moment(text, datetime.now(UTC))
     understood = f"{name} is {in_utc(time)}" + (f" ({remark})" if remark else "")
     click.get_current_context().meta.setdefault(_TIMES, []).append(understood)
     age = age_in(text)
-    return time if age is None else age  # With --watch, "now" moves on.
+    return time if age is None else age  # Keep ages relative, because "now" advances under --watch.
 
 
-def say_times(*, as_json: bool) -> None:
-    """Say how ``moment`` read this command's times; the first line of a command that changes something."""
+def print_parsed_times(*, as_json: bool) -> None:
+    """Print how ``moment`` interpreted the time options. Commands that change data print this first."""
     if times := click.get_current_context().meta.get(_TIMES):
         echo("; ".join(times), err=as_json)
 
 
 def id_value(_ctx: click.Context, _option: click.Parameter, typed: str | None) -> str | None:
-    """The callback of an option that takes the id of a plan or a question, which has no dashes."""
+    """Normalise a plan id or question id given as an option. These ids contain no dashes."""
     return None if typed is None else read_id(typed).replace("-", "")
 
 
 class Seconds(click.FloatRange):
-    """A number of seconds, or a duration."""
+    """An option type that accepts a number of seconds or a duration such as ``2m``."""
 
     name = "duration"
 
@@ -77,7 +77,7 @@ class Seconds(click.FloatRange):
 
 
 def store_option(command: Callable[..., Any], *, required: bool = True) -> Callable[..., Any]:
-    """``--store``, or the environment's EFFECTLOG_STORE. Unless required, the command checks the name."""
+    """Add ``--store`` (or EFFECTLOG_STORE). If the option is not required, the command must validate it."""
     return click.option(
         "--store",
         required=required,
@@ -88,46 +88,43 @@ def store_option(command: Callable[..., Any], *, required: bool = True) -> Calla
 
 
 def checked_store(store: str) -> str:
-    """Return the store's name, after a warning if it looks like an accident. Raises ConfigurationError."""
+    """Return the store name. Warn if it looks like a mistake; raise ConfigurationError if it is invalid."""
     if warning := check_store_name(store):
         echo(f"effectlog: warning: {warning}", err=True)
     return store
 
 
 def json_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--json``: for programs, instead of text for people."""
-    return click.option("--json", "as_json", is_flag=True, help="Print it as JSON, for programs.")(command)
+    return click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")(command)
 
 
 def module_option(text: str) -> Callable[..., Any]:
-    """``--module``: imports what declares the effects. Never a module that a row names.
+    """Add ``--module``, which names a module to import for its effect declarations.
 
-    Whoever can write a row would choose what runs here.
+    Module names never come from the store, because write access to it would then allow running code here.
     """
     return click.option("--module", "modules", multiple=True, metavar="MODULE", help=text)
 
 
 def pasteable_modules(modules: Iterable[str]) -> str:
-    """The ``--module`` options that a suggested command needs."""
+    """Return the ``--module`` options to append to a suggested command."""
     return "".join(f" --module {shell_word(module)}" for module in modules)
 
 
 def destination_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--destination``: only the doubts of one contract."""
-    text = "Only of this contract: bank/v1/live, or the beginning of it."
+    text = "Only doubts of this contract, such as bank/v1/live. A prefix also matches."
     return click.option("--destination", metavar="D", help=text)(command)
 
 
 def requested_before_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--before``: only the doubts whose requests are older."""
-    text = "Only those requested before then: 2h ago, or 2026-11-02T14:30Z."
+    text = "Only effects requested before this time: 2h ago, or 2026-11-02T14:30Z."
     return click.option("--before", metavar="WHEN", help=text)(command)
 
 
 def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """What chooses runs, as one parameter ``filters`` for what ``list_runs`` takes.
+    """Add the run filter options, and pass them to the command as one ``filters`` dict for ``list_runs``.
 
-    Runs meet all that is given.
+    A run must match every filter that is given.
     """
 
     @wraps(command)
@@ -147,30 +144,30 @@ _FILTERS: dict[str, tuple[str, dict[str, Any]]] = {
     "task": ("--task", {"metavar": "T", "help": "Only runs of this task (its stored name)."}),
     "idempotency_key": ("--key", {"metavar": "K", "help": "Only runs with this idempotency key."}),
     "correlation_id": ("--correlation", {"metavar": "ID", "help": "Only runs with this correlation id."}),
-    "parent_id": ("--parent", {"metavar": "RUN", "help": "Only runs that this run made."}),
+    "parent_id": ("--parent", {"metavar": "RUN", "help": "Only child runs of this run."}),
     "error": (
         "--error",
         {
             "metavar": "TYPE",
-            "help": "Only runs with an error of this type: its whole path, or its bare name.",
+            "help": "Only runs with an error of this type (dotted path or class name).",
         },
     ),
     "message": (
         "--message",
-        {"metavar": "TEXT", "help": "Only runs whose error says this, but for numbers and ids."},
+        {"metavar": "TEXT", "help": "Only runs with this error message, ignoring numbers and ids."},
     ),
     "since": (
         "--since",
-        {"metavar": "WHEN", "help": "Only runs made since then: 2h or 7d ago, or 2026-11-02T14:30Z."},
+        {"metavar": "WHEN", "help": "Only runs created since this time: 2h or 7d ago, or 2026-11-02T14:30Z."},
     ),
-    "until": ("--until", {"metavar": "WHEN", "help": "Only runs made before then; as --since."}),
+    "until": ("--until", {"metavar": "WHEN", "help": "Only runs created before this time (see --since)."}),
 }
 
 
 def pasteable_store(ctx: click.Context, store: str) -> str:
-    """The ``--store`` that a suggested command needs; nothing where the environment names the store."""
+    """Return the ``--store`` option for a suggested command, or "" if the environment sets the store."""
     if ctx.get_parameter_source("store") is not ParameterSource.COMMANDLINE:
         return ""
-    # A password belongs neither on a screen nor in a shell's history.
+    # Omit a URL with a password, to keep the password off the screen and out of the shell history.
     secret = sqlite_path(store) is None and parse_url(store).secrets
     return "" if secret else f" --store {shell_word(store)}"

@@ -1,4 +1,4 @@
-"""The one way to the terminal: what a command says passes here, and nothing in it can steer the terminal."""
+"""Writes all command output, escaping characters that could control the terminal."""
 
 from __future__ import annotations
 
@@ -13,25 +13,25 @@ from effectlog.printable import printable
 
 
 def echo(text: str, *, err: bool = False, file: IO[Any] | None = None, nl: bool = True) -> None:
-    """Write text, and a line's end unless ``nl`` is false."""
+    """Write the escaped text, followed by a newline unless ``nl`` is false."""
     click.echo(printable(text), err=err, file=file, nl=nl)
 
 
-def read_together() -> bool:
-    """Whether standard output and standard error lead to one place, such as a terminal or one file."""
+def stderr_is_stdout() -> bool:
+    """Whether standard output and standard error go to the same terminal or file."""
     try:
         return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
-    except (OSError, ValueError):  # Replaced by something that is no file, or closed.
+    except (OSError, ValueError):  # A stream is closed, or was replaced by an object that is not a file.
         return False
 
 
 def progress(text: str) -> None:
-    """Show where it is, on standard error, in place of what was shown there before."""
+    """Overwrite the progress line on standard error."""
     click.echo(f"\r{printable(text)}\r", nl=False, err=True)
 
 
 def redraw(text: str) -> None:
-    """Show text in place of all that the terminal shows; what is too high for it is left out and told."""
+    """Replace the screen's contents with the text. Lines that don't fit are omitted and counted."""
     columns, height = shutil.get_terminal_size()
     lines = printable(text).splitlines()
     room, fits = height - 2, 0

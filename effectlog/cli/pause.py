@@ -1,4 +1,4 @@
-"""``pause``: let a task's schedule make no runs until it is resumed."""
+"""The ``pause`` command, which pauses a task's schedule."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from effectlog.runs.json_output import dumps
 @json_option
 @store_option
 def pause(task: str, as_json: bool, store: str) -> None:
-    """Let a task's schedule make no runs until it is resumed.
+    """Pause a task's schedule, so that it creates no runs until it is resumed.
 
-    What is deployed meanwhile leaves it paused. Its runs that are there already go on.
+    The schedule stays paused across deployments. Existing runs are not affected.
     """
 
     async def change() -> None:

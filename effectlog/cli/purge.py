@@ -1,4 +1,4 @@
-"""``purge``: remove runs that ended long ago."""
+"""The ``purge`` command, which deletes runs that ended long ago."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ _COUNTED = 10_000
 
 
 @click.command()
-@click.option("--older-than", required=True, metavar="D", help="Age since the end: 30d, 12h, 45min, 90s.")
+@click.option("--older-than", required=True, metavar="D", help="Time since the run ended: 30d, 12h, 45min.")
 @click.option(
-    "--state", type=click.Choice([s.value for s in _ENDED]), metavar="S", help="Only runs that ended so."
+    "--state", type=click.Choice([s.value for s in _ENDED]), metavar="S", help="Only runs in this state."
 )
 @click.option("--yes", is_flag=True, help="Confirm that an age such as 6m means minutes, not months.")
 @json_option
 @store_option
 def purge(older_than: str, state: str | None, yes: bool, as_json: bool, store: str) -> None:
-    """Remove runs that ended long ago, each whole. Runs with an effect in doubt stay.
+    """Delete runs that ended long ago, with all their records. Runs with an effect in doubt are kept.
 
-    What they have paid, and their idempotency keys, are forgotten: whoever enqueues one again pays again.
+    Journals and idempotency keys are deleted too, so enqueuing a purged run again repeats its payments.
     """
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
@@ -59,7 +59,7 @@ def purge(older_than: str, state: str | None, yes: bool, as_json: bool, store: s
 
 
 async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -> str:
-    """What a purge would forget at most: it also keeps the runs that other runs still need."""
+    """Describe the most that a purge would delete. The real purge also keeps runs that other runs need."""
     until = log.engine.store.clock.wall() - age.total_seconds()
     pages = [await log.find(RunFilter(state, until=until, limit=_COUNTED)) for state in states]
     runs = [
@@ -72,7 +72,7 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
 
 
 def _progress() -> Any:
-    """A line that counts up, where somebody watches."""
+    """Return a callback that shows the running count, or None if standard error is not a terminal."""
     if not sys.stderr.isatty():
         return None
     return lambda count: progress(f"{counted(count, 'run')} so far")

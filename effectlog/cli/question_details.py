@@ -1,4 +1,4 @@
-"""What a person is asked about an effect as text, and the commands that answer it, ready to paste."""
+"""Formats an approval question, with ready-to-paste commands that answer it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def question_lines(question: QuestionRecord, store: str) -> Iterator[str]:
-    """The whole text, what it leaves out, then the commands; ``store`` is the option that they need."""
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
     yield f"TO APPROVE  {one_line(question.effect_key)}"
     for line in printable(question.text).splitlines():
         yield f"  {line}"
@@ -24,7 +24,7 @@ def question_lines(question: QuestionRecord, store: str) -> Iterator[str]:
         yield f"  contract       {one_line(question.destination)}"
     yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
     if question.expires_at is not None:
-        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), and is then a no"
+        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
     yield _command("approve", question, f"--by YOU{store}")
     yield _command("reject", question, f"--reason WHY --by YOU{store}")
 

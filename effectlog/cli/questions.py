@@ -1,4 +1,4 @@
-"""``questions``: what people are asked to approve, whatever the run, with the commands that answer."""
+"""The ``questions`` command, which lists open approval questions across all runs."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ if TYPE_CHECKING:
     metavar="N",
     help="At most N questions.",
 )
-@click.option("--after", metavar="PLACE", help="Only those after this one: the next page.")
+@click.option("--after", metavar="PLACE", help="Start after this position, to get the next page.")
 @json_option
 @store_option
 @click.pass_context
 def questions(ctx: click.Context, limit: int, after: str | None, as_json: bool, store: str) -> None:
-    """List what people are asked to approve over all runs, oldest first, with the commands that answer."""
+    """List open approval questions across all runs, oldest first, with commands to answer them."""
 
     async def look() -> list[QuestionRecord]:
         async with open_to_read(store) as log:
@@ -43,7 +43,7 @@ def questions(ctx: click.Context, limit: int, after: str | None, as_json: bool, 
     else:
         option = pasteable_store(ctx, store)
         blocks = ("\n".join(_block(question, option)) for question in found)
-        echo("\n\n".join(blocks) or "nobody is asked anything")
+        echo("\n\n".join(blocks) or "no open questions")
     if len(found) == limit:
         more = f"add --after {shell_word(found[-1].place)}"
         echo(f"{limit} questions shown; for later ones {more}", err=True)

@@ -1,6 +1,7 @@
-"""A worker that starts while its store is away waits for it: supervisors give up on one that ends each time.
+"""Makes a starting worker wait until its store is reachable.
 
-What no wait can mend, such as a wrong password or a folder that doesn't exist, ends it at once.
+The worker waits because supervisors give up on a process that keeps exiting. A permanent error, such as a
+wrong password or a missing directory, still ends the worker immediately.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog.errors import StoreError
-from effectlog.worker.health_door import Health, HealthDoor
+from effectlog.worker.health_door import Health, HealthEndpoint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,52 +24,50 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-TOLD_EVERY = 60.0
-"""Seconds between two lines of the log that say that the store is still away."""
+WARNING_INTERVAL = 60.0
+"""Seconds between repeated warnings that the store is still unreachable."""
 _SILENT = 10.0
-"""Seconds after which a store that says nothing is worth a line: a migration may take that long."""
+"""Seconds before the first warning about an unresponsive store. A migration can take this long."""
 _USUAL = 1.0
-"""Seconds in which a store is mostly open. Only a longer wait is worth a health door of its own."""
+"""Seconds within which a store usually opens. After that, a temporary health endpoint is started."""
 _PAUSES = (0.25, 5.0)
-"""Seconds between two tries: the first pause, and the longest."""
+"""The initial and the maximum delay between connection attempts, in seconds."""
 
 
-class _Waiting(Health):
-    """What a worker can say of itself before it has a store."""
+class _StartupHealth(Health):
+    """The health status of a worker that has not opened its store yet."""
 
     def __init__(self, store: str) -> None:
         self.store = store
         self.why = ""
 
     def not_live(self) -> str:
-        """Nothing: a restart would not bring the store back."""
+        """Always report the worker as live, because restarting it would not make the store reachable."""
         return ""
 
     def not_ready(self) -> str:
-        """Why the store can't be reached."""
         return self.why or "the store has not answered yet"
 
 
 async def open_once_reachable(log: EffectLog, health: str | None) -> None:
-    """Open the log, as soon as its store can be reached.
+    """Open the log as soon as its store is reachable. Raise StoreError if the failure is permanent.
 
-    Meanwhile ``health`` (HOST:PORT) answers, and SIGTERM or SIGINT ends the process at once, as nothing has
-    begun. Raises StoreError for what no wait can mend. An application may have opened its log while it was
-    imported, as the set-up of a Django project does.
+    While waiting, serve health checks at ``health`` (HOST:PORT). SIGTERM or SIGINT exits immediately, since
+    no work has started. Do nothing if the application opened the log during import, as Django projects do.
     """
     if log.run_service.engine.state == "open":
         return
-    state = _Waiting(log.run_service.engine.store.name)
+    state = _StartupHealth(log.run_service.engine.store.name)
     with _ended_by_signals():
         opening = asyncio.ensure_future(_open(log, state))
         await asyncio.wait({opening}, timeout=_USUAL)
         if not opening.done():
-            with contextlib.nullcontext() if health is None else HealthDoor(health, state):
-                await _tell_until(opening, state)
+            with contextlib.nullcontext() if health is None else HealthEndpoint(health, state):
+                await _warn_until_open(opening, state)
         await opening
 
 
-async def _open(log: EffectLog, state: _Waiting) -> None:
+async def _open(log: EffectLog, state: _StartupHealth) -> None:
     pause, longest = _PAUSES
     while True:
         try:
@@ -83,13 +82,13 @@ async def _open(log: EffectLog, state: _Waiting) -> None:
         pause = min(2 * pause, longest)
 
 
-async def _tell_until(opening: asyncio.Future[None], state: _Waiting) -> None:
-    """Say why the worker waits: once for each reason, and again from time to time."""
+async def _warn_until_open(opening: asyncio.Future[None], state: _StartupHealth) -> None:
+    """Log why the store is not open yet, periodically and whenever the reason changes."""
     began, told = time.monotonic(), ""
     tell_at = began + _SILENT
     while not opening.done():
         if state.why != told or time.monotonic() >= tell_at:
-            told, tell_at = state.why, time.monotonic() + TOLD_EVERY
+            told, tell_at = state.why, time.monotonic() + WARNING_INTERVAL
             logger.warning(
                 "effectlog: the worker waits for its store, and tries again: %s", state.not_ready()
             )
@@ -100,7 +99,7 @@ async def _tell_until(opening: asyncio.Future[None], state: _Waiting) -> None:
 
 @contextlib.contextmanager
 def _ended_by_signals() -> Iterator[None]:
-    """A handler of our own, because the kernel keeps a container's first process from dying without one."""
+    """Exit on SIGTERM or SIGINT. A container's PID 1 ignores these signals unless it installs a handler."""
     earlier = {
         number: signal.signal(number, lambda *_: os._exit(0)) for number in (signal.SIGTERM, signal.SIGINT)
     }

@@ -1,4 +1,4 @@
-"""``reconcile``: answer many doubts by the provider's own export."""
+"""The ``reconcile`` command, which resolves doubts in bulk from a provider's export."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ if TYPE_CHECKING:
 
 @click.command()
 @click.option(
-    "--destination", metavar="D", help="The doubts of this contract: bank/v1/live, or the beginning of it."
+    "--destination", metavar="D", help="Resolve doubts of this contract (bank/v1/live, or a prefix)."
 )
-@click.option("--effect", metavar="E", help="Or those of this effect: its stored name, or the end of it.")
+@click.option("--effect", metavar="E", help="Resolve doubts of this effect (its stored name or a suffix).")
 @click.option(
     "--csv",
     "files",
@@ -45,64 +45,65 @@ if TYPE_CHECKING:
     multiple=True,
     type=Files(),
     metavar="FILE",
-    help="The provider's export. Several files are read as one.",
+    help="The provider's export. Multiple files are treated as one export.",
 )
 @click.option(
-    "--encoding", metavar="NAME", help="Of the files, such as cp1250; by default UTF-8, else Windows-1252."
+    "--encoding", metavar="NAME", help="File encoding, such as cp1250. Default: UTF-8, else Windows-1252."
 )
-@click.option("--id-column", required=True, metavar="C", help="The column that holds our operation ids.")
-@click.option("--value-column", metavar="V", help="The column that holds what the effect returns.")
+@click.option("--id-column", required=True, metavar="C", help="The column that holds the operation ids.")
+@click.option("--value-column", metavar="V", help="The column that holds the effect's result.")
 @click.option(
     "--value-type",
     type=click.Choice(list(VALUE_TYPES)),
-    help="What the effect returns, where no earlier call shows it.",
+    help="The effect's result type, if it can't be inferred from earlier calls.",
 )
 @click.option(
     "--where",
     type=Pairs(),
     multiple=True,
     metavar="COLUMN=VALUE",
-    help="What a line says that is a payment, as status=paid. Several values of one column: any of them.",
+    help="Identifies payment lines, such as status=paid. Repeat a column to accept any of several values.",
 )
-@click.option("--any-status", is_flag=True, help="Whatever is in the file has happened.")
+@click.option("--any-status", is_flag=True, help="Treat every line of the file as a completed payment.")
 @click.option(
     "--step",
     type=Pairs(),
     multiple=True,
     metavar="COLUMN=VALUE",
-    help="What a line says that is only a step of a payment and doesn't count, as status=authorised.",
+    help="Identifies lines to ignore as intermediate steps of a payment, such as status=authorised.",
 )
 @click.option(
     "--match",
     type=Pairs(),
     multiple=True,
     metavar="PARAMETER=COLUMN",
-    help="The column must hold what the request was called with, as cents=amount or 'cents=amount*100'; 'cents=amount*-100' where money that was sent is negative.",
+    help="Require the column to equal the request's argument, such as cents=amount or 'cents=amount*100'. "
+    "Use 'cents=amount*-100' if outgoing amounts are negative.",
 )
 @click.option(
     "--decimal-mark",
     type=click.Choice(DECIMAL_MARKS),
-    help="Of amounts such as 5.000, where the file doesn't show it.",
+    help="The decimal mark, if the file's amounts are ambiguous, such as 5.000.",
 )
 @click.option(
     "--date-order",
     type=click.Choice(DATE_ORDERS),
-    help="Of dates such as 02/11/2026, where the file doesn't show it.",
+    help="The order of day and month, if the file's dates are ambiguous, such as 02/11/2026.",
 )
 @click.option(
-    "--complete-from", metavar="T", help="The file holds everything from then: 2026-11-02T10:00+01:00."
+    "--complete-from", metavar="T", help="The file is complete from this time: 2026-11-02T10:00+01:00."
 )
-@click.option("--complete-until", metavar="T", help="… until then.")
+@click.option("--complete-until", metavar="T", help="The file is complete until this time.")
 @click.option(
     "--checked",
     nargs=2,
     multiple=True,
     metavar="T T",
-    help="For this time you have compared the file with what the destination itself shows.",
+    help="Start and end of a period for which you have checked the file against the destination's records.",
 )
-@click.option("--by", required=True, metavar="WHO", help="Who decides; stored with each answer.")
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with each decision.")
 @click.option(
-    "--apply", "plan_id", metavar="ID", callback=id_value, help="Record the answers of the plan with this id."
+    "--apply", "plan_id", metavar="ID", callback=id_value, help="Record the decisions of this plan."
 )
 @json_option
 @store_option
@@ -128,19 +129,19 @@ def reconcile(
     as_json: bool,
     store: str,
 ) -> None:
-    """Answer effects in doubt by an export of the destination. Prints a plan; --apply ID records it.
+    """Resolve effects in doubt from the destination's CSV export. Prints a plan; --apply ID records it.
 
-    What one line of the file proves has happened. What is missing from it has not, if the file is complete
-    for the time of all its requests, which known payments must show. All else is left to you.
+    An effect counts as applied if a line of the file proves it. A missing effect counts as not applied if the
+    file is complete for the times of all its requests, as known payments must confirm. Others stay in doubt.
     """
     if (destination is None) is (effect is None):
-        raise click.UsageError("name the doubts: either --destination or --effect")
+        raise click.UsageError("select the doubts with either --destination or --effect")
     if any_status is bool(where):
         raise click.UsageError("say which lines are payments: either --where COLUMN=VALUE or --any-status")
     if not by.strip():
-        raise click.UsageError("--by is empty; who decides is stored with each answer")
+        raise click.UsageError("--by is empty; give your name, which is stored with each decision")
     if value_type and not value_column:
-        raise click.UsageError("--value-type goes with --value-column")
+        raise click.UsageError("--value-type requires --value-column")
     _check_encoding(encoding)
     wanted = Wanted(
         where=_cells(where, "--where"),
@@ -164,7 +165,7 @@ def reconcile(
             return await record(log.run_service, agreed, by=by, source=source)
 
     journal, nothing = run(look())
-    # Outside of the event loop, so that Ctrl-C stops the reading of a large file at once.
+    # Read the files outside the event loop, so that Ctrl-C interrupts a large read immediately.
     found, recorded = make_plan(journal, files, id_column, wanted, encoding), None
     if plan_id is not None:
         _check_id(found, plan_id)
@@ -174,14 +175,17 @@ def reconcile(
     else:
         echo(
             "\n".join(
-                [*(_told(found, wanted) if recorded is None else _done(recorded)), *filter(None, [nothing])]
+                [
+                    *(_plan_lines(found, wanted) if recorded is None else _done(recorded)),
+                    *filter(None, [nothing]),
+                ]
             )
         )
 
 
 def _check_id(found: Plan, plan_id: str) -> None:
     if found.id != plan_id:
-        reason = f"the plan is {found.id} now; look at it again, without --apply"
+        reason = f"the plan is {found.id} now; review it by running the command without --apply"
         raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
 
 
@@ -189,7 +193,7 @@ def _pairs(given: Iterable[str], option: str) -> Iterator[tuple[str, str]]:
     for pair in given:
         name, equals, value = pair.partition("=")
         if not (name.strip() and equals and value.strip()):
-            raise click.BadParameter(f"{pair!r} has no two sides; write NAME=VALUE", param_hint=option)
+            raise click.BadParameter(f"{pair!r} lacks a name or a value; write NAME=VALUE", param_hint=option)
         yield visible(name), visible(value)
 
 
@@ -201,7 +205,7 @@ def _cells(given: Iterable[str], option: str) -> dict[str, frozenset[str]]:
 
 
 def _match(parameter: str, text: str) -> Match:
-    """``amount``, or ``amount*-100`` where the file has negative euros and the request had cents."""
+    """Parse a column with an optional factor: ``amount*-100`` turns negative euros into cents."""
     found = re.fullmatch(r"(.+?) *\* *(([+-]?)10{0,9})", text)
     return Match(parameter, found[1], int(found[2]), bool(found[3])) if found else Match(parameter, text)
 
@@ -211,7 +215,8 @@ def _check_encoding(name: str | None) -> None:
         "a".encode(name or "utf-8")
     except (LookupError, ValueError):
         raise click.BadParameter(
-            f"{name!r} is no encoding; give one such as utf-8, cp1250 or mac-roman", param_hint="--encoding"
+            f"{name!r} is not an encoding; use one such as utf-8, cp1250 or mac-roman",
+            param_hint="--encoding",
         ) from None
 
 
@@ -231,7 +236,7 @@ def _between(since: str, until: str, first: str, second: str) -> Window:
 
 
 def _moment(text: str, option: str) -> float:
-    """A time with its offset: exports are in the bank's time and servers in another, an hour apart."""
+    """Parse a time that must have a UTC offset, because bank and server may be in different time zones."""
     with usage_of(option):
         return read_time_with_offset(text).timestamp()
 
@@ -239,14 +244,14 @@ def _moment(text: str, option: str) -> float:
 # --- output ------------------------------------------------------------------------------------
 
 
-def _told(found: Plan, wanted: Wanted) -> Iterator[str]:
+def _plan_lines(found: Plan, wanted: Wanted) -> Iterator[str]:
     said = [("complete", wanted.window)] if wanted.window else []
     for word, time in (*said, *(("checked", time) for time in wanted.checked)):
         yield f"the export counts as {word} from {moment(utc(time.since))} to {moment(utc(time.until))}"
     yield from map(one_line, found.understood)
     happened = [answer for answer in found.answers if answer.applied]
     missing = [answer for answer in found.answers if not answer.applied]
-    yield from _section("money that the journal doesn't know of; look into it first", found.unknown)
+    yield from _section("money that the journal doesn't know of; investigate this first", found.unknown)
     yield from _section("applied: it happened, and nothing is sent", happened)
     yield from _section("not applied: it did not happen, and may be sent again", missing)
     yield from _section("left as they are", found.left)
@@ -268,14 +273,14 @@ def _section(title: str, notes: Iterable[Answer | Note]) -> Iterator[str]:
 
 
 def _result(note: Answer | Note) -> str:
-    """What will be recorded, for whoever has named the wrong column."""
+    """Format the result that will be recorded, so that the operator can spot a wrong ``--value-column``."""
     return f", and the result is {shown(note.value)}" if isinstance(note, Answer) and note.applied else ""
 
 
 def _done(recorded: Recorded) -> Iterator[str]:
     yield f"recorded: {recorded.applied:,} applied, {recorded.not_applied:,} not applied"
     if recorded.changed:
-        yield f"{counted(recorded.changed, 'doubt')} had changed meanwhile, and stayed as they are"
+        yield f"skipped {counted(recorded.changed, 'doubt')} that had changed meanwhile"
 
 
 def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:

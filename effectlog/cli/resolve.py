@@ -1,4 +1,4 @@
-"""``resolve``: decide an effect in doubt."""
+"""The ``resolve`` command, which records the outcome of an effect in doubt."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import click
 
 from effectlog.cli.arguments import json_value
 from effectlog.cli.loading import load
-from effectlog.cli.once_more import ask_once_more
+from effectlog.cli.once_more import confirm
 from effectlog.cli.open_store import open_log, run
 from effectlog.cli.options import json_option, module_option, pasteable_store, store_option
 from effectlog.cli.output import echo
@@ -28,15 +28,15 @@ if TYPE_CHECKING:
 @click.argument("run_id", metavar="RUN")
 @click.argument("effect_key", metavar="KEY")
 @click.option(
-    "--applied", metavar="JSON", help="It happened, with this result. Or @FILE, or - for standard input."
+    "--applied", metavar="JSON", help="The effect happened, with this result (or @FILE, or - for stdin)."
 )
-@click.option("--not-applied", is_flag=True, help="It did not happen, so it may be sent.")
-@click.option("--new-operation", is_flag=True, help="With --not-applied: send it under a new operation id.")
-@click.option("--by", required=True, metavar="WHO", help="Who decides; stored with the answer.")
-@module_option("With --applied: import MODULE, which declares the effect, and check the result against it.")
-@click.option("--evidence", metavar="TEXT", help="Why; stored with the answer.")
+@click.option("--not-applied", is_flag=True, help="The effect did not happen, so it may be sent again.")
+@click.option("--new-operation", is_flag=True, help="With --not-applied: send under a new operation id.")
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the decision.")
+@module_option("With --applied: import the effect from MODULE and check the result against its return type.")
+@click.option("--evidence", metavar="TEXT", help="Evidence for the decision; stored with it.")
 @click.option(
-    "--if-requests", type=int, metavar="N", help="Only if there are N requests still, as when you looked."
+    "--if-requests", type=int, metavar="N", help="Resolve only if the effect still has exactly N requests."
 )
 @json_option
 @store_option
@@ -53,16 +53,16 @@ def resolve(
     as_json: bool,
     store: str,
 ) -> None:
-    """Decide an effect in doubt; a held run then goes on by itself.
+    """Resolve an effect in doubt. A held run then resumes automatically.
 
-    A value given with --applied becomes what the effect's function is declared to return, if --module names
-    the module that declares it; otherwise the worker converts it. Where it is like none that earlier calls
-    have returned, a terminal asks once more. If the worker can't take it, the effect is in doubt again.
+    With --module, this command converts the --applied value to the effect's return type; otherwise the worker
+    converts it. In a terminal, you must confirm a value that looks unlike the effect's earlier results. If
+    the worker can't convert the value, the effect is in doubt again.
     """
     if (applied is None) is not not_applied:
         raise click.UsageError("say what happened: either --applied JSON or --not-applied")
     if new_operation and not not_applied:
-        raise click.UsageError("--new-operation goes with --not-applied")
+        raise click.UsageError("--new-operation requires --not-applied")
     for module in modules:
         load(module)
     answer = NotApplied(new_operation) if applied is None else Applied(_answer(applied))
@@ -75,7 +75,7 @@ def resolve(
                 and applied is not None
                 and (effect := effect_of(await log.run_service.stored(whole), effect_key))
             ):
-                declared_effect(effect.name)  # The result is to be checked against one declaration.
+                declared_effect(effect.name)  # Checking the result requires exactly one declaration.
             decided = decision(
                 await like_earlier(log.run_service, whole, effect_key, answer), by, evidence, if_requests
             )
@@ -86,19 +86,22 @@ def resolve(
     try:
         whole, state = run(decide(_refuse))
     except _UnlikeEarlierError as error:
-        ask_once_more(str(error), "Store it all the same?")
+        confirm(str(error), "Store it all the same?")
         whole, state = run(decide(lambda _: None))
     if as_json:
         echo(dumps({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}))
         return
     told = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
     if state in (RunState.FAILED, RunState.CANCELLED):
-        told += f", and goes on after 'effectlog retry {whole}{pasteable_store(click.get_current_context(), store)}'"
+        told += (
+            ", and resumes after 'effectlog retry "
+            f"{whole}{pasteable_store(click.get_current_context(), store)}'"
+        )
     echo(told)
 
 
 class _UnlikeEarlierError(Exception):
-    """The answer is like no earlier result, and nothing is stored yet."""
+    """Raised before anything is stored, if the given result looks unlike the effect's earlier results."""
 
 
 def _refuse(told: str) -> None:
@@ -106,8 +109,8 @@ def _refuse(told: str) -> None:
 
 
 def _answer(typed: str) -> Any:
-    """The value that was typed; not the example that a suggested command has in its place."""
+    """Parse the ``--applied`` value, refusing a placeholder that was copied from a suggested command."""
     pasted = "the three dots" if "..." in typed else typed
     if typed in {kind.example for kind in Kind if kind is not Kind.NOTHING}:
-        raise click.BadParameter(f"put the answer in the place of {pasted}", param_hint="--applied")
+        raise click.BadParameter(f"put the real result in the place of {pasted}", param_hint="--applied")
     return json_value(typed, "--applied")

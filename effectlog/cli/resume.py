@@ -1,4 +1,4 @@
-"""``resume``: let a task's schedule go on from now."""
+"""The ``resume`` command, which resumes a task's schedule."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from effectlog.runs.json_output import dumps
 @json_option
 @store_option
 def resume(task: str, as_json: bool, store: str) -> None:
-    """Let a task's schedule go on from now.
+    """Resume a task's schedule from the current time.
 
-    What came while it was paused is not made up for.
+    Ticks that were missed during the pause are skipped.
     """
 
     async def change() -> None:
@@ -27,4 +27,4 @@ def resume(task: str, as_json: bool, store: str) -> None:
 
     run(change())
     told = dumps({"task": task, "paused": False})
-    echo(told if as_json else f"the schedule of {one_line(task)} goes on from now")
+    echo(told if as_json else f"the schedule of {one_line(task)} resumes from now")

@@ -1,4 +1,4 @@
-"""``retry``: give runs another round of attempts."""
+"""The ``retry`` command, which gives runs another round of attempts."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ if TYPE_CHECKING:
 @click.command()
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
 @filter_options
-@click.option("--force", is_flag=True, help="Even against a live owner, who is fenced out first.")
+@click.option("--force", is_flag=True, help="Retry even if the run has a live owner, which is fenced out.")
 @json_option
 @store_option
 def retry(run_ids: tuple[str, ...], filters: RunFilters, force: bool, as_json: bool, store: str) -> None:
-    """Give failed or cancelled runs another round of attempts; completed effects stay replayed.
+    """Give failed or cancelled runs another round of attempts. Completed effects are replayed, not resent.
 
-    In a terminal it asks once more where a run of on_dead= has made effects since the failure, such as a
-    refund: a retry knows nothing of them.
+    In a terminal, you must confirm the retry if an on_dead= run has performed effects since the failure, such
+    as a refund. The retried run does not take those effects into account.
     """
     apply_to_runs(
         _retry,

@@ -1,4 +1,4 @@
-"""``runs``: list what is stored."""
+"""The ``runs`` command, which lists stored runs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from effectlog.cli.chosen_runs import tell_why_none, typed_filter
+from effectlog.cli.chosen_runs import explain_no_runs, typed_filter
 from effectlog.cli.open_store import open_to_read, run
 from effectlog.cli.options import filter_options, json_option, store_option
 from effectlog.cli.output import echo
@@ -50,14 +50,14 @@ _COLUMNS = (
 @click.option(
     "--limit", type=click.IntRange(1), default=100, show_default=True, metavar="N", help="At most N runs."
 )
-@click.option("--before", metavar="RUN", help="Only runs made before this one: the next page.")
+@click.option("--before", metavar="RUN", help="Only runs created before this run, to get the next page.")
 @watch_option
 @json_option
 @store_option
 def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_json: bool, store: str) -> None:
-    """List runs, newest first: attempts, requests that their effects made, and how many effects are done.
+    """List runs, newest first, with their numbers of attempts, requests and completed effects.
 
-    --json prints all that is stored of each run; with --watch, all but its values and its history.
+    --json prints each run's full record. Combined with --watch, it omits values and history.
     """
     if as_json and not watch:
         run(_print_whole(filters, limit, before, store))
@@ -68,7 +68,7 @@ def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_js
         chosen = await typed_filter(service, "runs", filters, before=before, limit=limit)
         found = await service.find(chosen)
         if not found:
-            await tell_why_none(service, chosen)
+            await explain_no_runs(service, chosen)
         if as_json:
             text = dumps([run_summary(listed) for listed in found])
             return View(text, text)
@@ -88,7 +88,7 @@ async def _print_whole(filters: RunFilters, limit: int, before: str | None, stor
         chosen = await typed_filter(log.run_service, "runs", filters, before=before, limit=limit)
         found = await listed_runs(log.run_service, chosen)
         if not found:
-            await tell_why_none(log.run_service, chosen)
+            await explain_no_runs(log.run_service, chosen)
         more = _next_page(limit, found[-1].id) if len(found) == limit else ""
         try:
             for piece in dumps_each(_one_by_one(found)):
@@ -97,8 +97,8 @@ async def _print_whole(filters: RunFilters, limit: int, before: str | None, stor
             if more:
                 echo(more, err=True)
         except BrokenPipeError:
-            # 'grep -q' has found its run, and under pipefail a script would take that for a failure.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # What is left is written at exit.
+            # Not an error: 'grep -q' closes the pipe on a match, and a script with pipefail must not fail.
+            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
 
 
 def _next_page(shown: int, last: str) -> str:
@@ -106,11 +106,11 @@ def _next_page(shown: int, last: str) -> str:
 
 
 def _one_by_one(runs: list[RunRecord]) -> Iterator[RunRecord]:
-    """The runs that are still stored, each forgotten before the next."""
+    """Yield the runs that still exist, freeing each run's memory before loading the next."""
     runs.reverse()
     while runs:
         with suppress(RunNotFound):
-            yield copy(runs.pop())  # A copy has all values.
+            yield copy(runs.pop())  # Copying a record loads all its values.
 
 
 def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:

@@ -1,4 +1,4 @@
-"""``schedules``: when tasks run by themselves, and what became of their newest tick."""
+"""The ``schedules`` command, which lists the schedules of tasks."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _COLUMNS = (
 @json_option
 @store_option
 def schedules(as_json: bool, store: str) -> None:
-    """List the schedules of tasks: next and last tick, and what became of it."""
+    """List task schedules with their next tick, last tick and last run."""
 
     async def look() -> list[ScheduleRecord]:
         async with open_to_read(store) as log:
@@ -42,7 +42,7 @@ def schedules(as_json: bool, store: str) -> None:
     elif found:
         echo(table(_COLUMNS, [_row(schedule) for schedule in found]))
     else:
-        echo("no schedules; a worker stores those of tasks with every=")
+        echo("no schedules; a worker stores a schedule for each task with every=")
 
 
 def _row(schedule: ScheduleRecord) -> tuple[object, ...]:

@@ -1,4 +1,4 @@
-"""``send``: send a run the signal that it waits for, or will wait for."""
+"""The ``send`` command, which sends a signal to a run."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
 @click.argument("run_id", metavar="RUN")
 @click.argument("key", metavar="KEY")
 @click.argument("value", metavar="JSON")
-@click.option("--by", required=True, metavar="WHO", help="Who sends it; stored with the value.")
-@click.option("--evidence", metavar="TEXT", help="What proves it; stored with the value.")
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the value.")
+@click.option("--evidence", metavar="TEXT", help="Evidence for the value; stored with it.")
 @json_option
 @store_option
 def send(run_id: str, key: str, value: str, by: str, evidence: str | None, as_json: bool, store: str) -> None:
-    """Send a run the signal KEY; a run that waits for it goes on, and what comes early is kept.
+    """Send the signal KEY to a run. A run waiting for the signal resumes; an early signal is kept for later.
 
-    The first value stays: the same again is accepted, another is refused, unless the run failed because it
-    could not take the first. JSON may be @FILE, or - for standard input.
+    Sending the same value again is accepted. A different value is refused, unless the run failed because it
+    could not use the first value. JSON may be @FILE, or - for standard input.
     """
     sent = json_value(value, "JSON")
 
@@ -48,8 +48,8 @@ def send(run_id: str, key: str, value: str, by: str, evidence: str | None, as_js
         echo(dumps({"run": whole, "signal": key, "state": state}))
         return
     if state is RunState.WAITING and waiting is not None:
-        # A key with a typing error in it would else be kept in silence.
-        echo(f"{one_line(key)}: kept, and not asked for yet; run {whole} waits for {awaited(waiting)}")
+        # Show the run's current wait, so that a mistyped key does not go unnoticed.
+        echo(f"{one_line(key)}: stored, but not awaited yet; run {whole} waits for {awaited(waiting)}")
     else:
-        then = f"; 'effectlog retry {whole}' lets it go on" if state is RunState.FAILED else ""
+        then = f"; 'effectlog retry {whole}' resumes it" if state is RunState.FAILED else ""
         echo(f"{one_line(key)}: sent; run {whole} is {state}{then}")

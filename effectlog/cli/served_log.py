@@ -1,4 +1,4 @@
-"""Which log a worker serves: one on the named store, or the one that the application built (``--log``)."""
+"""Selects a worker's EffectLog: a new one for ``--store``, or the application's for ``--log``."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from effectlog.store.store_from_url import resolve_store
 
 
 def served_log(ctx: click.Context) -> EffectLog:
-    """The log by the command's options, not opened yet.
+    """Return the EffectLog that the command's options select, without opening it.
 
-    Raises UsageError where they name none, or contradict the one that the application built.
+    Raises UsageError if the options select no log, or conflict with the settings of the application's log.
     """
     address, store = ctx.params["log"], ctx.params["store"]
     if address is not None:
@@ -33,28 +33,28 @@ def served_log(ctx: click.Context) -> EffectLog:
 
 
 def find_log(address: str) -> EffectLog:
-    """The log behind ``MODULE:LOG``, where LOG is an ``EffectLog`` or a function that returns one.
+    """Return the log named by ``MODULE:LOG``. LOG is an ``EffectLog`` or a function that returns one.
 
-    Raises ConfigurationError, with the logs that the module has.
+    If there is no such log, raises ConfigurationError listing the module's logs.
     """
     module_name, colon, name = address.partition(":")
     if not (module_name and colon and name):
         raise ConfigurationError(f"log {address!r}: write MODULE:LOG, as in shop.app:log")
     module = load(module_name)
     found: Any = getattr(module, name, None)
-    if type(found) is FunctionType:  # A task or an effect is a wrapper that claims to be one.
+    if type(found) is FunctionType:  # isinstance() would also match task and effect wrappers.
         found = found()
     if isinstance(found, EffectLog):
         return found
     logs = sorted(name for name, value in vars(module).items() if isinstance(value, EffectLog))
     raise ConfigurationError(
-        f"{address} is no EffectLog, and no function that returns one; module {module_name} has "
+        f"{address} is not an EffectLog or a function that returns one; module {module_name} has "
         f"{', '.join(logs) or 'none'} at its top level"
     )
 
 
 def _check_options(ctx: click.Context, address: str, log: EffectLog) -> None:
-    """Refuse ``--store`` and ``--lease``, or their variables, where the log was built with others."""
+    """Raise UsageError if ``--store`` or ``--lease`` (or its variable) differs from the log's own setting."""
     store, lease = ctx.params["store"], ctx.params["lease"]
     serves = log.run_service.engine.store.name
     if store and resolve_store(store).name != serves:

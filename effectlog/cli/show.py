@@ -1,4 +1,4 @@
-"""``show``: one run as text for people: what it is, its attempts, its effects, and what to decide."""
+"""The ``show`` command, which prints a run's details, attempts, effects and pending decisions."""
 
 from __future__ import annotations
 
@@ -51,16 +51,16 @@ if TYPE_CHECKING:
 _TRACEBACK_LINES = 20
 
 
-class Around(Struct, frozen=True):
-    """What is known of a run beside its record."""
+class RunContext(Struct, frozen=True):
+    """Information about a run that is not part of its record."""
 
     held: Mapping[str, Sequence[str]]
-    """Runs that it waits for and that are held, with their effects in doubt."""
+    """The held runs that this run awaits, each mapped to its effects in doubt."""
     now: str
-    """What keeps it from being executed, or who executes it; empty where that is no question."""
+    """The reason the run is not executing, or the worker executing it. Empty if neither applies."""
     trace: str | None
     aftermath: str | None
-    """What was done since it failed."""
+    """A description of the effects that ``on_dead=`` runs have performed since this run failed."""
 
 
 def described(
@@ -68,11 +68,11 @@ def described(
     stored: StoredRun,
     doubts: Sequence[DoubtRecord],
     commands: Suggested,
-    around: Around,
+    around: RunContext,
     *,
     whole: bool,
 ) -> str:
-    """The whole text; of a long run the totals, what is open and the newest, unless ``whole``."""
+    """Format the run as text. Unless ``whole`` is set, long tables show only totals, open and recent rows."""
     parts = ["\n".join(_head(record, around)), *history(record, whole=whole)]
     questions = [question for question in record.questions if question.open]
     most = len(doubts) + len(questions) if whole else NEWEST
@@ -93,13 +93,13 @@ def described(
 
 
 def _send(run_id: str, key: str, store: str) -> str:
-    """How to send the signal by hand."""
+    """Return instructions for sending the signal manually."""
     command = effect_command("send", run_id, key, f"--by YOU{store}", "JSON")
     return f"your application sends that signal; if it got lost, send it yourself:\n    {command}"
 
 
 def _another_round(record: RunRecord, store: str) -> str:
-    """How to have it executed again: the runs first whose failure it would read again."""
+    """Return retry instructions. Failed awaited runs come first, or this run would see them fail again."""
     ended_with = failed_runs(record.error)
     if any(
         (mark.kind, mark.key) == (MarkKind.RESULT, run_id) for mark in record.marks for run_id in ended_with
@@ -108,33 +108,33 @@ def _another_round(record: RunRecord, store: str) -> str:
             f"this run has acted on the failure of run {ended_with[0]}, so every attempt of it sees that "
             "failure again;\nmake a new run, with another key, for what is left to do"
         )
-    if (final := _final_answer(record)) is not None:
+    if (final := _permanent_failure(record)) is not None:
         return f"{final}, and every attempt sees that again;\nmake a new run, with another key, for what is left to do"
-    first = ", the runs that it waited for first" if ended_with else ""
+    first = ", starting with the runs that it waited for" if ended_with else ""
     runs = " ".join(map(shell_word, (*reversed(ended_with), record.id)))
     return f"for another round of attempts{first}:\n    effectlog retry {runs}{store}"
 
 
-def _final_answer(record: RunRecord) -> str | None:
-    """What of an effect is final and has ended the run; None where another attempt could end otherwise."""
+def _permanent_failure(record: RunRecord) -> str | None:
+    """Describe the permanent effect failure or rejection that ended the run; None if a retry could help."""
     told = record.error and (record.error.type, record.error.message)
     for effect in record.effects:
         if effect.final and effect.error is not None and (effect.error.type, effect.error.message) == told:
-            return f"effect {shell_word(effect.key)} has failed for good"
+            return f"effect {shell_word(effect.key)} has failed permanently"
     if record.error is not None and record.error.type == type_name(EffectRejected):
         return "an effect of this run was not approved"
     return None
 
 
 def _supply(record: RunRecord, row: EffectRow, commands: Suggested) -> str:
-    """How to give a completed effect the result that could not be stored: without it, every attempt fails."""
+    """Return instructions for supplying an effect's unstorable result. Every attempt fails until then."""
     command = effect_command(
         "resolve", record.id, row.key, f"{commands.applied(row.name)} --by YOU{commands.store}"
     )
     return f"to supply the result of effect {shell_word(row.key)}, which could not be stored:\n    {command}"
 
 
-def _head(record: RunRecord, around: Around) -> Iterator[str]:
+def _head(record: RunRecord, around: RunContext) -> Iterator[str]:
     facts: list[tuple[str, Any]] = [
         ("run", record.id),
         ("task", record.task),
@@ -168,10 +168,10 @@ def _arguments(record: RunRecord) -> dict[str, Any]:
 
 
 async def _now(log: RunService, run_id: str, record: RunRecord) -> str:
-    """Why nobody executes it, or who does, and what of it rests meanwhile."""
+    """Describe why the run is not executing, or else its worker and the effects that wait in that worker."""
     if record.waiting is not None:
         ring = await log.engine.read(ring_of(log.engine.store, run_id, record.waiting.run_ids))
-        return f"can't go on: run {', '.join(map(short_id, ring))} waits for this one" if ring else ""
+        return f"deadlocked: run {', '.join(map(short_id, ring))} waits for this one" if ring else ""
     if record.state not in (RunState.PENDING, RunState.RUNNING):
         return ""
     summary = await log.summary(run_id)
@@ -194,10 +194,10 @@ def _traceback(error: ErrorInfo) -> Iterator[str]:
 
 @click.command()
 @click.argument("run_id", metavar="RUN")
-@click.option("--tree", is_flag=True, help="List it with all the runs that it made, and what those made.")
+@click.option("--tree", is_flag=True, help="List the run and all its descendants.")
 @click.option("--all", "whole", is_flag=True, help="Show every record of a long run.")
 @watch_option
-@module_option("Import MODULE, which declares the effects: the commands then show what an answer looks like.")
+@module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
 @json_option
 @store_option
 @click.pass_context
@@ -211,9 +211,9 @@ def show(
     as_json: bool,
     store: str,
 ) -> None:
-    """Show one run: attempts, effects, and for each doubt what is known and the commands that decide it.
+    """Show one run: its attempts, its effects, and each doubt with the commands that resolve it.
 
-    With --watch it ends by itself once the run has ended.
+    With --watch, the command exits when the run ends.
     """
     for module in modules:
         load(module)
@@ -235,7 +235,7 @@ def show(
         held = await service.held_among(stored.awaited)
         failed = [named, *failed_runs(record.error)] if record.dead_letter else []
         now = await _now(service, named, record)
-        around = Around(held, now, trace_id_of(stored), await aftermath_of(service, failed))
+        around = RunContext(held, now, trace_id_of(stored), await aftermath_of(service, failed))
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, pasteable_store(ctx, store), pasteable_modules(modules))

@@ -1,4 +1,4 @@
-"""Tables for a terminal, that fit its width. Leaf module."""
+"""Formats tables to fit the width of the terminal."""
 
 from __future__ import annotations
 
@@ -16,28 +16,27 @@ if TYPE_CHECKING:
 _GAP = "  "
 _NARROWEST = 12
 _WIDEST = 60
-"""Columns up to which cells stand below each other where nothing is cut."""
+"""Maximum width to which cells are padded when the output is not a terminal."""
 _ID_END = 8
 
 
 def width() -> int:
-    """Columns of the terminal; 100 where there is none."""
+    """Return the terminal's width (at least 60), or 100 if the output is not a terminal."""
     return max(60, shutil.get_terminal_size((100, 24)).columns) if is_terminal() else 100
 
 
 def is_terminal() -> bool:
-    """Whether people read what is shown, and not a program or a file."""
     return sys.stdout.isatty()
 
 
 def short_id(run_id: str) -> str:
-    """A run's id by its end, which tells runs of one minute apart; whole where a program may read it."""
+    """In a terminal, shorten a run id to its suffix, which differs even between runs created together."""
     return run_id[-_ID_END:] if is_terminal() else run_id
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A table's column; a flexible one is cut where the table is too wide."""
+    """A table column. Flexible columns are truncated if the table is too wide."""
 
     title: str
     flexible: bool = False
@@ -45,10 +44,7 @@ class Column:
 
 
 def table(columns: Sequence[Column], rows: Iterable[Sequence[Any]], *, indent: str = "") -> str:
-    """Rows under their titles: in a terminal no line is wider, as long as something flexible can give way.
-
-    Elsewhere nothing is cut.
-    """
+    """Format rows under column titles. In a terminal only, truncate flexible columns to fit its width."""
     cells = [[one_line("" if cell is None else cell) for cell in row] for row in rows]
     widths = [max([len(column.title), *(len(row[i]) for row in cells)]) for i, column in enumerate(columns)]
     cut = is_terminal()
@@ -61,10 +57,10 @@ def table(columns: Sequence[Column], rows: Iterable[Sequence[Any]], *, indent: s
 
 
 def _fit(columns: Sequence[Column], widths: list[int], room: int) -> None:
-    """Take what is too much from the widest flexible column, one character after the other."""
+    """Narrow the widest flexible column, one character at a time, until the table fits."""
     flexible = [i for i, column in enumerate(columns) if column.flexible]
     for i in flexible:
-        widths[i] = min(widths[i], room)  # No step for each character of a value that takes megabytes.
+        widths[i] = min(widths[i], room)  # Avoids millions of iterations below for a huge value.
     while sum(widths) + len(_GAP) * (len(widths) - 1) > room:
         widest = max(flexible, key=lambda i: widths[i], default=None)
         if widest is None or widths[widest] <= _NARROWEST:

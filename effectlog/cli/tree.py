@@ -1,4 +1,4 @@
-"""``show --tree``: a run with all that it made, as an indented list."""
+"""Formats a run and its descendants as an indented list for ``show --tree``."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ _COLUMNS = (Column("RUN"), Column("STATE"), Column("TASK", flexible=True), Colum
 
 
 async def view_tree(service: RunService, run_id: str, *, as_json: bool) -> View:
-    """The run and all below it, each beneath what made it. Raises RunNotFound.
+    """Return a view of the run and its descendants, each below its parent. Raises RunNotFound.
 
-    For programs it is a flat list, of which ``parent_id`` makes the tree.
+    The JSON output is a flat list, in which ``parent_id`` links each run to its parent.
     """
     found = [(0, await service.summary(run_id)), *await below(service, run_id)]
     over = all(run.row.state.ended for _, run in found)

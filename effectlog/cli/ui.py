@@ -1,4 +1,4 @@
-"""``ui``: the page for whoever starts it."""
+"""The ``ui`` command, which serves the web page to the local user."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from effectlog.runs.json_output import dumps
 
 @click.command()
 @click.option(
-    "--port", type=click.IntRange(0, 65535), default=8787, show_default=True, metavar="N", help="Its port."
+    "--port", type=click.IntRange(0, 65535), default=8787, show_default=True, metavar="N", help="TCP port."
 )
-@click.option("--read-only", is_flag=True, help="Show everything, decide nothing.")
+@click.option("--read-only", is_flag=True, help="Allow viewing only; disable all actions.")
 @click.option("--values", is_flag=True, help="Show arguments, results and tracebacks too.")
 @json_option
 @store_option
 def ui(port: int, read_only: bool, values: bool, as_json: bool, store: str) -> None:
-    """Serve a page on this machine: what needs you, runs, workers. The printed address works once."""
+    """Serve a local web page that shows pending decisions, runs and workers. The printed URL works once."""
     try:
         from effectlog.ui.server import serve  # noqa: PLC0415 - an extra
     except ModuleNotFoundError as error:

@@ -1,4 +1,4 @@
-"""``--watch``: what a command shows of the store, shown again whenever that has changed."""
+"""Implements ``--watch``, which refreshes a command's output when the stored data changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import click
 from effectlog.cli.open_store import open_to_read, run
 from effectlog.cli.output import echo, redraw
 from effectlog.cli.tables import is_terminal
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import StoreError
 
 if TYPE_CHECKING:
@@ -21,31 +21,30 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog
 
 INTERVAL = 1.0
-"""Seconds between two looks at the store."""
+"""Seconds between polls of the store."""
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """What a look at the store has to show."""
+    """The output that one poll of the store produces."""
 
     text: str
     found: object = None
-    """What it was made of: the text may change by the clock alone."""
+    """The data behind the text. Used to detect changes, because the text also changes as time passes."""
     remark: str = ""
-    """For people, on standard error."""
+    """A hint for the user, printed on standard error."""
     over: bool = False
-    """Nothing of it will change any more."""
+    """Whether the data is final, so that watching can stop."""
 
 
 def watch_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """``--watch``, for ``show_view``."""
-    return click.option("--watch", is_flag=True, help="Show it again whenever it changes, until Ctrl-C.")(
+    return click.option("--watch", is_flag=True, help="Refresh the output on every change, until Ctrl-C.")(
         command
     )
 
 
 def show_view(store: str, look: Callable[[EffectLog], Awaitable[View]], *, watch: bool) -> None:
-    """Show what ``look`` finds in the store: once, or until nothing more will change or Ctrl-C."""
+    """Print the view that ``look`` returns. With ``watch``, repeat until the view is final or Ctrl-C."""
 
     async def show() -> None:
         async with open_to_read(store) as log:
@@ -60,7 +59,7 @@ def show_view(store: str, look: Callable[[EffectLog], Awaitable[View]], *, watch
     if not watch:
         run(show())
         return
-    with suppress(KeyboardInterrupt):  # How it is meant to end.
+    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop watching.
         run(show())
 
 
@@ -78,6 +77,6 @@ async def _keep_showing(log: EffectLog, look: Callable[[EffectLog], Awaitable[Vi
         try:
             view = await look(log)
         except StoreError as error:
-            if not is_away(error):
+            if not is_unavailable(error):
                 raise
             view = View(f"the store can't be read for now: {error}", str(error))

@@ -1,4 +1,4 @@
-"""``worker``: execute runs until told to stop."""
+"""The ``worker`` command, which executes runs until it receives a stop signal."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from effectlog.user_warnings import warn
     default=100,
     show_default=True,
     metavar="N",
-    help="Runs at a time.",
+    help="Maximum number of runs to execute at a time.",
 )
 @click.option(
     "--lease",
@@ -40,27 +40,28 @@ from effectlog.user_warnings import warn
     default=30.0,
     show_default=True,
     metavar="S",
-    help="Seconds, or such as 2m, for which a run is owned without a sign of life.",
+    help="How long the worker owns a run without a heartbeat: seconds, or a duration such as 2m.",
 )
 @click.option(
     "--drain",
     type=Seconds(0),
     metavar="S",
-    help="Seconds, or such as 2m, that runs get to finish after the first signal; by default as long as they take.",
+    help="Time that runs get to finish after the first signal, such as 90 (seconds) or 2m. Default: no "
+    "limit.",
 )
 @click.option(
-    "--name", metavar="NAME", help="The worker's name in records; by default host, process and a suffix."
+    "--name", metavar="NAME", help="The worker's name in records. Default: host, process id and a suffix."
 )
-@click.option("--retention", metavar="D", help="Purge what ended longer ago, such as 30d.")
+@click.option("--retention", metavar="D", help="Purge runs that ended longer ago than this, such as 30d.")
 @click.option(
     "--log",
     metavar="MODULE:LOG",
-    help="Serve the log that your application builds there, as it built it, instead of --store and --lease.",
+    help="Use your application's EffectLog object and its settings instead of --store and --lease.",
 )
 @click.option(
     "--health",
     metavar="HOST:PORT",
-    help="Answer to /live, /ready and /metrics there, such as 127.0.0.1:8081.",
+    help="Serve /live, /ready and /metrics at this address, such as 127.0.0.1:8081.",
 )
 @log_options
 @json_option
@@ -81,11 +82,11 @@ def worker(
 ) -> None:
     """Execute runs of the tasks that the MODULEs declare.
 
-    The first SIGTERM or SIGINT drains: nothing more is claimed, what runs is finished. After --drain no
-    effect begins, and what is left is released for other workers to go on with, once its requests have
-    returned. The second signal releases at once, and leaves requests under way in doubt.
+    On the first SIGTERM or SIGINT, the worker stops claiming runs and finishes its current ones. After the
+    --drain time, it starts no new effects and releases each run to other workers once the run's requests have
+    returned. A second signal releases all runs immediately, leaving in-flight requests in doubt.
 
-    While the store can't be reached, a worker that starts waits for it.
+    If the store is unreachable at startup, the worker waits for it.
     """
     kept = None if retention is None else duration(retention, "--retention")
     odd_name = check_store_name(store) if store else None
@@ -120,11 +121,11 @@ def worker(
             await serving.serve(drain=drain, health=health, ready=ready)
         finally:
             await log.close()
-        # All is closed, but Python waits for threads that a task has left behind.
+        # The log is closed, but Python would still wait for threads that a task left running.
         _on_signals(lambda *_: os._exit(0))
 
     run(serve())
-    # The process ends, and whoever asks it to has what they want.
+    # The process is already exiting, so further stop signals can be ignored.
     _on_signals(signal.SIG_IGN)
 
 

@@ -1,5 +1,5 @@
-"""Helpers for the clients people use. Import the module you need; none is imported with effectlog itself.
+"""Integrate effects with common client libraries.
 
-``failures``: exception groups for ``not_applied=`` and ``final=``. ``httpx``, ``httpx2``, ``requests``,
-``stripe`` and ``smtp``: let a client carry the operation id of the current effect by itself.
+Import each helper explicitly. ``failures`` has exception groups for ``not_applied=`` and ``final=``.
+``httpx``, ``httpx2``, ``requests``, ``stripe`` and ``smtp`` make a client send the effect's operation id.
 """

@@ -1,9 +1,9 @@
-"""Whether a client had sent a request before the one that failed, as the traceback tells.
+"""Detect from a traceback whether a client sent another request before the one that failed.
 
-A client's exception names neither the redirect that it was following nor the tries before the last one. The
-client's own functions that follow and repeat keep both in local variables, and a traceback keeps those.
+A client's exception doesn't mention earlier redirects or retries. The client's functions track both in local
+variables, which remain accessible through the traceback.
 
-Invariant: a function of a client that looks otherwise than it is known here proves nothing.
+Invariant: a client function whose local variables are not as expected never proves that nothing was sent.
 """
 
 from __future__ import annotations
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from types import FrameType
 
 _SAME: Final = {"httpx2": "httpx", "aiobotocore": "botocore"}
-"""Packages that continue another one, or repeat its functions under the same names."""
-_STANDS_FOR_A_TRACEBACK: Final = {"_RemoteTraceback", "RemoteTraceback", "ExecutionFailed"}
-"""What pools of processes and interpreters put in the place of a traceback, which stays where it was made."""
+"""Maps forks and ports to the original package, whose function names they share."""
+_TRACEBACK_PLACEHOLDERS: Final = {"_RemoteTraceback", "RemoteTraceback", "ExecutionFailed"}
+"""Classes that process and interpreter pools substitute for a traceback, which they can't transfer."""
 _BRINGS_NO_TRACEBACK: Final = {"anyio.to_process", "anyio.to_interpreter"}
 _READ_ONLY: Final = {"GET", "HEAD", "OPTIONS", "TRACE"}
 _IDEMPOTENT: Final = _READ_ONLY | {"PUT", "DELETE"}
@@ -32,26 +32,26 @@ _MAY_HAVE_ARRIVED: Final = {
     "smtplib.SMTPServerDisconnected",
     "aiosmtplib.SMTPServerDisconnected",
 }
-"""What clients raise where an answer was lost; none of it comes from a connection that failed."""
+"""Exceptions that clients raise for a lost response, and never for a failure to connect."""
 
 
 def package_of(module: str) -> str:
-    """The package that a module belongs to, ``httpx`` for ``httpx2`` as well."""
+    """Return a module's top-level package, mapping forks such as ``httpx2`` to the original."""
     package = module.partition(".")[0]
     return _SAME.get(package, package)
 
 
 def is_a(error: object, *names: str) -> bool:
-    """Whether it is of one of these classes, each named by package and class."""
+    """Whether the error is an instance of one of these classes, each given as ``package.Class``."""
     return any(name_of(kind) in names for kind in type(error).__mro__)
 
 
 def name_of(kind: type) -> str:
-    """Package and name of a class, as in ``httpx.ConnectError``."""
+    """Return the package and name of a class, as in ``httpx.ConnectError``."""
     return f"{package_of(kind.__module__)}.{kind.__qualname__}"
 
 
-def _had_answer(*answers: str) -> Callable[[Mapping[str, Any]], bool]:
+def _had_response(*answers: str) -> Callable[[Mapping[str, Any]], bool]:
     return lambda seen: any(seen.get(name) is not None for name in answers)
 
 
@@ -60,7 +60,7 @@ def _httpx_had_sent(seen: Mapping[str, Any]) -> bool:
 
 
 def _aiohttp_had_sent(seen: Mapping[str, Any]) -> bool:
-    # It sends some methods once more where a kept connection broke, and then clears this flag.
+    # aiohttp resends an idempotent request once if a keep-alive connection breaks, and then clears this flag.
     repeated = seen["method"] in _IDEMPOTENT and not seen["retry_persistent_connection"]
     return bool(seen["history"]) or seen.get("resp") is not None or repeated
 
@@ -70,7 +70,7 @@ def _urllib3_had_sent(seen: Mapping[str, Any]) -> bool:
 
 
 def _lmtp_had_sent(seen: Mapping[str, Any]) -> bool:
-    # LMTP answers for every recipient, and smtplib reads the first answer only.
+    # An LMTP server replies once per recipient, but smtplib reads only the first reply.
     several = "senderrs" in seen and len(seen["to_addrs"]) - len(seen["senderrs"]) > 1
     return several and is_a(seen["self"], "smtplib.LMTP")
 
@@ -80,34 +80,34 @@ NEVER_CONNECTED: Final = (
     "urllib3.NameResolutionError",
     "urllib3.ConnectTimeoutError",
 )
-"""What urllib3 raises where a new connection failed, which is before anything is sent."""
+"""Exceptions that urllib3 raises when it fails to connect, before it has sent anything."""
 
 _HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
     ("httpx", "_send_handling_redirects"): _httpx_had_sent,
     ("aiohttp", "_request"): _aiohttp_had_sent,
-    ("requests", "send"): _had_answer("r"),
+    ("requests", "send"): _had_response("r"),
     ("requests", "resolve_redirects"): lambda _: True,
-    ("urllib", "open"): _had_answer("response"),
+    ("urllib", "open"): _had_response("response"),
     ("urllib3", "urlopen"): _urllib3_had_sent,
     ("botocore", "_send_request"): lambda seen: seen["attempts"] > 1,
     ("stripe", "_request_with_retries_internal"): lambda seen: seen["num_retries"] > 0,
     ("stripe", "_request_with_retries_internal_async"): lambda seen: seen["num_retries"] > 0,
     ("xmlrpc", "request"): lambda seen: seen["i"] > 0,
     ("smtplib", "sendmail"): _lmtp_had_sent,
-    ("httplib2", "_request"): _had_answer("response"),
+    ("httplib2", "_request"): _had_response("response"),
     ("httplib2", "_conn_request"): lambda seen: seen["seen_bad_status_line"] or seen["i"] > 1,
     ("tenacity", "iter"): lambda seen: seen["retry_state"].attempt_number > 1,
 }
-"""The functions that follow redirects or repeat requests, with what their variables say of earlier ones."""
+"""Maps client functions that redirect or retry to a check of their locals for an earlier request."""
 
 
 def is_first(error: BaseException, client: str = "") -> bool:
     """Whether nothing was sent before the request that raised this error.
 
-    ``client``: the package whose own account is needed, for errors that only a connection can raise. An error
-    that never passed through that package was made by hand, and is what its class says.
+    For connection errors, ``client`` names the package whose stack frames must confirm this. An error with no
+    frames from that package is assumed to be raised manually, and is judged by its class.
     """
-    if type(error.__cause__).__name__ in _STANDS_FOR_A_TRACEBACK or _is_second_try(error):
+    if type(error.__cause__).__name__ in _TRACEBACK_PLACEHOLDERS or _is_second_try(error):
         return False
     passed, known = False, False
     for frame in _frames(error):
@@ -130,9 +130,9 @@ def is_first(error: BaseException, client: str = "") -> bool:
 
 
 def _is_second_try(error: BaseException) -> bool:
-    """Whether it was raised in an ``except`` for a lost answer, by code that makes the request once more.
+    """Whether the error comes from a retry made inside an ``except`` block for a lost response.
 
-    That code has to be part of what raised it: a task may handle the failure of another effect meanwhile.
+    The block must be in this error's traceback, because the task may be handling another effect's failure.
     """
     frames = set(_frames(error))
     ahead, seen = [(error, False)], set()
@@ -144,7 +144,7 @@ def _is_second_try(error: BaseException) -> bool:
         here = here or (earlier is not error and next(_frames(earlier), None) in frames)
         if here and _may_have_arrived(earlier):
             return True
-        # What it was raised from belongs to it; what was being handled meanwhile may be another effect's.
+        # A __cause__ belongs to the same failure, but a __context__ may come from another effect.
         ahead += [
             (under, of_it and here)
             for under, of_it in ((earlier.__context__, False), (earlier.__cause__, True))
@@ -162,7 +162,7 @@ def _may_have_arrived(error: BaseException) -> bool:
 
 
 def _methods(error: BaseException) -> set[str]:
-    """How the request was made, as the functions of its client say."""
+    """Return the HTTP methods found in the local variables of the error's traceback."""
     found = {
         str(method).upper()
         for frame in _frames(error)

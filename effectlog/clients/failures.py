@@ -1,20 +1,19 @@
-"""Groups of client exceptions for ``not_applied=`` and ``final=``, made without importing any client.
+"""Group client exceptions for ``not_applied=`` and ``final=`` without importing any client.
 
 ::
 
     @effect(key="charge:{order}", not_applied=(NOT_SENT_HTTPX,))
 
-``isinstance(error, NOT_SENT_HTTPX)`` is true for an exception that proves that the request never reached
-the destination. A group compares package and class name along the exception's base classes, so it works
-for subclasses and needs no import; it can't be raised or derived from.
+``isinstance(error, NOT_SENT_HTTPX)`` is true if the exception proves that the request never reached the
+destination. A group matches the package and class names of the exception and its base classes, so it needs no
+import. A group can't be raised or subclassed.
 
-The class alone proves little: a client that couldn't connect may have been following a redirect, by which the
-destination had answered, or trying again after a lost answer. Both are looked for in the error's traceback.
-A second try in an ``except`` is seen as well. A loop of your own around the client's call is not: leave
-retries to effectlog, which counts them.
+The exception's class is not enough: a client may fail to connect while following a redirect, or while
+retrying after a lost response. Groups detect both cases from the traceback, as well as a retry in an
+``except`` block. They can't detect your own retry loop, so leave retries to effectlog, which counts them.
 
-Invariant: a failure that can happen after the first byte left is in no ``NOT_SENT`` group: read timeouts,
-resets, broken answers, an SMTP server that hangs up.
+Invariant: no ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a
+read timeout, a connection reset, a malformed response or an SMTP disconnect.
 """
 
 from __future__ import annotations
@@ -30,12 +29,12 @@ if TYPE_CHECKING:
     Proof = Callable[[BaseException], bool]
 
 _CHAIN: Final = 8
-_PERMANENT: Final = 500  # RFC 5321: replies from here on are final
+_PERMANENT: Final = 500  # RFC 5321: reply codes of 500 and above are permanent failures
 _DATA_REFUSED: Final = 400
 
 
 class _Group(type):
-    """Metaclass: ``isinstance`` against a group looks at names, and asks the error itself for the proof."""
+    """Metaclass whose ``isinstance`` matches an error's class by name, then runs a check on the error."""
 
     proofs: dict[str, Proof]
 
@@ -53,9 +52,9 @@ class _Group(type):
 
 
 def _group(name: str, doc: str, proofs: dict[str, Proof]) -> type[Exception]:
-    """A group of the classes named, each with what proves that an error of it belongs here."""
+    """Create a group. ``proofs`` maps each class name to the check that its errors must pass."""
     group = _Group(name, (Exception,), {"__doc__": doc, "__module__": __name__, "proofs": proofs})
-    return cast("type[Exception]", group)  # a class of its own metaclass, which the checkers can't see
+    return cast("type[Exception]", group)  # Type checkers can't infer that this is an Exception class.
 
 
 _by_httpx: Final = partial(is_first, client="httpx")
@@ -77,7 +76,7 @@ _by_aiohttp: Final = partial(is_first, client="aiohttp")
 
 NOT_SENT_AIOHTTP: Final = _group(
     "NOT_SENT_AIOHTTP",
-    "aiohttp could not connect (name, socket, certificate, proxy) or timed out while it tried to.",
+    "aiohttp could not connect (DNS, socket, certificate or proxy error) or timed out while connecting.",
     {
         "aiohttp.ClientConnectorError": _by_aiohttp,
         "aiohttp.ConnectionTimeoutError": _by_aiohttp,
@@ -87,7 +86,7 @@ NOT_SENT_AIOHTTP: Final = _group(
 
 
 def _connection_failed(wrapped: Any) -> bool:
-    """Whether a client wrapped the error of a new connection, or of a name without an address."""
+    """Whether the wrapped error is a failure to connect or to resolve a host name."""
     while is_a(wrapped, "urllib3.MaxRetryError", "urllib3.ProxyError"):
         wrapped = getattr(wrapped, "reason", None) or getattr(wrapped, "original_error", None)
     return is_a(wrapped, *NEVER_CONNECTED, "socket.gaierror") or isinstance(
@@ -122,7 +121,7 @@ def _by_urllib(error: BaseException) -> bool:
 
 NOT_SENT_SOCKET: Final = _group(
     "NOT_SENT_SOCKET",
-    "Refused by the host, or a name that does not resolve: the bare exceptions, and urllib's around them.",
+    "The host refused the connection, or its name did not resolve. Also matches urllib's wrapper errors.",
     {
         "builtins.ConnectionRefusedError": is_first,
         "socket.gaierror": is_first,
@@ -142,9 +141,9 @@ def _code(error: BaseException) -> int:
 
 NOT_SENT_SMTP: Final = _group(
     "NOT_SENT_SMTP",
-    "The SMTP server refused the message, for now or for good, or was not reached (smtplib, aiosmtplib).\n\n"
-    "All recipients refused counts; some refused is no exception at all. A server that hangs up is not in\n"
-    "it: after the final dot the message may be accepted.",
+    "The SMTP server refused the message, even temporarily, or was not reached (smtplib, aiosmtplib).\n\n"
+    "Matches if all recipients were refused; a partial refusal raises no exception. A disconnect does not\n"
+    "match, because the server may have accepted the message after the final dot.",
     {
         "smtplib.SMTPConnectError": is_first,
         "smtplib.SMTPHeloError": is_first,
@@ -179,7 +178,7 @@ def _smtp_permanent(error: BaseException) -> bool:
 
 REFUSED_SMTP: Final = _group(
     "REFUSED_SMTP",
-    "For ``final=``: the SMTP server refused sender, all recipients or data with a 5xx, which is for good.",
+    "For ``final=``: the SMTP server permanently refused (5xx) the sender, all recipients or the data.",
     {
         "smtplib.SMTPSenderRefused": _smtp_permanent,
         "smtplib.SMTPRecipientsRefused": _smtp_permanent,
@@ -190,7 +189,7 @@ REFUSED_SMTP: Final = _group(
 
 
 def _by_botocore(error: BaseException) -> bool:
-    """Whether the connection failed; the class stands for other failures too, as behind a proxy."""
+    """Whether connecting failed. botocore uses the same classes for other failures, as behind a proxy."""
     wrapped = getattr(error, "kwargs", {}).get("error")
     return is_first(error, "botocore") and (wrapped is None or _connection_failed(wrapped))
 
@@ -198,8 +197,8 @@ def _by_botocore(error: BaseException) -> bool:
 NOT_SENT_BOTOCORE: Final = _group(
     "NOT_SENT_BOTOCORE",
     "botocore or aiobotocore could not connect, or had no credentials, region or valid parameters.\n\n"
-    "botocore retries by itself, after lost answers too, and after a retry nothing is proven: give the client\n"
-    '``Config(retries={"total_max_attempts": 1})``, and effectlog does the retrying.',
+    "botocore retries even after a lost response, so an error after a retry proves nothing. Give the client\n"
+    '``Config(retries={"total_max_attempts": 1})`` to leave retries to effectlog.',
     {
         "botocore.EndpointConnectionError": _by_botocore,
         "botocore.ConnectTimeoutError": _by_botocore,
@@ -213,7 +212,7 @@ NOT_SENT_BOTOCORE: Final = _group(
 
 
 def _by_stripe(error: BaseException) -> bool:
-    """Whether the one connect behind Stripe's error failed; its class says only that something went wrong."""
+    """Whether Stripe's generic connection error was caused by a failure to connect on the first try."""
     groups = (NOT_SENT_HTTPX, NOT_SENT_REQUESTS, NOT_SENT_AIOHTTP, NOT_SENT_SOCKET)
     return is_first(error, "stripe") and any(isinstance(cause, groups) for cause in _causes(error))
 
@@ -227,25 +226,24 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
         cause = cause.__cause__
 
 
-def _always(error: BaseException) -> bool:  # noqa: ARG001 - the shape of a proof
-    """For classes that say it all."""
+def _always(error: BaseException) -> bool:  # noqa: ARG001 - must match the Proof signature
     return True
 
 
 NOT_SENT_STRIPE: Final = _group(
     "NOT_SENT_STRIPE",
     "Stripe's client could not connect, or its API key was refused.\n\n"
-    "The client retries twice by itself, and after a retry a failed connect proves nothing: set\n"
-    "``stripe.max_network_retries = 0``, and effectlog does the retrying.",
+    "The client retries twice by default, and a connection failure after a retry proves nothing. Set\n"
+    "``stripe.max_network_retries = 0`` to leave retries to effectlog.",
     {
-        "stripe.AuthenticationError": _always,  # a key that is refused was refused in the tries before, too
+        "stripe.AuthenticationError": _always,  # Earlier tries used the same invalid API key.
         "stripe.APIConnectionError": _by_stripe,
     },
 )
 
 CARD_DECLINED_STRIPE: Final = _group(
     "CARD_DECLINED_STRIPE",
-    "For ``final=``: the card was declined. Asking again with the same key returns the same answer.",
+    "For ``final=``: the card was declined. Resending with the same key returns the same response.",
     {"stripe.CardError": _always},
 )
 

@@ -1,10 +1,10 @@
-"""httpx clients that send the operation id of the current effect by themselves.
+"""Make httpx clients send the current effect's operation id automatically.
 
-``EffectKeyAuth`` for clients without a transport of their own, ``EffectKeyTransport`` and
-``AsyncEffectKeyTransport`` around any transport, also where ``auth=`` changes per request.
+Use ``EffectKeyAuth`` for a client without a custom transport. ``EffectKeyTransport`` and
+``AsyncEffectKeyTransport`` wrap any transport, and also work if ``auth=`` changes per request.
 
-Invariant: a key header that is set already is left alone, and outside an effect nothing changes. Within one
-call of an effect, a second request that would carry the operation id is refused (EffectConflict).
+An existing idempotency header is never overwritten, and requests outside an effect are unchanged. Within one
+effect call, a second, different request with the same operation id raises EffectConflict.
 """
 
 from __future__ import annotations
@@ -15,15 +15,14 @@ from effectlog.clients.httpx_adapters import AsyncKeyTransport, KeyAuth, KeyTran
 
 
 class EffectKeyAuth(KeyAuth, httpx.Auth):
-    """``httpx.Client(auth=EffectKeyAuth())``, synchronous and asynchronous alike.
+    """Sends the operation id from a sync or async client: ``httpx.Client(auth=EffectKeyAuth())``.
 
-    It can't see that a client failed to connect, so the next request of that effect has to be the same.
-    Where an effect may turn to another host, use a transport.
+    An auth hook can't see connection failures, so even after one, the effect may only repeat the same
+    request. If the effect may fail over to another host, use ``EffectKeyTransport`` instead.
 
     Args:
-        then: the authentication the client needs besides.
-        default_header: header for effects that declare no destination; none is sent without it.
-
+        then: the client's actual authentication, if it needs any.
+        default_header: the header name for effects without a destination. By default they send no header.
     """
 
     def __init__(self, then: httpx.Auth | None = None, *, default_header: str | None = None) -> None:
@@ -31,7 +30,7 @@ class EffectKeyAuth(KeyAuth, httpx.Auth):
 
 
 class EffectKeyTransport(KeyTransport, httpx.BaseTransport):
-    """``httpx.Client(transport=EffectKeyTransport())``; wraps ``transport``, or a plain HTTP one."""
+    """Wraps ``transport``, or the default one, to send the operation id. Pass it to ``httpx.Client``."""
 
     def __init__(
         self, transport: httpx.BaseTransport | None = None, *, default_header: str | None = None
@@ -40,7 +39,7 @@ class EffectKeyTransport(KeyTransport, httpx.BaseTransport):
 
 
 class AsyncEffectKeyTransport(AsyncKeyTransport, httpx.AsyncBaseTransport):
-    """``httpx.AsyncClient(transport=AsyncEffectKeyTransport())``; see ``EffectKeyTransport``."""
+    """The equivalent of ``EffectKeyTransport`` for ``httpx.AsyncClient(transport=...)``."""
 
     def __init__(
         self, transport: httpx.AsyncBaseTransport | None = None, *, default_header: str | None = None

@@ -1,6 +1,6 @@
-"""What ``effectlog.clients.httpx`` and ``effectlog.clients.httpx2`` share: one code for both names.
+"""Implement the auth and transport classes shared by the httpx and httpx2 integrations.
 
-Each of them joins these classes with those of its library. A transport serves the clients of both.
+Each integration mixes these classes with its library's base classes. A transport works with either library.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from effectlog.clients.earlier_requests import is_a
 from effectlog.clients.key_header import key_header
-from effectlog.clients.one_request import Sending, asks_for_a_token, read_while_sent, read_while_sent_async
+from effectlog.clients.one_request import Sending, is_token_request, read_while_sent, read_while_sent_async
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
@@ -28,7 +28,7 @@ _lock: Final = threading.Lock()
 
 
 def _library_of(request: Any) -> Any:
-    """``httpx`` or ``httpx2``, whosever client makes the request: packages are moving to the second."""
+    """Return the module, ``httpx`` or ``httpx2``, that built the request. SDKs are migrating to httpx2."""
     return sys.modules[type(request).__mro__[-2].__module__.partition(".")[0]]
 
 
@@ -37,11 +37,11 @@ class _SendsKey:
 
     @contextmanager
     def _sending(self, request: Any) -> Iterator[Sending]:
-        """Add the key, and have the request compared with the one that had it before."""
+        """Add the idempotency header, and compare the request with the first request that used the key."""
         library, stream = _library_of(request), request.stream
         body = request.read() if isinstance(stream, library.ByteStream) else stream
         header = key_header(self._default)
-        if header is not None and not asks_for_a_token(request.headers, body):
+        if header is not None and not is_token_request(request.headers, body):
             request.headers.setdefault(*header)
         key = None if header is None else request.headers.get(header[0])
         with Sending(request.method, str(request.url), request.headers, key, body) as sending:
@@ -57,12 +57,12 @@ class _SendsKey:
                 if sending.reads_body and request.stream is checked:
                     request.stream = stream
 
-    def _never_connected(self, error: Exception) -> bool:  # noqa: ARG002 - only a transport can tell
+    def _never_connected(self, error: Exception) -> bool:  # noqa: ARG002 - transports override this
         return False
 
 
 class _CheckedStream:
-    """The body of a request, which is compared while it is sent."""
+    """A streamed request body that is compared with the first request's body while it is sent."""
 
     def __init__(self, sending: Sending, body: Any) -> None:
         self._sending = sending
@@ -81,7 +81,7 @@ def _stream_type(library: Any) -> Any:
 
 
 class KeyAuth(_SendsKey):
-    """Sends the key where a client has no transport of its own."""
+    """Adds the idempotency header through the auth hook, for clients without a custom transport."""
 
     def __init__(self, then: Any, default_header: str | None) -> None:
         self._then = then
@@ -96,7 +96,7 @@ class KeyAuth(_SendsKey):
                     response = yield outgoing
                     outgoing = flow.send(response)
             except StopIteration:
-                _note_answer(sending, response)
+                _note_response(sending, response)
             finally:
                 flow.close()
 
@@ -109,14 +109,14 @@ class KeyAuth(_SendsKey):
                     response = yield outgoing
                     outgoing = await flow.asend(response)
             except StopAsyncIteration:
-                _note_answer(sending, response)
+                _note_response(sending, response)
             finally:
                 await flow.aclose()
 
 
 class _Transport(_SendsKey):
     _plain: ClassVar[str]
-    """The library's own transport."""
+    """The class name of the library's default transport."""
 
     def __init__(self, transport: Any, default_header: str | None) -> None:
         self._transport = transport
@@ -129,19 +129,19 @@ class _Transport(_SendsKey):
         return self._transport
 
     def _never_connected(self, error: Exception) -> bool:
-        # Another transport may have sent the request before, and lost the answer.
+        # Trust only the default transport: a custom transport may have retried after a lost response.
         return is_a(self._transport, f"httpx.{self._plain}") and is_a(error, *_NEVER_CONNECTED)
 
 
 class KeyTransport(_Transport):
-    """Sends the key of whatever effect is being executed when a request is made."""
+    """Adds the current effect's operation id to each request."""
 
     _plain = "HTTPTransport"
 
     def handle_request(self, request: Any) -> Any:
         with self._sending(request) as sending:
             response = self._inner(request).handle_request(request)
-            _note_answer(sending, response)
+            _note_response(sending, response)
             return response
 
     def close(self) -> None:
@@ -150,14 +150,12 @@ class KeyTransport(_Transport):
 
 
 class AsyncKeyTransport(_Transport):
-    """As ``KeyTransport``, for an asynchronous client."""
-
     _plain = "AsyncHTTPTransport"
 
     async def handle_async_request(self, request: Any) -> Any:
         with self._sending(request) as sending:
             response = await self._inner(request).handle_async_request(request)
-            _note_answer(sending, response)
+            _note_response(sending, response)
             return response
 
     async def aclose(self) -> None:
@@ -165,6 +163,6 @@ class AsyncKeyTransport(_Transport):
             await self._transport.aclose()
 
 
-def _note_answer(sending: Sending, response: Any) -> None:
+def _note_response(sending: Sending, response: Any) -> None:
     if response is not None:
         sending.answered(response.status_code, response.headers.get("Location"))

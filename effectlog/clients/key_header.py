@@ -1,6 +1,6 @@
-"""Which header carries the key of the effect that the running code belongs to.
+"""Determine the HTTP header that carries the current effect's operation id.
 
-Invariant: outside an effect there is no key, and the client helpers then change nothing.
+Invariant: outside an effect there is no operation id, and the client helpers leave requests unchanged.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
 
 def key_header(default: str | None = None) -> tuple[str, str] | None:
-    """Header and value that carry the operation id, or ``None`` where there is nothing to carry.
+    """Return the header name and the operation id, or ``None`` if no header should be sent.
 
-    The header is the one of the effect's contract; ``default`` names one for effects without a contract.
+    The effect's contract specifies the header name. ``default`` is used for effects without a contract.
     """
     request = current_request()
     if request is None:

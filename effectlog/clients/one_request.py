@@ -1,9 +1,9 @@
-"""One key, one request: a second one that an effect would send under its key is refused before it leaves.
+"""Stop an effect from sending two different requests with the same operation id.
 
-The destination would answer it with its first answer and do nothing, and the run would succeed without it.
+The destination would ignore the second request as a duplicate, and the run would wrongly succeed.
 
-Invariant: the same request may be sent again, whoever repeats it: the client, a redirect, an authentication.
-A hash is kept of a body, and no copy.
+Invariant: an identical request may always be resent, whether by a client retry, a redirect or an
+authentication flow. Only a hash of each request body is kept.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from effectlog.context import Request
 
 _READ_ONLY: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT"})
-_UNAUTHORIZED: Final = frozenset({401, 407})  # RFC 9110: such a request was not applied
+_UNAUTHORIZED: Final = frozenset({401, 407})  # RFC 9110: the request was not applied
 _REDIRECTS: Final = range(300, 400)
 _PORTS: Final = {"http": 80, "https": 443}
 _BOUNDARY: Final = re.compile(r"""boundary\s*=\s*"?([^";,\s]+)""", re.IGNORECASE)
@@ -38,44 +38,44 @@ _GRANT_TYPE: Final = {
 _TOKENS: Final = frozenset({"bearer", "token", "jwt", "dpop"})
 _SERVER_ERROR: Final = 500
 _lock: Final = threading.Lock()
-"""Threads of one effect may send at the same time."""
+"""Guards the record of sent requests, because one effect may send from several threads."""
 
 
 class FirstRequest(Struct):
-    """What an effect's key was sent with. ``body`` is a hash, and None until the body has been read."""
+    """The first request sent with an operation id. ``body`` is a hash, or None until the body is read."""
 
     method: str
     url: str
     token: int | None = None
-    """A hash of what it was let in with."""
+    """A hash of the request's authorization token."""
     may_be_login: bool = False
-    """It had no token, or followed upon an answer that asked for one."""
+    """Whether the request had no token, or followed a 401 or 407 response."""
     body: bytes | None = None
     moved_to: str | None = None
     lost: bool = False
-    """Whether it was applied is unknown, as after a lost answer."""
+    """Whether the request's outcome is unknown, for example after a lost response."""
     login: FirstRequest | None = None
-    """What brought its token, and may bring another."""
+    """The login request that obtained this request's token, and that may be repeated to refresh it."""
     times: int = 0
-    """How often it was sent, but for the times that are known to have done nothing."""
+    """How many times the request was sent, excluding tries that are known not to have been applied."""
 
     def __str__(self) -> str:
-        return f"{self.method} {self.url.partition('?')[0]}"  # What follows may be a secret.
+        return f"{self.method} {self.url.partition('?')[0]}"  # The query string may contain a secret.
 
     def is_like(self, other: FirstRequest) -> bool:
-        """Whether both are the same but for their bodies, which are compared when they are sent."""
+        """Whether the method and URL match. Bodies are compared separately, while they are sent."""
         return self.method == other.method and other.url in (self.url, self.moved_to)
 
     def was_login_of(self, later: FirstRequest) -> bool:
-        """Whether it brought the token that the later one has. Logins are no part of an operation."""
+        """Whether this request obtained the token of ``later``. A login is not part of the operation."""
         return self.may_be_login and not self.lost and later.token not in (None, self.token)
 
 
 class Sending:
-    """One request that a client is about to send, for a ``with`` around the sending.
+    """A context manager that wraps the sending of one HTTP request.
 
-    Raises EffectConflict where the key was sent with another one. It does nothing outside an effect, for a
-    key of the caller's own, and for a request that only reads.
+    Raises EffectConflict if a different request has already used the operation id. The check is skipped
+    outside an effect, for a caller-supplied idempotency key, and for read-only methods.
     """
 
     def __init__(self, method: str, url: str, headers: Mapping[str, Any], key: object, body: Any) -> None:
@@ -87,12 +87,12 @@ class Sending:
         self._sites: dict[str, FirstRequest] = {}
         self._first: FirstRequest | None = None
         self._answered = False
-        # Without a body, all has left with the headers.
+        # Check an empty body up front, because sending the headers already completes the request.
         self._body = b"" if str(headers.get("Content-Length")) == "0" else _in_memory(body)
 
     @property
     def reads_body(self) -> bool:
-        """Its body can't be read before it is sent: send it through ``read_while_sent``."""
+        """Whether the body is a stream, which the caller must send through ``read_while_sent``."""
         return self._here is not None and not isinstance(self._body, bytes | str | None)
 
     def __enter__(self) -> Sending:
@@ -107,7 +107,7 @@ class Sending:
                 first = sites.get(site)
                 if first is None or first.was_login_of(request):
                     for sent in sites.values():
-                        if sent.lost:  # A payment that is tried elsewhere may be made twice.
+                        if sent.lost:  # Failing over to another site could make the payment twice.
                             raise self._refusal(self._here, sent)
                     request.login = first
                     first = sites[site] = request
@@ -130,7 +130,7 @@ class Sending:
             self._first.lost = True
 
     def answered(self, status: int, location: str | None) -> None:
-        """Note the answer: a redirect is followed with the same key, and a login may change the request."""
+        """Record the response. A redirect's target may reuse the key, as may a new request after a 401."""
         if self._here is None:
             return
         self._here.status = status
@@ -143,7 +143,7 @@ class Sending:
             self._first.moved_to = _comparable(urljoin(self._request.url, location))
 
     def did_nothing(self) -> None:
-        """Forget it: where no other time is left, another request may be the first."""
+        """Discount this try. If no other try may have been applied, a different request may use the key."""
         with _lock:
             first, self._first = self._first, None
             if first is not None:
@@ -152,8 +152,8 @@ class Sending:
                     del self._sites[site]
 
     def compare(self, body: bytes) -> None:
-        """Compare the hash of its body with that of the first request, or keep it as that."""
-        assert self._here is not None  # noqa: S101 - no other body is read
+        """Store the first request's body hash, or raise EffectConflict if a later body's hash differs."""
+        assert self._here is not None  # noqa: S101 - only checked requests are hashed
         with _lock:
             first = self._first or self._request
             if first.body is None:
@@ -162,7 +162,7 @@ class Sending:
                 raise self._refusal(self._here, first)
 
     def boundary(self) -> bytes:
-        """What separates the parts of its body, which a client draws anew each time; empty for one part."""
+        """Return the multipart boundary, which clients randomize per request; empty if not multipart."""
         found = _BOUNDARY.search(str(self._headers.get("Content-Type") or ""))
         return found[1].encode() if found else b""
 
@@ -174,7 +174,7 @@ class Sending:
 
 
 def check_stamped(here: Request, mail: str, content: bytes) -> None:
-    """Refuse a second mail that would have the ``Message-ID`` of the first; ``content`` is a hash."""
+    """Refuse a different email that would reuse the first email's ``Message-ID``. ``content`` is a hash."""
     with _lock:
         first, known = here.stamped = here.stamped or (mail, content)
         if known != content:
@@ -183,12 +183,11 @@ def check_stamped(here: Request, mail: str, content: bytes) -> None:
 
 
 def _refusal(here: Request, first: str, second: str, place: str) -> EffectConflict:
-    """The error for a second request; whatever the effect's function makes of it, it counts."""
+    """Build the error for a second request, and record it in case the effect's function catches it."""
     error = EffectConflict(
-        f"this effect sends {first} under its operation id, so {second} was not sent: with the same id it would "
-        "be taken for a repeat, and nothing would happen. Make it in an effect of its own, which the task "
-        f"calls and not this one, or give it {place} of its own, such as "
-        "str(uuid5(UUID(operation_id()), 'second'))",
+        f"this effect sends {first} under its operation id, so {second} was not sent: with the same id it "
+        "would be ignored as a duplicate. Send it in an effect of its own, called directly by the task, or "
+        f"give it {place} of its own, such as str(uuid5(UUID(operation_id()), 'second'))",
         run_id="" if here.attempt is None else here.attempt.run_id,
         effect_key=here.key,
         parameters=[],
@@ -198,7 +197,7 @@ def _refusal(here: Request, first: str, second: str, place: str) -> EffectConfli
 
 
 class BodyReader:
-    """Reads a body while it is being sent, and holds the last chunk back until the whole was compared."""
+    """Hashes a body while it is sent, and withholds the last chunk until the hash has been checked."""
 
     def __init__(self, sending: Sending) -> None:
         self._sending = sending
@@ -208,25 +207,25 @@ class BodyReader:
         self._chunk = b""
 
     def read(self, chunk: bytes) -> bytes:
-        """Take the next chunk, and return the one that may be sent now."""
+        """Hash the next chunk, and return the previous chunk, which is now safe to send."""
         text = self._rest + chunk
         if self._boundary:
             text = text.replace(self._boundary, b"")
-            end = max(0, len(text) - len(self._boundary) + 1)  # Half of one may follow.
+            end = max(0, len(text) - len(self._boundary) + 1)  # A boundary may span two chunks.
             text, self._rest = text[:end], text[end:]
         self._hash.update(text)
         ready, self._chunk = self._chunk, chunk
         return ready
 
     def end(self) -> bytes:
-        """Return the last chunk. Raises EffectConflict for another body than the first request's."""
+        """Return the last chunk. Raises EffectConflict if the body differs from the first request's body."""
         self._hash.update(self._rest)
         self._sending.compare(self._hash.digest())
         return self._chunk
 
 
 def read_while_sent(sending: Sending, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """The chunks of a body that can't be read before it is sent."""
+    """Yield the chunks of a streamed body, and check the body's hash before yielding the last chunk."""
     reader = BodyReader(sending)
     for chunk in chunks:
         if chunk and (ready := reader.read(chunk)):
@@ -235,7 +234,6 @@ def read_while_sent(sending: Sending, chunks: Iterable[bytes]) -> Iterator[bytes
 
 
 async def read_while_sent_async(sending: Sending, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """As ``read_while_sent``, on a loop."""
     reader = BodyReader(sending)
     async for chunk in chunks:
         if chunk and (ready := reader.read(chunk)):
@@ -244,7 +242,7 @@ async def read_while_sent_async(sending: Sending, chunks: AsyncIterable[bytes]) 
 
 
 def _in_memory(body: Any) -> Any:
-    """The bytes of a ``bytearray``, ``memoryview`` or array; what has to be read or iterated, as it is."""
+    """Convert a ``bytearray``, ``memoryview`` or array to bytes. Return any other body unchanged."""
     if isinstance(body, bytes | str) or hasattr(body, "read"):
         return body
     try:
@@ -253,8 +251,8 @@ def _in_memory(body: Any) -> Any:
         return body
 
 
-def asks_for_a_token(headers: Mapping[str, Any], body: Any) -> bool:
-    """Whether a request only logs in (RFC 6749), as an authentication sends it between others."""
+def is_token_request(headers: Mapping[str, Any], body: Any) -> bool:
+    """Whether this is an OAuth token request (RFC 6749), which an auth flow may send between requests."""
     text = body.encode() if isinstance(body, str) else body
     kind = str(headers.get("Content-Type") or "").lower()
     asked = next((pattern for name, pattern in _GRANT_TYPE.items() if name in kind), None)
@@ -267,7 +265,7 @@ def _token_of(headers: Mapping[str, Any]) -> int | None:
 
 
 def _site_of(url: str) -> str:
-    """Whose host it is: another company's destination has not seen the key."""
+    """Return the URL's second-level domain or IP address. Another company's server has not seen the key."""
     host = urlsplit(url).hostname or ""
     labels = host.split(".")
     return host if ":" in host or labels[-1].isdigit() else ".".join(labels[-2:])

@@ -1,7 +1,7 @@
-"""A requests adapter that sends the operation id of the current effect by itself.
+"""Make a ``requests`` session send the current effect's operation id automatically.
 
-Invariant: a key header that is set already is left alone, and outside an effect nothing changes. Within one
-call of an effect, a second request that would carry the operation id is refused (EffectConflict).
+An existing idempotency header is never overwritten, and requests outside an effect are unchanged. Within one
+effect call, a second, different request with the same operation id raises EffectConflict.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from requests.adapters import HTTPAdapter
 
 from effectlog.clients.key_header import key_header
-from effectlog.clients.one_request import Sending, asks_for_a_token, read_while_sent
+from effectlog.clients.one_request import Sending, is_token_request, read_while_sent
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -23,11 +23,10 @@ _CHUNK: Final = 65_536
 
 
 class EffectKeyAdapter(HTTPAdapter):
-    """``session.mount("https://", EffectKeyAdapter())``; takes the arguments of ``HTTPAdapter``.
+    """An ``HTTPAdapter`` that sends the operation id: ``session.mount("https://", EffectKeyAdapter())``.
 
     Args:
-        default_header: header for effects that declare no destination; none is sent without it.
-
+        default_header: the header name for effects without a destination. By default they send no header.
     """
 
     def __init__(self, *arguments: Any, default_header: str | None = None, **options: Any) -> None:
@@ -36,7 +35,7 @@ class EffectKeyAdapter(HTTPAdapter):
 
     def add_headers(self, request: PreparedRequest, **_: Any) -> None:
         header = key_header(self._default_header)
-        if header is not None and not asks_for_a_token(request.headers, request.body):
+        if header is not None and not is_token_request(request.headers, request.body):
             request.headers.setdefault(*header)
 
     def send(self, request: PreparedRequest, *arguments: Any, **options: Any) -> Response:
@@ -55,13 +54,13 @@ class EffectKeyAdapter(HTTPAdapter):
             return response
 
     def __getstate__(self) -> dict[str, Any]:
-        # The base class keeps only the attributes it lists, and a pickled session must not lose its header.
+        # HTTPAdapter pickles only its own attributes, so add the default header.
         inherited: Any = super().__getstate__()  # type: ignore[no-untyped-call,unused-ignore]
         return {**inherited, "_default_header": self._default_header}
 
 
 class _CheckedBody:
-    """A file or an iterable that is compared while it is sent; urllib3 may rewind it and begin anew."""
+    """A file or iterable body that is hashed while it is sent. urllib3 may rewind it for a retry."""
 
     def __init__(self, sending: Sending, body: Any) -> None:
         self._sending = sending

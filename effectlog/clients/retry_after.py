@@ -1,10 +1,10 @@
-"""When a destination wants to be asked again: what an error, or the answer that it carries, says about that.
+"""Read the retry delay that a destination requested from an exception or its HTTP response.
 
-An error says it by an attribute ``retry_after`` (seconds, a timedelta or a date), an answer by its header
-``Retry-After``, read off the exceptions of httpx, requests, aiohttp, stripe, botocore and whatever is made
-like them. The engine asks after every failed request and attempt; the next try comes no sooner.
+The delay comes from the exception's ``retry_after`` attribute (seconds, a timedelta or a date) or from the
+``Retry-After`` header. Headers are read from httpx, requests, aiohttp, stripe, botocore and similar
+exceptions. After every failed request or attempt, the retry is postponed by at least this delay.
 
-Invariant: nothing here raises or reads from the network, and what can't be read asks for nothing.
+Invariant: reading the delay never raises or uses the network. An unparsable value means no delay.
 """
 
 from __future__ import annotations
@@ -22,22 +22,19 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
 _LONGEST = 366 * 86_400.0
-"""Seconds: whoever says more has put something else into the field."""
+"""The longest plausible retry delay in seconds. A larger number is assumed not to be a delay."""
 _CHAIN = 8
 _SLOW_DOWN = (429, 503)
 
 
-def pause_asked_by(error: BaseException) -> float:
-    """Seconds before another try that the error, a member of its group, or its cause asks for.
-
-    0 where none of them asks for anything; the longest where several do.
-    """
-    return max((_asked_by(one) for one in _parts(error, _CHAIN)), default=0.0)
+def retry_delay_of(error: BaseException) -> float:
+    """Return the longest retry delay in seconds in the error, its causes or its group members; 0 if none."""
+    return max((_delay_of(one) for one in _parts(error, _CHAIN)), default=0.0)
 
 
-def slow_down_asked_by(error: BaseException) -> float:
-    """Seconds for which the destination takes no requests, as ``SlowDown`` or a 429 or 503 says; else 0."""
-    return max((_asked_by(one) for one in _parts(error, _CHAIN) if _slows_down(one)), default=0.0)
+def slow_down_delay_of(error: BaseException) -> float:
+    """Return the pause in seconds requested by ``SlowDown`` or by a 429 or 503 response; 0 if none."""
+    return max((_delay_of(one) for one in _parts(error, _CHAIN) if _slows_down(one)), default=0.0)
 
 
 def _slows_down(error: BaseException) -> bool:
@@ -56,10 +53,10 @@ def _parts(error: BaseException | None, depth: int) -> Iterator[BaseException]:
             yield from _parts(member, depth - 1)
 
 
-def _asked_by(error: BaseException) -> float:
+def _delay_of(error: BaseException) -> float:
     from effectlog.destinations.responses import headers_of  # noqa: PLC0415 - large, and few need it
 
-    with suppress(Exception):  # A property of a client's exception may do anything.
+    with suppress(Exception):  # A property of a client's exception may raise anything.
         own = _seconds(getattr(error, "retry_after", None), time.time())
         headers = headers_of(error)
         return max(own, _seconds(headers.get("retry-after"), _sent_at(headers)))
@@ -67,7 +64,7 @@ def _asked_by(error: BaseException) -> float:
 
 
 def _sent_at(headers: Mapping[str, str]) -> float:
-    """The destination's own clock, by which it reckons, or ours."""
+    """Return the destination's time from the ``Date`` header, falling back to the local clock."""
     with suppress(ValueError, KeyError):
         return _date(headers["date"]).timestamp()
     return time.time()
@@ -84,7 +81,7 @@ def _seconds(given: Any, now: float) -> float:
                 return _seconds(_date(given), now)
             return 0.0
         case int() | float():
-            # Some say when, in seconds since 1970, and not in how many.
+            # Some destinations send a Unix timestamp instead of a delay.
             return _sensible(float(given)) or _sensible(float(given) - now)
         case timedelta():
             return _sensible(given.total_seconds())
@@ -94,7 +91,7 @@ def _seconds(given: Any, now: float) -> float:
 
 
 def _date(text: str) -> datetime:
-    """A date in one of HTTP's three formats, or in ISO 8601. Raises ValueError for anything else."""
+    """Parse a date in one of HTTP's three formats or in ISO 8601. Raises ValueError for anything else."""
     try:
         return _in_utc(parsedate_to_datetime(text))
     except ValueError:
@@ -102,7 +99,7 @@ def _date(text: str) -> datetime:
 
 
 def _in_utc(date: datetime) -> datetime:
-    """One without a zone is UTC, as HTTP says of its dates; Python would take it for local time."""
+    """Treat a naive datetime as UTC, as HTTP specifies. Python would assume local time."""
     return date if date.tzinfo is not None else date.replace(tzinfo=UTC)
 
 

@@ -1,6 +1,6 @@
-"""Whether a destination may have answered a request with a 5xx, as far as an exception tells.
+"""Determine from an exception whether the destination may have responded with a 5xx.
 
-Invariant: what can't be read may be one. After it, some destinations keep no key.
+Invariant: an unknown status counts as a possible 5xx, after which some destinations forget the operation id.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from effectlog.destinations.responses import status_of
 _CHAIN: Final = 8
 _SERVER_ERROR: Final = 500
 _NO_ANSWER: Final = ("httpx.TransportError", "aiohttp.ClientConnectionError")
-"""Not all of them are made from an error of Python's own."""
+"""Client errors for a missing response, which don't always wrap a built-in connection error."""
 
 
 def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
-    """Whether it, or what it was raised over, may come from a 5xx.
+    """Whether the error, or an exception in its chain, may result from a 5xx response.
 
-    An exception without a status may have been raised over any answer, as by ``response.json()["id"]``. Only
-    a lost connection says that none has come. ``seen``: the last status that a client with our key saw.
+    An exception without a status, as from ``response.json()["id"]``, may follow any response. Only a
+    connection error or timeout rules out a response. ``seen`` is the last status that a client helper saw.
     """
     if seen is not None and seen >= _SERVER_ERROR:
         return True

@@ -1,10 +1,10 @@
-"""Stable ``Message-ID`` and ``Date`` for a mail that an effect sends.
+"""Give an email that an effect sends a stable ``Message-ID`` and ``Date``.
 
-SMTP has no idempotency key: two copies are two mails. Copies that share both fields can at least be
-recognised, and a mailbox may fold them (RFC 7352); receivers owe nothing.
+SMTP has no idempotency key, so a resent email is delivered twice. A mailbox may merge copies that share both
+headers (RFC 7352), but is not required to.
 
-Invariant: the fields are the same on every attempt, and fields that are set already are left alone. Two mails
-of one effect never share them.
+Invariant: both headers are the same on every attempt, and existing headers are never overwritten. Two
+different emails from one effect never share a generated ``Message-ID``.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from effectlog.context import current_request
 if TYPE_CHECKING:
     from email.message import Message
 
-_NO_DOMAIN: Final = "effectlog.invalid"  # RFC 2606: never a host
+_NO_DOMAIN: Final = "effectlog.invalid"  # RFC 2606 reserves .invalid, so this is never a real host.
 _STAMPED: Final = ("message-id:", "date:")
 _BOUNDARY: Final = re.compile(r';\s*boundary="?[^";]*"?')
 
@@ -29,13 +29,13 @@ AnyMessage = TypeVar("AnyMessage", bound="Message")
 
 
 def stamp(message: AnyMessage, *, domain: str | None = None) -> AnyMessage:
-    """Give the message the current effect's ``Message-ID`` and ``Date``, and return it.
+    """Set the message's ``Message-ID`` and ``Date`` from the current effect, and return the message.
 
-    The id is ``<operation id@domain>``, the domain the sender's unless given; the date is the time of the
-    effect's first request (now, in an effect that no attempt runs). Outside an effect nothing changes.
+    The id is ``<operation id@domain>``, where ``domain`` defaults to the sender's. The date is the time of
+    the effect's first request, or the current time outside an attempt. Outside an effect, nothing is set.
 
-    Raises EffectConflict for another mail, or one to other recipients, in the same call of an effect: a
-    mailbox would take it for a copy of the first.
+    Raises EffectConflict if the same effect call stamps a second email with different content or recipients,
+    because a mailbox would treat it as a duplicate.
     """
     request = current_request()
     if request is None:
@@ -50,10 +50,10 @@ def stamp(message: AnyMessage, *, domain: str | None = None) -> AnyMessage:
 
 
 def _content_of(message: Message) -> bytes:
-    """A hash of all that makes it another mail."""
+    """Hash the email's headers and content, excluding ``Message-ID`` and ``Date``."""
     content = hashlib.sha256()
     for part in message.walk():
-        # The boundary between parts is drawn when a mail is written out.
+        # Ignore the MIME boundary, which is generated randomly when the email is serialized.
         headers = [f"{name}: {_BOUNDARY.sub('', str(value))}" for name, value in part.items()]
         lines = [line for line in headers if not line.lower().startswith(_STAMPED)]
         payload = "" if part.is_multipart() else str(part.get_payload())

@@ -1,10 +1,9 @@
-"""The operation id of the current effect for Stripe's Python client, which takes it per call.
+"""Pass the current effect's operation id to Stripe's Python client as a per-call option.
 
-It works without Stripe's package. Where that is there, its HTTP clients learn to refuse a second request that
-an effect would send under its key (EffectConflict), because nobody else sees which requests they are.
+The ``stripe`` package is optional. If it is imported, its HTTP clients are patched to raise EffectConflict
+for a second, different request with the same operation id. Only those clients see the actual requests.
 
-Invariant: outside an effect, and where the caller gives a key of their own, options and requests stay as they
-are.
+Invariant: options and requests are unchanged outside an effect, or if the caller passes an idempotency key.
 """
 
 from __future__ import annotations
@@ -22,37 +21,37 @@ if TYPE_CHECKING:
 
 _HEADER: Final = "Idempotency-Key"
 _lock: Final = threading.Lock()
-_taught: Final[set[type]] = set()
+_patched: Final[set[type]] = set()
 
 
 def request_options(**options: Any) -> dict[str, Any]:
-    """Give Stripe's request options with ``idempotency_key`` added.
+    """Return Stripe request options with the operation id added as ``idempotency_key``.
 
-    Both styles of call take them::
+    The options work with both of Stripe's call styles::
 
     stripe.PaymentIntent.create(amount=1999, currency="eur", **request_options())
     client.v1.payment_intents.create(params, request_options(stripe_account="acct_…"))
 
-    They are for one request that changes something: a second one needs an effect, or a key, of its own.
+    Use the options for one write request only. A second write needs its own effect or idempotency key.
     """
     request = current_request()
     if request is None:
         return options
-    _teach_client()
+    _patch_client()
     return {"idempotency_key": request.operation_id} | options
 
 
-def _teach_client() -> None:
-    """Wrap what Stripe's HTTP clients inherit: one call there is one request, with all its retries."""
+def _patch_client() -> None:
+    """Patch the methods of Stripe's base HTTP client that send one request, including its retries."""
     client: Any = getattr(sys.modules.get("stripe"), "HTTPClient", None)
     with _lock:
-        if client is None or client in _taught:
+        if client is None or client in _patched:
             return
         for name in ("request_with_retries", "request_stream_with_retries"):
             for own, checked in ((name, _checked), (f"{name}_async", _checked_async)):
-                if own in vars(client):  # Earlier releases have fewer.
+                if own in vars(client):  # Older stripe releases lack some of these methods.
                     setattr(client, own, checked(vars(client)[own]))
-        _taught.add(client)
+        _patched.add(client)
 
 
 def _checked(send: Callable[..., Any]) -> Callable[..., Any]:

@@ -1,10 +1,10 @@
-"""Values to stored bytes and back, exactly or not at all.
+"""Converts values to stored bytes and back without loss.
 
-What is written: ASCII-only JSON. Plain text, 64-bit integers, finite floats, booleans, null, lists and
-dicts with text keys are plain JSON that people can read; everything else is an object whose first member
-is ``"!"`` and names its kind (``codec/tags.py`` lists them). The invariant: ``decode(encode(value))`` has
-the same types and the same content as ``value``, or ``encode`` raises ``EncodingError``. Nothing is
-pickled, no module is imported and no code of a stored name's choosing runs while decoding.
+The stored format is ASCII-only JSON. Ordinary strings, 64-bit integers, finite floats, booleans, None, lists
+and dicts with string keys are written as plain JSON. Any other value becomes an object whose first member,
+``"!"``, names its type (see ``Tagger``). Invariant: either ``decode(encode(value))`` has the same types and
+content as ``value``, or ``encode`` raises ``EncodingError``. Decoding never unpickles or imports anything,
+and a stored name can't make it run arbitrary code.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Classes whose objects can be stored: what they are called, how they are found, read and rebuilt.
+"""Names and finds storable classes, and reads and rebuilds their instances.
 
-Only dataclasses, enums, named tuples, pydantic models and msgspec Structs. A class is found through an
-annotation, a registration or a module that is already imported; nothing here ever imports one, calls a
-module's ``__getattr__`` or looks further than plain ``__dict__`` entries. pydantic is never imported: an
-object can only be a model if its process has imported it already.
+The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. A class is
+found through an annotation, a registration or an already imported module. The search reads only ``__dict__``
+entries, so it never imports a module or calls a module's ``__getattr__``. The codec never imports pydantic,
+because a process that has a model has already imported it.
 
-Objects are rebuilt from their state, as ``copy`` does, and not by ``__init__``: the stored state is what
-the constructor, its validators and ``__post_init__`` had already made of it. msgspec Structs are the one
-exception: C code allows no other way than the constructor, so ``__post_init__`` runs, and the stored
-state is put back over whatever it did.
+Objects are rebuilt without calling ``__init__``, as in ``copy``, because the stored state has already passed
+through the constructor, validators and ``__post_init__``. A msgspec Struct can only be created through its
+constructor, so its ``__post_init__`` runs and its fields are then reset to the stored state.
 """
 
 from __future__ import annotations
@@ -33,12 +32,11 @@ _registered: dict[str, type] = {}
 
 
 def register(cls: C, *aliases: str) -> C:
-    """Let decoding find ``cls`` by its stored name; usable as a decorator.
+    """Register ``cls`` so that the decoder can find it by its stored name. Usable as a decorator.
 
-    Needed for classes that can't be reached as ``module.Name``: made in a function, or bound to another name.
-    ``aliases`` are further stored names, written ``module:Qualified.Name``, under which rows of an earlier
-    release know this class, for a class that was moved or renamed. Raises ``TypeError`` for a class whose
-    objects can't be stored anyway.
+    Register classes that can't be reached as ``module.Name``, such as local classes or classes bound to
+    another name. For a moved or renamed class, pass its earlier stored names as ``aliases``, in the form
+    ``module:Qualified.Name``. Raises ``TypeError`` if instances of the class can't be stored.
     """
     if not is_storable(cls):
         raise TypeError(f"{type_name(cls)} is not a dataclass, enum, named tuple, pydantic model or Struct")
@@ -48,7 +46,7 @@ def register(cls: C, *aliases: str) -> C:
 
 
 def raw_name(cls: type) -> str:
-    """``module:Qualified.Name``, with the real module name of a program started by ``python -m``."""
+    """Return ``module:Qualified.Name``, using the real module name for a program run with ``python -m``."""
     module = cls.__module__
     if module == "__main__":
         spec = getattr(sys.modules.get("__main__"), "__spec__", None)
@@ -58,20 +56,20 @@ def raw_name(cls: type) -> str:
 
 @lru_cache(maxsize=1024)
 def stored_name(cls: type) -> str:
-    """The name under which decoding will find ``cls`` again, or a refusal that says what to change."""
+    """Return the name to store for ``cls``. Raise RefusalError if the decoder could not find the class."""
     name = raw_name(cls)
     found = _registered.get(name) or _imported(name)
     if found is not None and raw_name(found) == name:
         return name
     if "<locals>" in name:
-        advice = "it was made inside a function: move it to the top of its module"
+        advice = "its class is defined inside a function: move the class to the top of its module"
     else:
         advice = f"its module has no {cls.__qualname__!r} by which it could be found again"
     raise RefusalError(f"{advice}, or pass it to effectlog's codec.register", type_name(cls))
 
 
 def find(name: str, annotation: Any) -> type:
-    """The class stored under ``name``, or a refusal that says how to make it known."""
+    """Return the class stored under ``name``. Raise RefusalError if it is unknown or not storable."""
     cls = _annotated(name, annotation) or _registered.get(name) or _imported(name)
     if cls is None:
         raise RefusalError(
@@ -93,7 +91,7 @@ def _imported(name: str) -> type | None:
         module = main if spec is not None and spec.name == module_name else None
     found: Any = module
     for part in qualified.split("."):
-        # Not getattr: a lazy module's __getattr__ imports, a descriptor runs code.
+        # Avoid getattr(found, part): a lazy module's __getattr__ may import, and a descriptor runs code.
         found = getattr(found, "__dict__", {}).get(part)
     return found if isinstance(found, type) else None
 
@@ -103,14 +101,14 @@ def _annotated(name: str, annotation: Any) -> type | None:
     for cls in classes_in(annotation):
         if cls.__qualname__ != qualified:
             continue
-        # A script's own classes are stored as __main__ and read by a worker that imported the script.
+        # A script stores its classes under __main__, but a worker imports the script under its real name.
         if cls.__module__ == module or "__main__" in (cls.__module__, module):
             return cls
     return None
 
 
 def classes_in(annotation: Any) -> Iterator[type]:
-    """Every class named in an annotation: through Optional, Union, list[...], Annotated, aliases."""
+    """Yield every class in an annotation, including inside unions, generics, Annotated and aliases."""
     if isinstance(annotation, type) and typing.get_origin(annotation) is None:
         yield annotation
     for inner in ("__value__", "__supertype__"):  # ``type X = ...`` and NewType
@@ -124,22 +122,19 @@ def classes_in(annotation: Any) -> Iterator[type]:
 
 
 def is_storable(cls: type) -> bool:
-    """Whether objects of ``cls`` can be stored as an object, enum member or named tuple."""
     return issubclass(cls, Enum) or is_namedtuple(cls) or is_record(cls)
 
 
 def is_record(cls: type) -> bool:
-    """Whether ``cls`` has fields that make up its state: dataclass, pydantic model or Struct."""
     return dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct) or is_pydantic(cls)
 
 
 def is_namedtuple(cls: type) -> bool:
-    """Whether ``cls`` is a ``collections.namedtuple`` or ``typing.NamedTuple`` class."""
     return issubclass(cls, tuple) and isinstance(getattr(cls, "_fields", None), tuple)
 
 
 def is_pydantic(cls: type) -> bool:
-    """Whether ``cls`` is a pydantic v2 model, asked without importing pydantic."""
+    """Whether ``cls`` is a pydantic v2 model. The check does not import pydantic."""
     pydantic = sys.modules.get("pydantic")
     base = getattr(pydantic, "BaseModel", None)
     return isinstance(base, type) and issubclass(cls, base)
@@ -147,23 +142,23 @@ def is_pydantic(cls: type) -> bool:
 
 @dataclasses.dataclass(frozen=True, slots=True)
 class State:
-    """What an object holds: its declared fields, and whatever else was set on it."""
+    """An object's state: its declared fields and its other attributes."""
 
     fields: dict[str, Any]
     others: dict[str, Any]
 
     @property
     def undeclared(self) -> dict[str, Any]:
-        """A model's extra fields: not declared, but given by the caller all the same."""
+        """A pydantic model's extra fields, which the caller passed although they are not declared."""
         return {name: part for name, part in self.others.items() if name == _PYDANTIC_EXTRA and part}
 
 
 def state_of(value: Any) -> State:
-    """Read an object's state, without running code of its class where that can be avoided."""
+    """Read an object's state, avoiding calls to its class's code where possible."""
     cls: Any = type(value)
     names = field_names(cls)
     fields = {name: part for name in names if (part := getattr(value, name, _MISSING)) is not _MISSING}
-    known = {*names, "__orig_class__"}  # typing's note on objects of a generic class
+    known = {*names, "__orig_class__"}  # ``typing`` sets this attribute on instances of generic classes.
     others = {name: part for name, part in getattr(value, "__dict__", {}).items() if name not in known}
     if is_pydantic(cls):
         held = {name: getattr(value, name, None) for name in _PYDANTIC_STATE}
@@ -178,7 +173,7 @@ _PYDANTIC_STATE = ("__pydantic_fields_set__", _PYDANTIC_EXTRA, "__pydantic_priva
 
 @lru_cache(maxsize=1024)
 def field_names(cls: Any) -> tuple[str, ...]:
-    """The declared fields of a storable class, in their order."""
+    """Return the names of a storable class's fields, in declaration order."""
     if issubclass(cls, msgspec.Struct):
         return tuple(cls.__struct_fields__)
     if cls.__new__ is not object.__new__:
@@ -189,7 +184,7 @@ def field_names(cls: Any) -> tuple[str, ...]:
 
 
 def rebuild(cls: type, state: State) -> Any:
-    """An object of ``cls`` with exactly this state; fields added since it was stored take their defaults."""
+    """Create an instance of ``cls`` from stored state. Fields added to the class since get their defaults."""
     gone = state.fields.keys() - set(field_names(cls))
     if gone:
         raise RefusalError(
@@ -200,7 +195,7 @@ def rebuild(cls: type, state: State) -> Any:
     added = _pydantic_defaults(cls, state) if is_pydantic(cls) else _dataclass_defaults(cls, state)
     value = object.__new__(cls)
     for name, part in (state.fields | added | state.others).items():
-        object.__setattr__(value, name, part)  # frozen, slotted and hooked classes alike
+        object.__setattr__(value, name, part)  # Also works for frozen, slotted and custom-setattr classes.
     return value
 
 

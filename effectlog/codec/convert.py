@@ -1,4 +1,4 @@
-"""An applied value, given by a person, a look-up or as JSON, converted to a return annotation."""
+"""Converts a value from an operator, a look-up or JSON to a function's declared return type."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ _UNDECLARED = (Any, inspect.Signature.empty)
 
 
 def return_annotation(function: Callable[..., Any]) -> Any:
-    """What ``function`` is declared to return, with names resolved; ``Any`` where that is not possible.
+    """Return the function's resolved return annotation, or ``Any`` if it can't be resolved.
 
-    Call it when a value is at hand rather than at decoration: a class may be defined below the function.
+    Call this on first use, not at decoration, because the annotation may name a class that is defined later.
     """
     target = inspect.unwrap(function)
     try:
@@ -36,10 +36,10 @@ def return_annotation(function: Callable[..., Any]) -> Any:
 
 
 def convert(value: object, annotation: Any) -> Any:
-    """``value`` as ``annotation`` asks: JSON text to dates, UUIDs and enums, objects to models, and so on.
+    """Convert ``value`` to the annotated type, such as a string to a date or UUID, or a dict to a model.
 
-    A value that already is what was declared stays as it is; without a declaration every value does.
-    Raises ``DecodingError`` saying what did not fit.
+    The value is unchanged if it already has that type or if there is no annotation. Raises ``DecodingError``,
+    describing the mismatch, if the conversion fails.
     """
     if isinstance(annotation, str) or any(annotation is undeclared for undeclared in _UNDECLARED):
         return value
@@ -60,7 +60,7 @@ def _convert(value: object, annotation: Any) -> Any:
     try:
         return msgspec.convert(value, annotation, dec_hook=_instance, str_keys=_has_text_keys(value))
     except TypeError:
-        # msgspec refuses some declarations as a whole, such as a union of two classes.
+        # msgspec does not support some annotations, such as a union of two classes.
         return _by_parts(value, annotation)
 
 
@@ -72,7 +72,7 @@ def _instance(cls: type, value: object) -> object:
     if isinstance(value, cls):
         return value
     if is_pydantic(cls):
-        return getattr(cls, "model_validate")(value)  # noqa: B009 - its type is not known without pydantic
+        return getattr(cls, "model_validate")(value)  # noqa: B009 - untyped without pydantic
     raise ValueError(f"expected {type_name(cls)}, got {type_name(type(value))}")
 
 
@@ -88,7 +88,7 @@ def _by_parts(value: Any, annotation: Any) -> Any:
         return {_convert(key, parts[0]): _convert(item, parts[1]) for key, item in value.items()}
     if isinstance(annotation, type) and issubclass(annotation, Enum):
         return _member(annotation, value)
-    raise TypeError("the declared type can't be converted to; give a value of that type itself")
+    raise TypeError("conversion to the declared type is not supported; give a value of that type itself")
 
 
 def _member(cls: type[Enum], value: Any) -> Enum:

@@ -1,4 +1,4 @@
-"""From the tagged form back to values. Builds nothing but the types listed in ``tags.py``."""
+"""Rebuilds values from tagged JSON, creating only the types that ``Tagger`` writes."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 
 class Untagger:
-    """One walk over stored JSON values; ``annotation`` helps to find the classes they name."""
+    """Decodes one tree of stored JSON values. ``annotation`` is used to find the classes that it names."""
 
     def __init__(self, annotation: Any) -> None:
         self._annotation = annotation
 
     def untag(self, node: Any) -> Any:
-        """The value that ``node`` stands for; raises ``RefusalError``, or what a damaged node provokes."""
+        """Decode ``node``. Raises ``RefusalError``, or any other exception if the node is damaged."""
         if type(node) is list:
             return self._items(node)
         if type(node) is not dict:
@@ -45,7 +45,7 @@ class Untagger:
         values: list[Any] = []
         try:
             for node in nodes:
-                values.append(self.untag(node))  # noqa: PERF401 - its length is the failing index
+                values.append(self.untag(node))  # noqa: PERF401 - len(values) locates an error
         except RefusalError as refusal:
             raise refusal.under(f"[{len(values)}]") from None
         return values
@@ -60,7 +60,6 @@ class Untagger:
         return values
 
     def pairs(self, node: dict[str, Any]) -> dict[Any, Any]:
-        """The members of a dict stored as pairs."""
         values: dict[Any, Any] = {}
         for key_node, value_node in node["v"]:
             key = self.untag(key_node)
@@ -71,11 +70,10 @@ class Untagger:
         return values
 
     def items(self, node: dict[str, Any]) -> list[Any]:
-        """The members of a sequence or set."""
         return self._items(_a_list(node["v"]))
 
     def enum(self, node: dict[str, Any]) -> Any:
-        """An enum's member, by name; a Flag by number."""
+        """Decode an enum member by name, or a Flag by number."""
         cls = self._find(node, Enum)
         if issubclass(cls, Flag):
             return cls(self.untag(node["v"]))
@@ -85,7 +83,6 @@ class Untagger:
         return member
 
     def namedtuple(self, node: dict[str, Any]) -> Any:
-        """A named tuple, of as many items as its class has fields."""
         cls = self._find(node, tuple)
         items = self.items(node)
         if not classes.is_namedtuple(cls) or len(items) != len(cls._fields):
@@ -93,7 +90,7 @@ class Untagger:
         return tuple.__new__(cls, items)
 
     def object(self, node: dict[str, Any]) -> Any:
-        """A dataclass, pydantic model or Struct."""
+        """Decode a dataclass, pydantic model or Struct."""
         cls = self._find(node, object)
         fields = self._members(node["v"], ".{}")
         return classes.rebuild(cls, classes.State(fields, self._members(node.get("x", {}), ".{}")))
@@ -101,7 +98,7 @@ class Untagger:
     def _find(self, node: dict[str, Any], base: type) -> Any:
         cls = classes.find(node["c"], self._annotation)
         if not issubclass(cls, base):
-            raise RefusalError(f"the class is not a kind of {base.__name__} any more", type_name(cls))
+            raise RefusalError(f"the class is not a subclass of {base.__name__} any more", type_name(cls))
         return cls
 
 

@@ -1,7 +1,7 @@
-"""Numbers in typed JSON keep their digits until a declaration says whether they are floats or Decimals.
+"""Preserves the digits of user-entered JSON numbers until they become floats or Decimals.
 
-The command decides that, and never the worker: workers of two builds must replay one stored value alike,
-because an effect's key may contain it.
+The command that stores a number chooses its type, and workers never do. Workers of different builds must
+replay a stored value identically, because an effect key may contain the value.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 
 class _Written(float):
-    """A number of which the float alone loses digits, such as ``19.90``."""
+    """A float that keeps its source text, for numbers such as ``19.90`` whose digits a float would lose."""
 
     text: str
 
 
 def written(text: str) -> float:
-    """The JSON number as a float that remembers its digits."""
+    """Parse a JSON number into a float that keeps its original digits."""
     if repr(float(text)) == text:
         return float(text)
     number = _Written(text)
@@ -37,32 +37,32 @@ def written(text: str) -> float:
 
 
 def as_floats(value: Any) -> Any:
-    """The value with ordinary floats."""
+    """Replace each digit-preserving float in the value with an ordinary float."""
     return numbers_like(value, value)
 
 
 def numbers_like(value: Any, model: Any = None) -> Any:
-    """The value with a Decimal or a float wherever ``model``, another value of its kind, has one.
+    """Convert each number in ``value`` to the type (Decimal or float) at the same position in ``model``.
 
-    Elsewhere a number is a float, unless that would round it.
+    A number with no counterpart in ``model`` becomes a float, or a Decimal if a float would round it.
     """
     return _like(value, model, same=False) if has_digits(value) else value
 
 
 def convert_written(value: Any, annotation: Any) -> Any:
-    """As ``convert``; a number that becomes a Decimal keeps its digits."""
+    """Convert like ``convert``, but preserve the original digits of each number that becomes a Decimal."""
     converted = convert(as_floats(value), annotation)
-    # That result shows where the Decimals are, through any union, alias or generic class.
+    # The first conversion reveals which numbers are Decimals, even inside unions, aliases and generics.
     return convert(_like(value, converted, same=True), annotation) if has_digits(value) else converted
 
 
 def has_digits(value: Any) -> bool:
-    """Whether the value is typed JSON with a number that remembers its digits."""
+    """Whether the value contains a float that has kept its original JSON digits."""
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         if any(type(part) is _Written for part in level):
             return True
-        # By id: what a program gives may contain itself.
+        # Deduplicate by id, because a caller's value may contain itself.
         nested = {id(part): part for part in level if type(part) in (list, dict)}.values()
         if not nested:
             break
@@ -71,7 +71,10 @@ def has_digits(value: Any) -> bool:
 
 
 def _like(value: Any, model: Any, depth: int = MAX_DEPTH, *, same: bool) -> Any:
-    """``same``: the model was made of this value, so a validator has changed a number that differs."""
+    """Match number types to ``model``. ``same`` means that ``model`` was converted from ``value``.
+
+    With ``same``, a number that differs in ``model`` was changed by a validator.
+    """
     if getattr(model, "__pydantic_root_model__", False):
         model = model.root
     if type(value) is _Written:
@@ -90,7 +93,7 @@ def _like(value: Any, model: Any, depth: int = MAX_DEPTH, *, same: bool) -> Any:
 
 def _number(value: _Written, model: Any, *, same: bool) -> float | Decimal:
     number = float(value)
-    with suppress(ArithmeticError):  # An exponent that no Decimal has.
+    with suppress(ArithmeticError):  # The exponent may be out of range for a Decimal.
         exact = Decimal(value.text)
         if isinstance(model, Decimal) and (not same or float(model) == number):
             return exact
@@ -105,8 +108,8 @@ def _number(value: _Written, model: Any, *, same: bool) -> float | Decimal:
 
 
 def _members(value: dict[str, Any], model: Any) -> Mapping[str, Any]:
-    """What became of each member of a JSON object."""
-    if isinstance(model, dict):  # Its keys may have been converted too.
+    """Map each key of a JSON object to the corresponding value in ``model``."""
+    if isinstance(model, dict):  # The dict's keys may have been converted too.
         texts = all(type(key) is str for key in model)
         return model if texts else dict(zip(value, model.values(), strict=False))
     if isinstance(model, msgspec.Struct):

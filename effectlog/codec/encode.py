@@ -1,4 +1,4 @@
-"""The tagged form: any storable value as plain JSON values, with tags for what JSON lacks.
+"""Converts storable values to JSON values, with tags for the types that JSON lacks.
 
 ============  =======================================================================
 tag           members
@@ -9,22 +9,21 @@ str           v: base64 of UTF-8 with surrogates, for text with lone surrogates
 bytes         v: base64
 dict          v: [[key, value], ...], for keys that aren't text or a dict that has a "!" key
 tuple         v: [...]
-set           v: [...], ordered by their stored form; frozenset alike
-counter       v: as dict; ordereddict alike; defaultdict also has f: the factory's name
-datetime      v: wall time, zone or offset [name], fold; time alike
+set           v: [...], ordered by their stored form; same for frozenset
+counter       v: as dict; same for ordereddict; defaultdict also has f: the factory's name
+datetime      v: wall time, zone or offset [name], fold; same for time
 date          v: ISO text
 timedelta     v: [days, seconds, microseconds]
-decimal       v: text; uuid alike
+decimal       v: text; same for uuid
 enum          c: class, v: member name, or a Flag's number
 namedtuple    c: class, v: [...]
-object        c: class, v: {field: value}, x: {attribute: value} where it holds more
+object        c: class, v: {field: value}, x: {attribute: value} for non-field attributes
 unset         msgspec's UNSET
 ============  =======================================================================
 
-Released tags keep their meaning for ever; ``tests/fixtures/codec`` holds them to it. The same walk makes
-the canonical form for fingerprints, in which dicts have no order, classes are known by their bare name
-(the same class is ``__main__`` in a script and not in a worker) and only fields count, not attributes
-that were computed from them.
+A released tag must never change its meaning, which ``tests/fixtures/codec`` checks. ``Tagger`` also builds
+the canonical form for fingerprints, which ignores dict order and attributes that are not fields. The
+canonical form omits a class's module, because the module is ``__main__`` in a script but not in a worker.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ to_sorted_ascii = JSONEncoder(allow_nan=False, separators=(",", ":"), sort_keys=
 
 
 class Tagger:
-    """One walk over a value. ``canonical`` makes the form that is hashed instead of the one stored."""
+    """Converts a value to tagged JSON. With ``canonical``, the output is for hashing instead of storage."""
 
     def __init__(self, *, canonical: bool) -> None:
         self._canonical = canonical
@@ -84,10 +83,10 @@ class Tagger:
         }
 
     def tag(self, value: Any, depth: int = MAX_DEPTH) -> Any:
-        """``value`` in plain JSON values; raises ``RefusalError``."""
+        """Convert ``value`` to plain JSON values. Raise ``RefusalError`` if it can't be stored."""
         kind = type(value)
         if (kind is str and value.isascii()) or value is None or kind is bool:
-            return value  # spares the commonest values a second call
+            return value  # Fast path for the most common values.
         handler = self._handlers.get(kind, self._object)
         return handler(value, depth)
 
@@ -99,7 +98,7 @@ class Tagger:
         tagged: list[Any] = []
         try:
             for part in value:
-                tagged.append(self.tag(part, depth - 1))  # noqa: PERF401 - its length is the failing index
+                tagged.append(self.tag(part, depth - 1))  # noqa: PERF401 - len(tagged) locates an error
         except RefusalError as refusal:
             raise refusal.under(f"[{len(tagged)}]") from None
         return tagged
@@ -194,7 +193,7 @@ def _is_encodable(text: str) -> bool:
 
 
 def _integer(value: int, _: int) -> Any:
-    # Hexadecimal, because Python limits the digits of a decimal conversion.
+    # Use hexadecimal, because Python limits the number of digits in a decimal conversion.
     return value if SMALLEST <= value <= LARGEST else {TAG: "int", "v": hex(value)}
 
 
@@ -203,7 +202,6 @@ def _float(value: float, _: int) -> Any:
 
 
 def to_base64(value: bytes) -> str:
-    """Bytes as ASCII text."""
     return base64.b64encode(value).decode("ascii")
 
 
@@ -220,7 +218,7 @@ _SCALARS: dict[type, Callable[[Any, int], Any]] = {
     datetime: lambda value, _: {TAG: "datetime", **moment_parts(value)},
     time: lambda value, _: {TAG: "time", **moment_parts(value)},
     type(msgspec.UNSET): lambda _value, _depth: {TAG: "unset"},
-    OwnError: lambda value, _: value.value,  # What records have for text.
+    OwnError: lambda value, _: value.value,  # ``ErrorInfo.type`` may be this enum. Store it as a string.
 }
 
 

@@ -1,7 +1,7 @@
-"""Whether a value is what an annotation declares, for values that are never converted.
+"""Checks a value against a type annotation without converting the value.
 
-Only what is certain counts: what an annotation leaves open, or what can't be checked at run time, fits. The
-numbers follow the type checkers, for which an ``int`` is a ``float``.
+Only definite mismatches are reported. A value passes if the annotation is unspecific or can't be checked at
+run time. As in type checkers, an ``int`` is accepted as a ``float``.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ _OPEN = (Any, object, inspect.Parameter.empty)
 
 
 def misfit(value: object, annotation: Any) -> str | None:
-    """What is not as declared, such as "a list whose [0] is a str"; None where nothing is found."""
+    """Describe the first type mismatch, such as "a list whose [0] is a str", or return None."""
     if type(value) is annotation and annotation in _PLAIN:
         return None
     try:
         found = _first(value, annotation)
-    except Exception:  # Whatever an annotation may hold.
+    except Exception:  # An annotation can be any object, so inspecting it can raise any error.
         return None
     if found is None:
         return None
@@ -45,13 +45,13 @@ def _kind(value: object) -> str:
 
 
 def declared(annotation: Any) -> str:
-    """An annotation as its author wrote it, more or less."""
+    """Format an annotation approximately as it appears in source code."""
     return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)
 
 
 def _first(value: Any, annotation: Any) -> tuple[str, str] | None:
-    """The path to the first part that does not fit, and what that is."""
-    annotation = _plainer(annotation)
+    """Return the path and actual type of the first part of ``value`` that does not match the annotation."""
+    annotation = _unwrapped(annotation)
     if isinstance(annotation, str) or any(annotation is open_ for open_ in _OPEN):
         return None
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
@@ -72,8 +72,8 @@ def _first(value: Any, annotation: Any) -> tuple[str, str] | None:
     return None
 
 
-def _plainer(annotation: Any) -> Any:
-    """The annotation under ``Annotated``, NewType, ``type X = ...`` and the like."""
+def _unwrapped(annotation: Any) -> Any:
+    """Unwrap ``Annotated``, NewType and ``type X = ...`` aliases."""
     while True:
         if annotation is None:
             return type(None)
@@ -90,17 +90,17 @@ def _plainer(annotation: Any) -> Any:
 def _is_instance(value: object, cls: Any) -> bool:
     try:
         return isinstance(value, _TOWER.get(cls, cls))
-    except TypeError:  # A TypeVar, a protocol, or some other thing that says nothing about objects.
+    except TypeError:  # ``isinstance`` can't check annotations such as a TypeVar or a protocol.
         return True
 
 
 def _has_other_length(value: Any, parts: tuple[Any, ...]) -> bool:
-    """It is a tuple that is declared item by item, and has more or fewer."""
+    """Whether the value is a tuple whose length differs from its fixed-length annotation."""
     return type(value) is tuple and bool(parts) and ... not in parts and len(parts) != len(value)
 
 
 def _declared_parts(value: Any, annotation: Any, parts: tuple[Any, ...]) -> Iterator[tuple[str, Any, Any]]:
-    """The parts of a value for which the annotation, or the value's class, declares something."""
+    """Yield ``(path, part, type)`` for each part of the value that has a declared type."""
     cls: Any = type(value)
     if isinstance(value, dict) and hasattr(annotation, "__required_keys__"):
         hints = _hints(annotation)
@@ -108,7 +108,7 @@ def _declared_parts(value: Any, annotation: Any, parts: tuple[Any, ...]) -> Iter
     elif is_namedtuple(cls) or is_record(cls):
         hints, names = _hints(cls), cls._fields if is_namedtuple(cls) else field_names(cls)
         yield from ((f".{name}", getattr(value, name), hints[name]) for name in names if name in hints)
-    elif isinstance(value, Mapping) and len(parts) == 2:  # noqa: PLR2004 - of keys and values
+    elif isinstance(value, Mapping) and len(parts) == 2:  # noqa: PLR2004 - key and value types
         for key, inner in value.items():
             yield "key", key, parts[0]
             yield item(key), inner, parts[1]
@@ -119,7 +119,7 @@ def _declared_parts(value: Any, annotation: Any, parts: tuple[Any, ...]) -> Iter
 
 
 def _are_all(value: Any, declared: Any) -> bool:
-    """Seen at once, as a long list would take its time one by one."""
+    """Whether all items have exactly the declared primitive type. This is a fast path for long lists."""
     return declared in _PLAIN and set(map(type, value)) <= {declared}
 
 
@@ -127,15 +127,12 @@ def _are_all(value: Any, declared: Any) -> bool:
 def _hints(cls: Any, *, extras: bool = False) -> dict[str, Any]:
     try:
         return typing.get_type_hints(cls, include_extras=extras)
-    except Exception:  # A name that is there for type checkers only.
+    except Exception:  # An annotation may use a name that is imported only for type checking.
         return {}
 
 
 def _required(cls: Any) -> set[str]:
-    """The keys that a TypedDict needs.
-
-    Where annotations are texts, it does not know all that may be left out.
-    """
+    """Return a TypedDict's required keys. ``__required_keys__`` misses NotRequired in string annotations."""
     hints = _hints(cls, extras=True)
     optional = {name for name, hint in hints.items() if typing.get_origin(hint) is typing.NotRequired}
     return set(cls.__required_keys__) - optional if hints else set()

@@ -1,7 +1,7 @@
-"""The built-in codec over the tagged form, the protocol for other codecs, and fingerprints.
+"""Defines the codec protocol, the built-in JSON codec and argument fingerprints.
 
-msgspec reads and writes the JSON because it is several times faster than the standard library here; text
-outside ASCII is written by the standard library, which can escape it.
+msgspec reads and writes the JSON because it is several times faster than the standard library here. Values
+with non-ASCII text are written by the standard library, which can escape such text.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from effectlog.errors import DecodingError, EncodingError
 _FINGERPRINT_BYTES = 12
 _hash = blake2b(digest_size=_FINGERPRINT_BYTES)
 _whole_hash = blake2b(digest_size=32)
-_TAG_BYTES = b'{"!":'  # inside text the quotes would be escaped, so this is always a tag
+_TAG_BYTES = b'{"!":'  # Always a tag, because these quotes would be escaped inside a string.
 
 _write = msgspec.json.Encoder().encode
 _read = msgspec.json.Decoder().decode
@@ -29,18 +29,18 @@ _canonical = Tagger(canonical=True)
 
 
 class Codec(Protocol):
-    """How a log turns arguments and results into bytes. Pass one's own as ``EffectLog(codec=...)``.
+    """Converts arguments and results to bytes and back. Pass a custom codec as ``EffectLog(codec=...)``.
 
-    ``decode(encode(value))`` must return an equal value of the same types, in any process that runs the
-    same code, and rows written by earlier releases of the codec must stay readable.
+    ``decode(encode(value))`` must return an equal value of the same types, in any process that runs the same
+    code. Rows written by earlier releases of the codec must stay readable.
     """
 
     def encode(self, value: object) -> bytes:
-        """The stored form. Raises ``EncodingError`` for a value that would not come back as it is."""
+        """Return the bytes to store. Raise ``EncodingError`` if decoding would not restore the value."""
         ...
 
     def decode(self, data: bytes, annotation: Any = None) -> Any:
-        """The value. ``annotation`` is the type it was declared with. Raises ``DecodingError``."""
+        """Return the decoded value, or raise ``DecodingError``. ``annotation`` is its declared type."""
         ...
 
 
@@ -48,9 +48,9 @@ class JsonCodec:
     """The built-in codec: tagged, ASCII-only JSON that never downgrades a type silently."""
 
     def encode(self, value: object, *, root: str = "result") -> bytes:
-        """ASCII JSON bytes; a value of another type than listed in ``codec/tags.py`` is refused.
+        """Encode the value as ASCII JSON. Raise ``EncodingError`` if it contains an unsupported type.
 
-        Raises ``EncodingError`` naming the path, which begins with ``root``, the type and the remedy.
+        The error names the path to the unsupported part (starting with ``root``), its type and the remedy.
         """
         try:
             tagged = _stored.tag(value)
@@ -60,10 +60,10 @@ class JsonCodec:
             raise _encoding_error(error, value, root) from None
 
     def decode(self, data: bytes, annotation: Any = None) -> Any:
-        """The value as it was encoded; ``annotation`` is searched first for the classes it names.
+        """Decode a stored value. Stored class names are looked up in ``annotation`` first.
 
-        Raises ``DecodingError``, and nothing else, for damaged bytes, and for a class that can't be found
-        or no longer fits what was stored.
+        Raises ``DecodingError`` if the bytes are damaged, or if a class can't be found or no longer matches
+        the stored data. No other exception is raised.
         """
         try:
             node = _read(data)
@@ -76,7 +76,7 @@ class JsonCodec:
             ) from None
         except Exception as error:
             raise DecodingError(
-                f"stored bytes can't be read as a value, they may be damaged: {error}",
+                f"stored bytes can't be read as a value and may be damaged: {error}",
                 path="",
                 type_name="value",
                 damaged=True,
@@ -84,22 +84,19 @@ class JsonCodec:
 
 
 def encode_as(codec: Codec, value: object, root: str) -> bytes:
-    """``codec.encode(value)``, whose error calls the value ``root``.
-
-    Another codec than ours has its own words.
-    """
+    """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``."""
     return codec.encode(value, root=root) if type(codec) is JsonCodec else codec.encode(value)
 
 
 def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> str:
-    """24 hexadecimal digits that are equal for equal values, in every process and release.
+    """Return a hash of 24 hex digits that is the same for equal values, in every process and release.
 
-    The order of sets and dicts, the hash seed and a class's module don't matter; types do (``1``, ``1.0``,
-    ``True`` and ``"1"`` differ). ``whole``: 64 digits, of which nobody can choose two values that are alike.
-    Raises ``EncodingError`` for what has no stable form.
+    Set and dict order, the hash seed and a class's module don't affect the hash. Types do affect it: ``1``,
+    ``1.0``, ``True`` and ``"1"`` all differ. With ``whole``, the hash has 64 digits and resists deliberate
+    collisions. Raises ``EncodingError`` if the value has no stable encoding.
     """
     try:
-        # The first two return what the walk would, in a quarter of the time.
+        # The fast paths for str and int give the same result as ``Tagger`` in a quarter of the time.
         if type(value) is str and value.isascii():
             canonical = encode_basestring_ascii(value)
         elif type(value) is int and SMALLEST <= value <= LARGEST:
@@ -108,7 +105,7 @@ def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> s
             canonical = to_sorted_ascii(_canonical.tag(value))
     except Exception as error:
         raise _encoding_error(error, value, root) from None
-    mixed = (_whole_hash if whole else _hash).copy()  # In half of the time of a new one.
+    mixed = (_whole_hash if whole else _hash).copy()  # Copying a hasher is twice as fast as creating one.
     mixed.update(canonical.encode("ascii"))
     return mixed.hexdigest()
 

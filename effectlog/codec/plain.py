@@ -1,7 +1,7 @@
-"""Values in the plain form that any program can send: JSON without tags of classes.
+"""Converts values to untagged JSON, which any program can send.
 
-A dataclass and the JSON object that a webhook has in its place are the same value here. Whoever waits for it
-declares what it is, and ``convert`` makes that of it.
+In this form, a dataclass equals the matching JSON object from a webhook. The receiving task declares the type
+that it expects, and ``convert`` builds that type.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 
 def plain(value: object, what: str) -> Any:
-    """``value`` as JSON values, in one order. Raises EncodingError, beginning with ``what``."""
+    """Convert ``value`` to JSON values in deterministic order. An EncodingError is prefixed with ``what``."""
     try:
-        # A typed number that a float would round stays a number, which a declared float takes as well.
+        # Keep an entered number that a float would round as a Decimal. A float field would refuse a string.
         value, kept = (numbers_like(value), (Decimal,)) if has_digits(value) else (value, None)
         return msgspec.to_builtins(
             value, order="deterministic", str_keys=True, enc_hook=_dumped, builtin_types=kept
@@ -36,9 +36,9 @@ def plain(value: object, what: str) -> Any:
 
 
 def _dumped(value: Any) -> Mapping[str, Any]:
-    """A model of a library that says itself what it is as plain values, as pydantic's do."""
+    """Convert an object that has a pydantic-style ``model_dump`` method to JSON values."""
     dump = getattr(value, "model_dump", None)
     if dump is None:
-        raise TypeError(f"a {type_name(type(value))} has no plain form")
+        raise TypeError(f"a {type_name(type(value))} can't be converted to JSON")
     dumped: Mapping[str, Any] = dump(mode="json")
     return dumped

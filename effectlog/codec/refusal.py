@@ -1,7 +1,7 @@
-"""The one exception that encoding and decoding use inside; it collects the path while it unwinds.
+"""Defines the codec's internal exception, which records the path to the offending value.
 
-It never leaves the codec: the public functions turn it into ``EncodingError`` or ``DecodingError``.
-Collecting on the way out keeps paths free of charge for values that are fine.
+The public functions convert ``RefusalError`` to ``EncodingError`` or ``DecodingError``. The path is built
+while the exception propagates, so valid values pay nothing for path tracking.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _SHOWN_PARTS = 12
 
 
 class RefusalError(Exception):
-    """A value, or a stored form, that is refused. ``parts`` lead to it, the innermost first."""
+    """A value can't be encoded or decoded. ``parts`` is the path to the value, innermost segment first."""
 
     def __init__(self, reason: str, type_name: str) -> None:
         super().__init__(reason)
@@ -25,13 +25,13 @@ class RefusalError(Exception):
         self.parts: list[str] = []
 
     def under(self, part: str) -> RefusalError:
-        """The same refusal, seen from one level further out."""
+        """Add the enclosing container's path segment and return this error."""
         self.parts.append(part)
         return self
 
     @property
     def path(self) -> str:
-        """Where it is inside the value, such as ``["items"][3].owner``; shortened when very deep."""
+        """The location inside the value, such as ``["items"][3].owner``. A very deep path is shortened."""
         parts = self.parts[::-1]
         if len(parts) > _SHOWN_PARTS:
             half = _SHOWN_PARTS // 2
@@ -40,12 +40,12 @@ class RefusalError(Exception):
 
 
 def item(key: object) -> str:
-    """The path part of one dict key or list position."""
+    """Format a dict key or list index as a path segment."""
     return f'["{key[:60]}"]' if type(key) is str and key.isprintable() else f"[{shown(key)}]"
 
 
 def shown(value: object) -> str:
-    """A short text of any value; never raises, whatever the value's ``__repr__`` does."""
+    """Return a truncated ``repr``. Never raises, even if the value's ``__repr__`` does."""
     try:
         return repr(value)[:60]
     except Exception:
@@ -53,7 +53,6 @@ def shown(value: object) -> str:
 
 
 def type_name(cls: type) -> str:
-    """A class as people write it: builtins bare, others with their module."""
     if cls.__module__ == "builtins":
         return cls.__qualname__
     return f"{cls.__module__}.{cls.__qualname__}"
@@ -72,7 +71,7 @@ _REASONS: tuple[tuple[type | tuple[type, ...], str], ...] = (
 
 
 def reason_against(value: Any) -> str:
-    """One clause for the error message: what it is and the remedy."""
+    """Return the clause of the error message that says why the value can't be stored and what to do."""
     for kinds, reason in _REASONS:
         if isinstance(value, kinds):
             return reason
@@ -82,12 +81,12 @@ def reason_against(value: Any) -> str:
         return from_pydantic
     base = next((base.__name__ for base in _BUILTINS if isinstance(value, base)), None)
     if base is not None:
-        return f"a subclass of {base} would not come back as itself: use a plain {base}"
+        return f"a subclass of {base} would lose its type when decoded: use a plain {base}"
     return "use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct"
 
 
 def _pydantic_reason(cls: type) -> str | None:
-    """For what comes out of pydantic's models, or is one of its release 1; asked without importing it."""
+    """Return advice for pydantic field types and pydantic 1 models, without importing pydantic."""
     if hasattr(cls, "get_secret_value"):
         return "a secret would be readable in the store: pass the name under which the task finds it"
     if hasattr(cls, "__fields_set__") and hasattr(cls, "__fields__"):

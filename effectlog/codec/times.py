@@ -1,8 +1,8 @@
-"""Dates, times and time zones as text, and back. Knows nothing of tags or of other types.
+"""Converts dates, times and time zones to JSON values and back.
 
-A ``ZoneInfo`` comes back by its key, as that zone. Every other time zone with one fixed offset comes back
-as ``datetime.timezone`` with the same offset and name (pydantic parses into a class of its own). A zone
-with changing offsets that isn't a ``ZoneInfo`` is refused, since its rules could not be found again.
+A ``ZoneInfo`` is restored from its key. Any other fixed-offset zone, such as pydantic's own class, is
+restored as a ``datetime.timezone`` with the same offset and name. A zone with changing offsets that isn't a
+``ZoneInfo`` is refused, because the decoder could not restore its rules.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def moment_parts(value: datetime | time) -> dict[str, Any]:
-    """Wall time, zone and fold of a ``datetime`` or ``time`` as plain JSON members."""
+    """Return the wall time, zone and fold of a ``datetime`` or ``time`` as a JSON object."""
     parts: dict[str, Any] = {"v": value.replace(tzinfo=None).isoformat()}
     if value.fold:
         parts["fold"] = 1
@@ -29,7 +29,7 @@ def moment_parts(value: datetime | time) -> dict[str, Any]:
 
 
 def moment(cls: type[T], parts: dict[str, Any]) -> T:
-    """The ``datetime`` or ``time`` that ``moment_parts`` described."""
+    """Rebuild a ``datetime`` or ``time`` from the output of ``moment_parts``."""
     return cls.fromisoformat(parts["v"]).replace(tzinfo=_zone(parts), fold=parts.get("fold", 0))
 
 
@@ -57,5 +57,4 @@ def _zone(parts: dict[str, Any]) -> tzinfo | None:
 
 
 def duration_parts(value: timedelta) -> list[int]:
-    """Days, seconds and microseconds."""
     return [value.days, value.seconds, value.microseconds]

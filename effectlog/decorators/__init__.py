@@ -1,1 +1,1 @@
-"""``@effect`` and ``@durable_task``: what is declared, checked at decoration, and kept for its executor."""
+"""Implements ``@effect`` and ``@durable_task``, which validate and register declarations."""

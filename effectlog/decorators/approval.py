@@ -1,4 +1,4 @@
-"""``@effect(approval=…)``: what a person is asked, when, and for how long that holds."""
+"""Validates an effect's approval options and renders the question for each call."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ if TYPE_CHECKING:
 
 
 class Approval:
-    """One declaration. Raises ConfigurationError for what can't work.
+    """An effect's approval settings. Raises ConfigurationError if they are invalid.
 
     Args:
-        text: the template that a person reads, over the fingerprinted parameters.
-        condition: gets the call's arguments by name, and says whether an approval is needed.
-        within: seconds for which the question, and then its approval, hold.
-        function: the effect's function; ``owner`` names it in errors.
-        parameters: the names of all its parameters but ``self`` and ``cls``.
-        ignore: those of them that are not fingerprinted.
+        text: the template of the question. It may refer to the fingerprinted parameters.
+        condition: receives the call's arguments as keywords, and returns whether an approval is needed.
+        within: the seconds until the question expires. An approval then stays valid equally long.
+        function: the effect's function. Error messages refer to it by the name in ``owner``.
+        parameters: the names of the function's parameters, except ``self`` and ``cls``.
+        ignore: the parameters that are not fingerprinted.
     """
 
     def __init__(
@@ -51,51 +51,51 @@ class Approval:
             self._check_condition(condition, names)
 
     def asked(self, arguments: Mapping[str, Any]) -> Asked:
-        """What a person is shown of one call. Raises KeyTemplateError."""
+        """Render the question for one call. Raises KeyTemplateError if the template can't be filled in."""
         return self._text.render(arguments)
 
     def is_needed(self, arguments: Mapping[str, Any]) -> bool:
-        """Whether this call needs an approval; raises whatever the condition does."""
+        """Whether this call needs an approval. Exceptions from ``approval_if`` propagate."""
         if self._condition is None:
             return True
         needed = self._condition(**arguments)
-        if not isinstance(needed, bool):  # A forgotten 'return' must not send money.
+        if not isinstance(needed, bool):  # A forgotten 'return' must not skip the approval.
             raise ConfigurationError(
-                f"effect {self._owner}: approval_if= returned {needed!r}; it says True where a person has to "
-                "be asked, and False where not"
+                f"effect {self._owner}: approval_if= returned {needed!r}; it must return True if the call "
+                "needs an approval, and False otherwise"
             )
         return needed
 
     def _check_condition(self, condition: Any, names: list[str]) -> None:
         if not callable(condition) or inspect.iscoroutinefunction(condition):
             raise ConfigurationError(
-                f"effect {self._owner}: approval_if={condition!r} is no plain function of the arguments"
+                f"effect {self._owner}: approval_if={condition!r} must be a plain function (not async)"
             )
         try:
             inspect.signature(condition).bind(**dict.fromkeys(names))
         except TypeError as error:
             raise ConfigurationError(
-                f"effect {self._owner}: approval_if= gets the arguments {', '.join(names)} by name, and can't "
-                f"take them: {error}; end its parameters with **_"
+                f"effect {self._owner}: approval_if= gets the arguments {', '.join(names)} by name, but "
+                f"does not accept them: {error}; end its parameters with **_"
             ) from None
         except ValueError:
-            pass  # A builtin that doesn't tell its parameters.
+            pass  # Some builtins have no signature to inspect.
 
 
 def needs_attempt(name: str, *, inside: bool) -> ConfigurationError:
-    """The error for a call that nobody could be asked about: it would simply be made."""
+    """Return the error for a call outside a task body, which would otherwise run without its approval."""
     where = "inside another effect" if inside else "outside any attempt"
     return ConfigurationError(
-        f"effect {name} needs a person's approval and was called {where}, where nobody can be asked: call it in "
-        "the body of a durable task (in a thread of your own through current_attempt().bind(function)); a "
-        "test calls its __wrapped__"
+        f"effect {name} needs a person's approval but was called {where}, where approvals are unavailable: "
+        "call it in the body of a durable task (in a thread of your own, use "
+        "current_attempt().bind(function)). In a test, call its __wrapped__"
     )
 
 
 def approval_of(
     text: str | None, condition: Callable[..., bool] | None, within: Duration | None, **about: Any
 ) -> Approval | None:
-    """The declaration, if there is one. Raises ConfigurationError for a part of it without the text."""
+    """Return the ``Approval`` or None. Raise ConfigurationError if its options lack ``approval=``."""
     if text is not None:
         return Approval(text, condition, within, **about)
     for option, given in (("approval_if", condition), ("approval_within", within)):

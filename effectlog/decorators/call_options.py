@@ -1,4 +1,4 @@
-"""What one call of a task adds to what its declaration says."""
+"""Defines and validates the options for a single call of a task."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from effectlog.printable import shown
 
 @dataclass(frozen=True, slots=True)
 class CallOptions:
-    """What ``with_options`` adds to one call."""
+    """The options that ``with_options`` sets for a call."""
 
     idempotency_key: str | None = None
     delay: float = 0.0
@@ -20,7 +20,6 @@ class CallOptions:
     correlation_id: str | None = None
 
     def __str__(self) -> str:
-        """What differs from a plain call, for people."""
         given = [
             f"{field.name}={shown(value)}"
             for field in fields(self)
@@ -35,7 +34,7 @@ CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
 def check_options(
     name: str, key: str | None, correlation_id: str | None, delay: float, at: datetime | None
 ) -> None:
-    """Raise ConfigurationError for a key, an id or a time that no run can have."""
+    """Raise ConfigurationError if the idempotency key, correlation id or due time is invalid."""
     if key is not None:
         check_name(f"task {name}: an idempotency key", key)
     if correlation_id is not None:

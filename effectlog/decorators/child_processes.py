@@ -1,13 +1,12 @@
-"""Tells a process of ``multiprocessing`` that it may be at work for a task of the process that started it.
+"""Lets a ``multiprocessing`` child detect that it may be working for a task in its parent.
 
-A child that was forked inherits the attempt, and effects are refused there. One of ``spawn`` or
-``forkserver`` inherits nothing: an effect of the task would look like a plain call, and be sent in every
-attempt. What tells the two apart is whether a task started the process, and whether the parent executes one
-at this moment: a web server's workers are started by no task, and those of Celery have a parent that executes
-none.
+A forked child inherits the attempt, so its effect calls are refused. A ``spawn`` or ``forkserver`` child does
+not inherit the attempt, so its effect calls would look like plain calls and be sent in every attempt. Such a
+child therefore checks whether a task started it, and whether its parent is executing a task now. These checks
+exempt web server workers (not started by a task) and Celery workers (their parent executes no task).
 
-Whatever the ``_config`` of a process holds is inherited by those that it starts: pickled by the code that
-starts them. So it holds an object that looks around where it is pickled.
+``multiprocessing`` pickles the parent's ``_config`` for each child that it starts. A ``_Parent`` object in
+that dict inspects the current context while it is being pickled.
 """
 
 from __future__ import annotations
@@ -29,23 +28,23 @@ _BUSY, _IDLE = b"1", b"0"
 
 
 class _Parent:
-    """What this process tells those that it starts."""
+    """Passes this process's task status to the child processes that it starts."""
 
     def __init__(self, own: str) -> None:
         self.own = own
-        """What it was told itself."""
+        """The status that this process inherited from its own parent."""
         self._pid = os.getpid()
         self._file: Path | None = None
-        self._told = b""
+        self._written = b""
 
     def __reduce__(self) -> tuple[Any, ...]:
         here = place.get()
         if isinstance(here, Request):
-            return str, ("",)  # What is called there is a part of that effect.
+            return str, ("",)  # A process that an effect starts is part of that effect.
         if self._file is None:
             try:
                 descriptor, path = tempfile.mkstemp(prefix="effectlog-tasks-")
-            except OSError:  # No folder can be written: the process starts all the same, and is told nothing.
+            except OSError:  # No temporary directory is writable, so start the child without a status.
                 return str, ("",)
             os.close(descriptor)
             self._file = Path(path)
@@ -54,11 +53,11 @@ class _Parent:
         return str, (f"{'beside' if here is None else 'task'}:{self._file}",)
 
     def tell(self) -> None:
-        """Say whether a task is being executed, once there is anybody to hear it."""
+        """Write whether a task is executing to the status file, which exists once a child has started."""
         busy = _BUSY if context.running_attempts else _IDLE
-        if self._file is not None and busy != self._told and self._pid == os.getpid():
-            self._told = busy
-            # Opened each time: a descriptor that somebody else closes would soon be that of another file.
+        if self._file is not None and busy != self._written and self._pid == os.getpid():
+            self._written = busy
+            # Reopen each time: if other code closed a cached descriptor, another file could reuse its number.
             with contextlib.suppress(OSError), self._file.open("r+b", buffering=0) as file:
                 file.write(busy)
 
@@ -69,11 +68,11 @@ class _Parent:
             self._file = None
 
 
-def tell_children(*, load: bool = False) -> None:
-    """Let this process's children know whether it executes a task; ``load`` what starts them, if need be."""
+def publish_task_status(*, load: bool = False) -> None:
+    """Publish this process's task status to its children. With ``load``, import ``multiprocessing`` first."""
     if load and "multiprocessing.process" not in sys.modules:
-        with contextlib.suppress(ImportError):  # Some systems have no processes.
-            import multiprocessing.process  # noqa: F401, PLC0415 - the body may be the first to need it
+        with contextlib.suppress(ImportError):  # Some platforms lack ``multiprocessing``.
+            import multiprocessing.process  # noqa: F401, PLC0415 - the task body may import it later
     inherited = _inherited()
     if inherited is None:
         return
@@ -83,10 +82,10 @@ def tell_children(*, load: bool = False) -> None:
     parent.tell()
 
 
-def at_work_for_a_task() -> str | None:
-    """How this process may be at work for a task of its parent: a ``"task"`` or code ``"beside"`` started it.
+def started_by() -> str | None:
+    """Return ``"task"`` if a task started this process, or ``"beside"`` if other code in the parent did.
 
-    None where the parent executes no task at this moment, or started it in an effect.
+    Return None if the parent is not executing a task now, or if an effect started this process.
     """
     inherited = _inherited()
     how, _, path = _own(inherited.get(_KEY) if inherited else None).partition(":")
@@ -99,10 +98,10 @@ def at_work_for_a_task() -> str | None:
 
 
 class SentByValue:
-    """An attribute of an effect's function that notices when the function is sent to another process as code.
+    """An attribute of an effect's function that warns when the function is pickled by value.
 
-    So cloudpickle does with what a script or a notebook defines, for joblib, Dask and Ray: what arrives is
-    the function without its decorator, which nothing there can notice.
+    Joblib, Dask and Ray use cloudpickle, which pickles functions from scripts and notebooks by value. The
+    receiving process gets the function without its decorator, and can't detect that the decorator is missing.
     """
 
     def __init__(self, name: str) -> None:
@@ -111,9 +110,9 @@ class SentByValue:
     def __reduce__(self) -> tuple[Any, ...]:
         if context.running_attempts:
             warn(
-                f"effect {self._name} is sent to another process as code while this one executes a task: there it "
-                "is an ordinary function, and nothing is recorded. Let the process return what it has worked out, "
-                "and call the effect in the task"
+                f"effect {self._name} is sent to another process as code while a task is running: the other "
+                "process calls it as an ordinary function, and nothing is recorded. Have that process "
+                "return what it computed, and call the effect in the task"
             )
         return str, ("",)
 
@@ -125,7 +124,7 @@ def _own(told: object) -> str:
 
 
 def _inherited() -> dict[str, Any] | None:
-    """What processes inherit from this one, if anything here may start any or was started so."""
+    """Return the ``_config`` dict that children inherit, or None if ``multiprocessing`` is not imported."""
     module = sys.modules.get("multiprocessing.process")
     found = getattr(module.current_process(), "_config", None) if module is not None else None
     return found if isinstance(found, dict) else None

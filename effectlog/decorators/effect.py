@@ -1,4 +1,4 @@
-"""``@effect``: makes a function's calls inside an attempt journaled, and leaves it alone elsewhere."""
+"""Implements ``@effect``, which journals the calls made to a function inside an attempt."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from effectlog.decorators.callables.functions import (
     short_name,
 )
 from effectlog.decorators.callables.wrapping import FunctionWrapper
-from effectlog.decorators.child_processes import SentByValue, at_work_for_a_task
+from effectlog.decorators.child_processes import SentByValue, started_by
 from effectlog.decorators.foreign_words import OF_EFFECTS, refuse_bare
 from effectlog.decorators.look_up_arguments import LookUpArguments
 from effectlog.decorators.registry import declare
@@ -66,57 +66,55 @@ def effect(
 ) -> Callable[[F], F]:
     """Declare that calls of this function act on the outside world.
 
-    Inside an attempt, a *started* record is durable before the function is called and its outcome is
-    recorded after it; a later attempt gets the recorded result and sends nothing. Outside of any
-    attempt the function is called as if it were not decorated.
+    Inside an attempt, effectlog commits a *started* record before the call and records the outcome
+    afterwards. A later attempt gets the recorded result and sends nothing. Outside an attempt, the function
+    behaves as if it were not decorated.
 
-    A second effect is ruled out where the destination deduplicates by the operation id (within its send
-    horizon), where the policy holds, and where a look-up finds the first one. One window stays open without
-    such a key: a process that was paused inside the call, lost its run, and wakes after somebody has
-    decided ``NotApplied()`` still sends. A look-up never decides that while such an owner may be alive (the
-    run is held); a person is told so before deciding.
+    The effect is not duplicated if the destination deduplicates by operation id (within its send horizon), if
+    the policy is ``"hold"``, or if a look-up finds the first request. Without deduplication, one risk
+    remains: a process that is suspended mid-call and loses its run can wake and send after the effect was
+    resolved as ``NotApplied()``. While such a process may be alive, a look-up's ``NotApplied()`` is not
+    trusted and the run is held. An operator is warned about that process before resolving the effect.
 
     Args:
-        key: names one operation within its run: a ``str.format`` template over the parameters, defaults
-            applied, or a callable that gets the call's arguments and returns a non-empty string.
-        name: the function's stored name; give the old one after a rename.
-        destination: the contract of the system it talks to, which the engine enforces: an object of
-            ``effectlog.destinations`` or of your own, or the name of a built-in one such as ``"stripe/v1"``.
-        in_doubt: what a later request does about an earlier one without an outcome: ``"resend"``,
-            ``"hold"``, or a look-up function with the effect's parameters (a method's ``self`` or ``cls``
-            too, if it takes it).
-        lookup_budget: seconds for which a look-up may answer ``Unknown()`` before the run is held, from its
-            first answer to its last; ``timedelta(days=2)`` costs nothing, as the run is parked between two
-            questions. While it only raises, because the destination is down, it is asked for a day, or for
-            the budget if that is longer.
-        retry: how the request is tried again inside the attempt.
-        timeout: seconds a request may take, as for tasks. An async one is cancelled then, and whether it
-            happened is
-            unknown; a sync one can only be reported.
-        not_applied: exceptions which prove that this request did nothing.
-        final: exceptions which say that the operation failed for good.
-        ignore: parameters that may differ between calls of one key; they are not fingerprinted.
-        transactional: the function only writes to the store's own database, on ``current_transaction()``; its
-            writes commit together with its completed record, so a crash leaves both or neither and nothing is
-            ever in doubt. Async functions on PostgreSQL, sync ones on SQLite (where nobody else writes
-            meanwhile). Excludes ``destination``, ``in_doubt`` and ``not_applied``.
-        approval: what a person reads and has to approve before a request is made: a template over the
-            fingerprinted parameters, as in ``"Pay {cents} cents to {iban}?"``. The run is held meanwhile.
-            Such an effect is refused outside an attempt; tests call its ``__wrapped__``.
-        approval_if: gets the call's arguments by name; True where an approval is needed. By default always.
-        approval_within: seconds (or a timedelta) in which the question has to be answered, and then the
-            approval be used. By default neither expires.
+        key: identifies one operation within its run. Pass a ``str.format`` template over the parameters
+            (including defaults), or a callable that maps the call's arguments to a non-empty string.
+        name: the function's stored name. After renaming the function, pass its old name.
+        destination: the external system's contract, which effectlog enforces. Pass a ``Destination`` (your
+            own, or from ``effectlog.destinations``) or a built-in contract's name such as ``"stripe/v1"``.
+        in_doubt: how to handle an earlier request whose outcome is unknown: ``"resend"``, ``"hold"``, or a
+            look-up function. A look-up takes the effect's parameters, optionally with ``self`` or ``cls``.
+        lookup_budget: how many seconds a look-up may keep returning ``Unknown()`` before the run is held,
+            counted from its first result. Even ``timedelta(days=2)`` occupies no worker, because the run is
+            parked between look-ups. A look-up that only raises, as when the destination is down, is retried
+            for a day or for the budget, whichever is longer.
+        retry: the policy for retrying the request within the same attempt.
+        timeout: how many seconds a request may take, measured as for tasks. An async request that times out
+            is cancelled, and its outcome is unknown. A sync request can't be cancelled and is only reported.
+        not_applied: exceptions that prove that the destination did not apply this request.
+        final: exceptions that mean that the operation failed permanently.
+        ignore: parameters that are not fingerprinted, and so may differ between calls with the same key.
+        transactional: declares that the function only writes to the store's database, through
+            ``current_transaction()``. The writes commit atomically with the completed record, so the effect
+            is never in doubt. The function must be async on PostgreSQL, and sync on SQLite, where it blocks
+            all other writers. Can't be combined with ``destination``, ``in_doubt`` or ``not_applied``.
+        approval: the question that a person must approve before a request is sent, as a template over the
+            fingerprinted parameters: ``"Pay {cents} cents to {iban}?"``. The run is held until the answer. An
+            effect with an approval can't be called outside an attempt, so tests call its ``__wrapped__``.
+        approval_if: takes the call's arguments by name and returns True to require approval. Default: always.
+        approval_within: the seconds (or a timedelta) allowed for answering the question, and then again for
+            using the approval. By default, questions and approvals don't expire.
 
     Raises:
-        ConfigurationError: at decoration, for what can't work; KeyTemplateError for the key.
+        ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
         TypeError: at decoration, for a generator function.
     """
     refuse_bare("@effect", key)
     contract = _contract(destination)
     if transactional and (destination is not None or in_doubt is not None or not_applied != ()):
         raise ConfigurationError(
-            f"@effect({key!r}, transactional=True) excludes destination=, in_doubt= and not_applied=: what "
-            "it does is rolled back with its record, so there is never a doubt to answer"
+            f"@effect({key!r}, transactional=True) excludes destination=, in_doubt= and not_applied=: its "
+            "writes are committed or rolled back with its record, so the effect is never in doubt"
         )
 
     def decorate(function: F) -> F:
@@ -141,7 +139,7 @@ def effect(
             destination_json=json.dumps(contract.to_json()) if contract else None,
             retry=Retry.checked(retry, f"effect {qualified_name(function)}"),
             timeout=None if timeout is None else _seconds(timeout, "timeout", function, positive=True),
-            # Whatever leaves the function before the commit leaves nothing behind.
+            # Any exception rolls a transactional effect back, so every exception means "not applied".
             not_applied=(BaseException,) if transactional else _types(not_applied, "not_applied", function),
             transactional=transactional,
             final=_types(final, "final", function),
@@ -170,8 +168,6 @@ def effect(
 
 
 class _Effect(FunctionWrapper):
-    """The decorated function."""
-
     def __init__(self, function: Any, caller: _Caller) -> None:
         super().__init__(function, caller.call)
         self._self_caller = caller
@@ -181,7 +177,7 @@ class _Effect(FunctionWrapper):
 
 
 class _Caller:
-    """Turns calls of one decorated function into plain calls or journaled ones."""
+    """Dispatches each call of an effect as either a plain call or a journaled call."""
 
     def __init__(self, spec: EffectSpec, key: str | Callable[..., str], function: Callable[..., Any]) -> None:
         self.spec = spec
@@ -200,20 +196,20 @@ class _Caller:
         return f"effect {self.spec.name}({', '.join(signature_of(self._function).parameters)}), key={key!r}"
 
     def call(self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:
-        """The one entry: wrapt calls it for functions, methods, class and static methods alike."""
+        """Handle a call of the effect. wrapt routes functions and all kinds of method through here."""
         here = place.get()
         if self.spec.approval is not None and (here is None or isinstance(here, Request)):
             raise needs_attempt(self.spec.name, inside=here is not None)
         if here is None:
             return self._outside(wrapped, args, kwargs)
         if isinstance(here, Request):
-            return wrapped(*args, **kwargs)  # Part of the outer effect.
+            return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         return here.call_effect(self._bind(wrapped, instance, args, kwargs))
 
     def _bind(self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> EffectCall:
         owner = self._binder.first
         if owner is not None and instance is None and args and getattr(wrapped, "__self__", None) is None:
-            # Python 3.13's classmethod hands the class over as an ordinary first argument.
+            # Python 3.13's classmethod passes the class as an ordinary first argument.
             instance, args = args[0], args[1:]
             wrapped = partial(wrapped, instance)
         arguments = self._binder.bind(args, kwargs)
@@ -242,19 +238,21 @@ class _Caller:
     def _outside(self, wrapped: Callable[..., Any], args: Any, kwargs: Any) -> Any:
         if context.running_attempts:
             self._warn_unjournaled(
-                "while this process executes one: it ran, and nothing is recorded. In a thread pool of your own, "
-                "submit current_attempt().bind(function)"
+                "while this process is executing a task: the effect ran, but nothing is recorded. In a "
+                "thread pool of your own, submit current_attempt().bind(function)"
             )
-        elif (started := at_work_for_a_task()) == "task":
+        elif (started := started_by()) == "task":
             raise ConfigurationError(
-                f"effect {self.spec.name} was called in a process that a task has started, where nothing can be "
-                "recorded, so it was not sent. Let the process return what it has worked out, and call the effect "
-                f"in the task; a plain call, in every attempt, is {short_name(self._function)}.__wrapped__(...)"
+                f"effect {self.spec.name} was called in a process that a task has started, where nothing "
+                "can be recorded, so it was not sent. Have the process return what it computed, and call "
+                "the effect in the task. For an unrecorded call in every attempt, use "
+                f"{short_name(self._function)}.__wrapped__(...)"
             )
         elif started is not None:
             self._warn_unjournaled(
-                "in a process whose parent executes one: it ran, and nothing is recorded. If the call is the "
-                "task's, let the process return what it has worked out, and call the effect in the task"
+                "in a process whose parent is executing a task: the effect ran, but nothing is recorded. "
+                "If the call belongs to that task, have the process return what it computed, and call the "
+                "effect in the task"
             )
         if self.spec.is_async:
             return _outside_async(self.spec, wrapped, args, kwargs)
@@ -288,8 +286,8 @@ def _contract(destination: Destination | str | None) -> Destination | None:
         if destination is None or hasattr(destination, "deduplicates"):
             return destination
         raise ConfigurationError(
-            f"destination={destination!r} is no contract; give a Destination, or the name of a built-in one "
-            "such as 'stripe/v1'"
+            f"destination={destination!r} is not a contract; give a Destination, or the name of a built-in "
+            "contract such as 'stripe/v1'"
         )
     from effectlog.destinations import by_name  # noqa: PLC0415 - the catalogue is large, and few name it
 
@@ -301,7 +299,7 @@ def _policy(function: Any, in_doubt: Any, destination: Destination | None) -> Po
         if destination is not None and not destination.deduplicates:
             raise ConfigurationError(
                 f"effect {qualified_name(function)}: {destination.name} ignores idempotency keys, so a "
-                "resend may be a second effect; say in_doubt='hold', a look-up function, or "
+                "resend may cause a second effect; pass in_doubt='hold', a look-up function, or "
                 "in_doubt='resend' if a duplicate is acceptable"
             )
         return Policy.RESEND
@@ -321,7 +319,6 @@ def _takes_self(function: Callable[..., Any]) -> bool:
 
 
 def _look_up_arguments(function: Any, look_up: Any) -> LookUpArguments | None:
-    """How the look-up is asked, if there is one."""
     if not callable(look_up):
         return None
     refuse_generator(look_up, f"effect {qualified_name(function)}: in_doubt=")

@@ -1,4 +1,4 @@
-"""Answers to what people write who know another library's words: which word is meant here."""
+"""Suggests the effectlog equivalent when a caller uses another library's option or method."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ _LATER = ("countdown", "wait", "schedule_in", "defer_by", "schedule_to_start_tim
 _THEN = ("eta", "run_at", "schedule_at", "scheduled_at", "start_time")
 _LIMITS = ("time_limit", "soft_time_limit", "timeout_seconds", "execution_timeout", "start_to_close_timeout")
 
-_RETRY = "write retry=Retry(max_attempts=3): all attempts count, the first one too"
+_RETRY = "write retry=Retry(max_attempts=3), which includes the first attempt"
 _RETRY_PAUSES = "write retry=Retry(delay=1.0, backoff=2.0, max_delay=60.0)"
 _EVERY = "write every='30 2 * * *', or every=timedelta(minutes=5)"
-_CALL_KEY = "give it for a call, as in log.enqueue(task.with_options(idempotency_key=...), ...)"
-_CALL_DUE = "give it for a call, as in log.enqueue(task.with_options(delay=60), ...)"
+_CALL_KEY = "set it per call, as in log.enqueue(task.with_options(idempotency_key=...), ...)"
+_CALL_DUE = "set it per call, as in log.enqueue(task.with_options(delay=60), ...)"
 
 OF_TASKS = {
     **dict.fromkeys(("at", *_THEN, *_LATER), _CALL_DUE),
-    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),  # Here "wait" is one of them.
+    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),  # On a task, "wait" means a retry delay.
     **dict.fromkeys(_TRIES, _RETRY),
     **dict.fromkeys(_KEYS, _CALL_KEY),
     **dict.fromkeys(_LIMITS, "write timeout=30"),
@@ -43,7 +43,7 @@ OF_EFFECTS = {
     **dict.fromkeys(_PAUSES, _RETRY_PAUSES),
     **dict.fromkeys(_TRIES, _RETRY),
     **dict.fromkeys(_LIMITS, "write timeout=30"),
-    **dict.fromkeys(_KEYS, "write key='charge:{order_id}'; what goes to the destination is operation_id()"),
+    **dict.fromkeys(_KEYS, "write key='charge:{order_id}'; the key for the destination is operation_id()"),
 }
 OF_CALLS = {
     **dict.fromkeys(_KEYS, "write idempotency_key='order:A-42'"),
@@ -54,45 +54,45 @@ _CALLS = (
     *("delay", "apply_async", "apply", "s", "si", "send", "send_with_options", "submit", "enqueue", "kiq"),
     *("defer", "defer_async", "spawn", "schedule", "push", "start", "run"),
 )
-"""What a task is asked for by those who know another library's."""
+"""The names of the methods that start a task in other libraries."""
 
 
 def no_attribute(name: str, call: str, attribute: str, error: AttributeError) -> AttributeError:
-    """The error for what a task does not have; it says how a task is called, where that is what was meant."""
+    """Return the AttributeError for a task, with advice if the caller tried another library's API."""
     if attribute not in _CALLS:
         return error
     return AttributeError(
         f"task {name} has no {attribute!r}; 'await log.enqueue({call}, ...)' stores a run for a worker, and "
         f"'await log.run({call}, ...)' executes one here (log.sync.enqueue and log.sync.run without await). "
-        f"What is special about the call goes into {call}.with_options(idempotency_key=, delay=, at=)"
+        f"Set per-call options with {call}.with_options(idempotency_key=, delay=, at=)"
     )
 
 
 def no_task(given: Any) -> ConfigurationError:
-    """The error for what was given in place of a task: most often its call, or its name."""
+    """Return the error for an argument that is not a task, typically a task's coroutine or its name."""
     if inspect.iscoroutine(given):
-        given.close()  # Else Python says, beside this, that nobody awaited it.
+        given.close()  # Avoid an additional "never awaited" warning from Python.
         call = given.__qualname__
         return ConfigurationError(
-            f"{call}(...) was called before it could be stored; give the task and its arguments apart, as in "
-            f"log.enqueue({call}, ...)"
+            f"{call}(...) was called before it could be stored; give the task and its arguments separately, "
+            f"as in log.enqueue({call}, ...)"
         )
     if not callable(given):
         return ConfigurationError(
-            f"a durable task is needed here, not {type(given).__name__} {reprlib.repr(given)}; give the task "
-            "itself and its arguments apart, as in log.enqueue(fulfil, 'A-42')"
+            f"a durable task is needed here, not {type(given).__name__} {reprlib.repr(given)}; give the "
+            "task itself, followed by its arguments, as in log.enqueue(fulfil, 'A-42')"
         )
     name = getattr(given, "__qualname__", given)
-    if hasattr(given, "_self_caller"):  # An effect's, in ``effect``.
+    if hasattr(given, "_self_caller"):  # Only an effect's wrapper has this attribute.
         return ConfigurationError(
-            f"{name!r} is an effect, which a task calls; give a function under @durable_task that does, or put "
-            f"@durable_task above its @effect"
+            f"{name!r} is an effect, which a task calls; pass a @durable_task function that calls the "
+            "effect, or put @durable_task above its @effect"
         )
     return ConfigurationError(f"{name!r} is not a durable task; decorate the function with @durable_task")
 
 
 def hint_for_call(call: str, given: Iterable[str], parameters: Iterable[str], options: Iterable[str]) -> str:
-    """What to say beside Python's error, where an option of a call was given as if it were an argument."""
+    """Return a hint to append to the TypeError if the caller passed a call option as a task argument."""
     given = [name for name in given if name not in parameters]
     missing = [name for name in given if name in options]
     if missing:
@@ -109,7 +109,7 @@ def refuse_bare(decorator: str, key: Any) -> None:
     if code is None or name == "<lambda>":
         return
     frame = users_frame()
-    # Made by the very code that decorates, and bound to no name there yet: so it is what is being decorated.
+    # If the calling code defined the function but has not yet bound it to a name, it is being decorated.
     made_here = any(code is constant for constant in frame.f_code.co_consts)
     if not made_here or any(key is named for named in frame.f_locals.values()):
         return

@@ -1,7 +1,6 @@
-"""How a look-up is called: with the effect's parameters, in a form chosen when the effect is declared.
+"""Determines how an effect's arguments are passed to its look-up function.
 
-Holds that choice and nothing about what an answer means. The invariant: a look-up that can't be called with
-what its effect is called with is refused at decoration, and not found out when there is a doubt to answer.
+A look-up that can't accept those arguments is refused at decoration, before any effect is in doubt.
 """
 
 from __future__ import annotations
@@ -17,17 +16,16 @@ if TYPE_CHECKING:
     from effectlog.keys import Binder
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
-"""Positional and keyword arguments of a call."""
 
 _KINDS = inspect.Parameter
 _POSITIONAL = (_KINDS.POSITIONAL_ONLY, _KINDS.POSITIONAL_OR_KEYWORD)
 
 
 class LookUpArguments:
-    """The arguments of a look-up for a call of its effect: defaults applied, in the form that it takes.
+    """Maps an effect call's arguments, including defaults, to the signature of the look-up function.
 
-    By position where no names are swapped, else by name; with ``self`` or ``cls`` where the look-up takes it.
-    Raises ConfigurationError where no form fits.
+    Arguments are passed by position, or by keyword if the parameter order differs. ``self`` or ``cls`` is
+    passed if the look-up accepts it. Raises ConfigurationError if the signatures are incompatible.
     """
 
     def __init__(
@@ -40,14 +38,13 @@ class LookUpArguments:
         self._by_name, self._with_first = self._chosen(effect, look_up)
 
     def arguments(self, instance: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
-        """What to call the look-up with, for a call of the effect with these."""
         return self._form(instance, self._binder.bind(args, kwargs), self._by_name, self._with_first)
 
     def _chosen(self, effect: str, look_up: Callable[..., Any]) -> tuple[bool, bool]:
         try:
             signature = inspect.signature(look_up)
         except (TypeError, ValueError):
-            return False, False  # Written in C: what it takes shows when it is called.
+            return False, False  # A C function has no signature, so a mismatch appears only when called.
         example = {p.name: _example(p) for p in self._own}
         for with_first in (True, False) if self._first else (False,):
             for by_name in (False, True):
@@ -55,10 +52,10 @@ class LookUpArguments:
                 if _fits(signature, args, kwargs):
                     return by_name, with_first
         names = ", ".join(p.name for p in self._own) or "none"
-        method = f" (and, if it takes it, {self._first!r} as the first)" if self._first else ""
+        method = f" (optionally preceded by {self._first!r})" if self._first else ""
         raise ConfigurationError(
             f"effect {effect}: its look-up {getattr(look_up, '__qualname__', look_up)}{signature} can't be "
-            f"called with the effect's parameters, which are: {names}{method}; give it the same ones"
+            f"called with the effect's parameters, which are: {names}{method}; give it the same parameters"
         )
 
     def _form(self, instance: Any, values: Mapping[str, Any], by_name: bool, with_first: bool) -> Arguments:
@@ -80,7 +77,7 @@ class LookUpArguments:
 
 
 def _example(parameter: inspect.Parameter) -> Any:
-    """A value that shows where it arrives: the parameter's own name, or one that is in nobody's way."""
+    """Return a traceable dummy argument: the parameter's name, or a non-clashing name if it is variadic."""
     if parameter.kind is _KINDS.VAR_POSITIONAL:
         return (f"*{parameter.name}",)
     if parameter.kind is _KINDS.VAR_KEYWORD:
@@ -89,7 +86,7 @@ def _example(parameter: inspect.Parameter) -> Any:
 
 
 def _fits(signature: inspect.Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
-    """Whether the call binds, and no value arrives under the name of another one."""
+    """Whether the dummy arguments bind to the signature without any two parameters being swapped."""
     try:
         arrived = signature.bind(*args, **kwargs).arguments
     except TypeError:

@@ -1,7 +1,7 @@
-"""The tasks and effects that this process declares.
+"""Registers the tasks and effects that this process declares.
 
-A run finds its task by the stored name, so a name means one task. It finds its effects by their keys, as its
-body calls them: several may share a name, which is looked up only where a person names one.
+A worker finds a run's task by its stored name, so task names must be unique. The journal finds effects by
+key, so several effects may share a name. Effects are looked up by name only to resolve a doubt.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ if TYPE_CHECKING:
 
 
 class DeclaredEffect(Protocol):
-    """One effect, which lives for as long as its function can be called."""
+    """A registered effect. The entry lives as long as the decorated function does."""
 
     spec: EffectSpec
     definition: Definition
 
 
 class _Tasks:
-    """Tasks by stored name, one function a name."""
+    """Maps each stored name to one task."""
 
     def __init__(self) -> None:
         self.specs: dict[str, TaskSpec] = {}
         self._known: dict[str, Known] = {}
 
     def check(self, name: str, definition: Definition) -> None:
-        """Raise ConfigurationError if the name means another function, which something beside this holds."""
+        """Raise ConfigurationError if the name belongs to a different function that is still in use."""
         known = self._known.get(name)
         if known is None or known.may_be_replaced(definition):
             return
@@ -52,7 +52,7 @@ class _Tasks:
         self._known[spec.name] = Known(definition)
 
     def beside(self, definition: Definition) -> list[TaskSpec]:
-        """Those that the same call of an enclosing function may have made."""
+        """Return the tasks that are defined in the same enclosing function as ``definition``."""
         return [
             self.specs[name] for name, known in self._known.items() if known.where.is_beside(definition.where)
         ]
@@ -63,16 +63,13 @@ class _Tasks:
 
 _tasks = _Tasks()
 _effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
-"""In the order of their declaration."""
+"""The effects, in declaration order."""
 _numbers = itertools.count()
 _one_at_a_time = threading.Lock()
 
 
 def register(spec: TaskSpec, definition: Definition) -> None:
-    """Make a task known in this process.
-
-    Raises ConfigurationError where another function has one of its names.
-    """
+    """Register a task. Raise ConfigurationError if another function already has one of its names."""
     with _one_at_a_time:
         _tasks.check(spec.name, definition)
         _check_aliases(spec, definition)
@@ -80,26 +77,26 @@ def register(spec: TaskSpec, definition: Definition) -> None:
 
 
 def registered() -> Mapping[str, TaskSpec]:
-    """The tasks known in this process, by stored name, aliases included."""
+    """Return the registered tasks, keyed by stored name and by alias."""
     specs = dict(_tasks.specs)
     found = {alias: spec for spec in specs.values() for alias in spec.aliases}
     return {**found, **specs}
 
 
 def declare(effect: DeclaredEffect) -> None:
-    """Make an effect known in this process. Raises ConfigurationError for a second rate of one limit."""
+    """Register an effect. Raise ConfigurationError if its rate limit already has a different rate."""
     with _one_at_a_time:
         _check_rate(effect)
         _effects[next(_numbers)] = effect
 
 
 def _check_rate(effect: DeclaredEffect) -> None:
-    """Refuse two rates for one limit: which of them holds would be decided by whoever sends last."""
+    """Refuse two different rates for one rate limit, because the latest request's rate would always win."""
     contract = effect.spec.destination
     if contract is None or contract.rate is None:
         return
     for name, rate, definition in _other_rates(effect, contract):
-        # One that a test or a fixture has dropped may still be held by a task that only the registry holds.
+        # Ignore an effect that a test has discarded, and that only a task in the registry keeps alive.
         if would_outlive(definition, _tasks.beside(effect.definition)):
             raise ConfigurationError(
                 f"effects {name} and {effect.spec.name} have two rates for one limit, {contract.limit_name!r}: "
@@ -110,7 +107,7 @@ def _check_rate(effect: DeclaredEffect) -> None:
 def _other_rates(
     effect: DeclaredEffect, contract: Destination
 ) -> list[tuple[str, Rate, weakref.ref[Definition]]]:
-    """The effects that declare another rate for the contract's limit; none is held for being returned."""
+    """Return the effects that declare a different rate for this rate limit, without keeping them alive."""
     return [
         (other.spec.name, known.rate, weakref.ref(other.definition))
         for other in _effects.values()
@@ -122,22 +119,20 @@ def _other_rates(
 
 
 def effect_names() -> list[str]:
-    """The stored names of the effects that this process declares."""
     with _one_at_a_time:
         return sorted({effect.spec.name for effect in _effects.values()})
 
 
 def declared_effects() -> list[EffectSpec]:
-    """The effects that this process declares."""
     with _one_at_a_time:
         return [effect.spec for effect in _effects.values()]
 
 
 def effects_named(name: str) -> list[DeclaredEffect]:
-    """The effects of this stored name that this process declares; of a reloaded one the newest."""
+    """Return the effects with this stored name, keeping only the newest version of a reloaded effect."""
     found = _all_named(name)
     if len(found) > 1:
-        gc.collect()  # One that only its own circle holds is gone.
+        gc.collect()  # Drop effects that only a reference cycle keeps alive.
         found = _all_named(name)
     return [
         effect
@@ -153,14 +148,14 @@ def _all_named(name: str) -> list[DeclaredEffect]:
 
 
 def declared_effect(name: str) -> EffectSpec | None:
-    """The effect of this stored name, if this process declares it. Raises ConfigurationError for two."""
+    """Return the effect with this stored name, or None. Raise ConfigurationError if there are several."""
     found = effects_named(name)
     if len(found) > 1:
         first, second, *_ = (effect.definition.where for effect in found)
         raise ConfigurationError(
-            f"two effects are named {name!r}, {first} and {second}, and a doubt does not tell which of them it "
-            "is about; decide it with 'effectlog resolve' and no --module, or name a module that declares one "
-            "of them alone"
+            f"two effects are named {name!r}, {first} and {second}, and the journal does not record which "
+            "of them is in doubt; use 'effectlog resolve' without --module, or name a module that declares "
+            "only one of them"
         )
     return found[0].spec if found else None
 
@@ -169,11 +164,11 @@ def _check_aliases(spec: TaskSpec, definition: Definition) -> None:
     for other in _tasks.specs.values():
         both = set(spec.aliases) & set(other.aliases)
         if not both or other.name in spec.names or spec.name in other.aliases:
-            continue  # One of them was renamed to the other, and has what it had.
+            continue  # No alias is shared, or one task is the renamed successor of the other.
         known = _tasks.known(other.name)
         if known.where.is_same(definition.where) and not would_outlive(known.definition, [other]):
-            continue  # It was dropped.
+            continue  # The other task is no longer referenced.
         raise ConfigurationError(
             f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have the "
-            f"alias {min(both)!r}, so one would execute the other's runs; leave it to one of them"
+            f"alias {min(both)!r}, so one would execute the other's runs; remove the alias from one task"
         )

@@ -1,7 +1,7 @@
-"""Says so where retries may go on for longer than a destination remembers a key.
+"""Warns if retries may continue for longer than a destination remembers an idempotency key.
 
-Past its send horizon an effect in doubt is held instead of sent again, which nobody expects of a task
-that merely retries. It only tells; the horizon itself is kept by ``effectlog.effects.doubt.doubt``.
+After the send horizon, an effect in doubt is held instead of resent, which surprises users who expect a
+retry. These checks only warn. The horizon is enforced when the effect in doubt is called again.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _checked: set[tuple[str, str]] = set()
 
 
 def check_effect(effect: EffectSpec) -> None:
-    """At decoration: the effect's own ``retry=``."""
+    """Warn at decoration if the effect's own ``retry=`` can outlast the send horizon."""
     message = _problem(effect, effect.retry, f"effect {effect.name}")
     if message is not None:
         warnings.warn(message, EffectLogWarning, stacklevel=users_level())
 
 
 def check_task(task: TaskSpec, effect: EffectSpec) -> None:
-    """At the first call of an effect under a task, once for each pair."""
+    """Warn, on a task's first call of an effect, if the task's retries can outlast the send horizon."""
     pair = (task.name, effect.name)
     if pair in _checked:
         return
@@ -48,7 +48,8 @@ def _problem(effect: EffectSpec, retry: Retry | None, who: str) -> str | None:
     if longest <= horizon.total_seconds():
         return None
     return (
-        f"{who} may retry for {timedelta(seconds=round(longest))}, and {destination.name} is sent the key of "
-        f"a first request for {horizon} only (retention less margin): effect {effect.name}, if it is in "
-        "doubt then, will be held. Retry sooner or less often, or give the effect a look-up (in_doubt=)"
+        f"{who} may retry for {timedelta(seconds=round(longest))}, but resending to {destination.name} is "
+        f"safe for {horizon} only, counted from the first request (retention less margin): if effect "
+        f"{effect.name} is in doubt after that, it will be held. Retry sooner or less often, or give the "
+        "effect a look-up (in_doubt=)"
     )

@@ -1,4 +1,4 @@
-"""``every=`` and its options at decoration: refused here, so that no schedule fails in the night."""
+"""Validates ``every=`` and its options at decoration, so that a bad schedule fails early."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
 }
-"""Stored as their five fields, which every build reads."""
+"""Cron macros are stored as five-field expressions, which every build can read."""
 _FIELDS = (
     ("minutes", 60, "hour"),
     ("hours", 24, "day"),
@@ -37,8 +37,8 @@ _FIELDS = (
     ("days", 7, "week"),
 )
 _FIXED_ZONES = {
-    "EST": "'America/New_York', or 'America/Panama' for none",
-    "MST": "'America/Denver', or 'America/Phoenix' for none",
+    "EST": "'America/New_York', or 'America/Panama' for a fixed offset",
+    "MST": "'America/Denver', or 'America/Phoenix' for a fixed offset",
 }
 
 
@@ -53,10 +53,10 @@ def schedule_of(
     missed: str | None = None,
     overlap: str | None = None,
 ) -> Schedule | None:
-    """The declared schedule of a task; None without ``every=``.
+    """Return the task's schedule, or None if ``every=`` is not given.
 
-    Raises ConfigurationError for an expression that can't be read or never comes true, an unknown time zone
-    or word, options that mean nothing, a task that doesn't take just its tick, and one that events run too.
+    Raises ConfigurationError if the expression is invalid or never fires, if an option is invalid or
+    inapplicable, if ``tick`` is not the task's only parameter, or if the task also subscribes to events.
     """
     chosen = {"missed": missed, "overlap": overlap}
     for option, word in chosen.items():
@@ -69,12 +69,12 @@ def schedule_of(
         return None
     if events is not None:
         raise ConfigurationError(
-            f"task {task} has every= and on=, and one function can't take both a tick and an event's payload; "
-            "declare a task for each, which call the same function"
+            f"task {task} has every= and on=, but one function can't take both a tick and an event's "
+            "payload; declare two tasks that call the same function"
         )
     if list(signature.parameters) != ["tick"]:
         raise ConfigurationError(
-            f"task {task} has every=, so it takes the time of its tick and nothing else: 'def "
+            f"task {task} has every=, so its only parameter must be the time of the tick: 'def "
             f"{task.rpartition('.')[2]}(tick: datetime)'; its signature is {signature}"
         )
     where = _zone(task, every, timezone)
@@ -87,7 +87,7 @@ def _refuse_without_every(task: str, given: Mapping[str, Any]) -> None:
     for option, value in given.items():
         if value is not None:
             raise ConfigurationError(
-                f"task {task}: {option}= is about a schedule; give every= as well, as in every='30 2 * * *'"
+                f"task {task}: {option}= needs a schedule; give every= as well, as in every='30 2 * * *'"
             )
 
 
@@ -111,11 +111,11 @@ def _zone(task: str, every: Any, timezone: str | None) -> str:
 
 
 def _stored_zone(name: str) -> str:
-    """The zone's name in the case in which every machine and every build knows it."""
+    """Return the zone name in its canonical letter case, which every machine and build recognises."""
     if name.upper() in ("UTC", *_FIXED_ZONES):
         return name.upper()
     with suppress(ConfigurationError):
-        if name not in (name.lower(), name.upper()):  # Some file systems find a zone in any case.
+        if name not in (name.lower(), name.upper()):  # Some file systems are case-insensitive.
             zone(name)
             return name
     from zoneinfo import available_timezones  # noqa: PLC0415 - most tasks have no schedule
@@ -124,7 +124,7 @@ def _stored_zone(name: str) -> str:
 
 
 def _expression(task: str, every: Any, timezone: str) -> str:
-    """The expression as it is stored, tried once."""
+    """Return the stored form of the schedule expression, after checking that it has a next tick."""
     if isinstance(every, timedelta):
         seconds = every.total_seconds()
         if seconds < 1 or seconds % 1:
@@ -149,7 +149,8 @@ def _warn_of_long_steps(task: str, expression: str) -> None:
             if step > count:
                 meant = f"days={step * 30}" if unit == "months" else f"{unit}={step}"
                 warn_caller(
-                    f"task {task}: every={expression!r} runs every {period}, not every {step} {unit}, because "
-                    f"cron counts anew in each {period}; for an interval write every=timedelta({meant})",
+                    f"task {task}: every={expression!r} runs every {period}, not every {step} {unit}, "
+                    f"because cron restarts its count each {period}; for an interval write "
+                    f"every=timedelta({meant})",
                     {},
                 )

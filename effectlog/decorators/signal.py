@@ -1,4 +1,4 @@
-"""``@signal``: declares what a run may wait for and others may send it."""
+"""Implements ``@signal``, which declares a value that a run can wait to receive from outside."""
 
 from __future__ import annotations
 
@@ -31,8 +31,6 @@ T = TypeVar("T")
 
 
 class _Declared(Generic[P, T]):
-    """What both kinds of signal are made of."""
-
     def __init__(self, function: Callable[P, Any], key: str | Callable[..., str]) -> None:
         self.__wrapped__ = function
         self.__doc__ = function.__doc__
@@ -48,7 +46,7 @@ class _Declared(Generic[P, T]):
         self._is_async = is_async(function)
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
-        """The key under which the answer to this call is sent. Raises KeyTemplateError."""
+        """Return the key under which to send the signal for these arguments. May raise KeyTemplateError."""
         return self._template.render(self._binder.bind(args, kwargs), args, kwargs)
 
     def _call(self, args: Any, kwargs: Any, **deadline: Any) -> Any:
@@ -63,7 +61,7 @@ class _Declared(Generic[P, T]):
         what = checked_key(f"{self.__name__}.within", key)
         if _admits_none(self._returns.value):
             raise ConfigurationError(
-                f"{what}: {self._name} may return None, which within() returns once the time is over; "
+                f"{what}: {self._name} may return None, but within() returns None to indicate a timeout; "
                 "declare a type without None"
             )
         if isinstance(timeout, datetime):
@@ -80,19 +78,19 @@ class Signal(_Declared[P, T]):
     """A signal that async tasks wait for; made by ``@signal`` from an ``async def``."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
-        """Wait until it is sent; without end, and without holding anything. Returns what was sent."""
+        """Wait for the signal and return its value. The wait has no timeout and occupies no worker."""
         answer: Coroutine[Any, Any, T] = self._call(args, kwargs)
         return answer
 
     def within(
         self, key: str, timeout: Duration | datetime, /, *args: P.args, **kwargs: P.kwargs
     ) -> Coroutine[Any, Any, T | None]:
-        """As a call, for ``timeout`` (seconds, or a timedelta) at most; None once that time is over.
+        """Wait up to ``timeout`` (seconds or a timedelta) for the signal. Return None on timeout.
 
-        ``key`` names the deadline within the run. Its time begins when the body first comes to it, so workers
-        that were down make it later; a datetime with a time zone is a fixed date. Which of the two came
-        first is decided once, in the store, and recorded: every attempt takes the same branch. Raises
-        ConfigurationError for a key that was used before, and for a signal whose type admits None.
+        ``key`` names the deadline within the run. The timeout starts when the task first reaches this call,
+        so earlier worker downtime delays the deadline. For a fixed deadline, pass a timezone-aware datetime.
+        The store records whether the signal or the deadline came first, so every attempt takes the same
+        branch. Raises ConfigurationError if the key was already used or the signal's type allows None.
         """
         answer: Coroutine[Any, Any, T | None] = self._call_within(key, timeout, args, kwargs)
         return answer
@@ -102,29 +100,24 @@ class BlockingSignal(_Declared[P, T]):
     """A signal that sync tasks wait for; made by ``@signal`` from a ``def``."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Wait until it is sent; without end, and without holding anything. Returns what was sent."""
+        """Wait for the signal and return its value. The wait has no timeout and occupies no worker."""
         answer: T = self._call(args, kwargs)
         return answer
 
     def within(
         self, key: str, timeout: Duration | datetime, /, *args: P.args, **kwargs: P.kwargs
     ) -> T | None:
-        """As a call, for ``timeout`` at most (seconds, a timedelta, or until a datetime); else None.
-
-        As ``Signal.within``.
-        """
+        """Wait up to ``timeout`` for the signal, and return None on timeout. See ``Signal.within``."""
         answer: T | None = self._call_within(key, timeout, args, kwargs)
         return answer
 
 
 class _Decorator:
-    """What ``@signal(key=...)`` applies to the function below it."""
-
     def __init__(self, key: str | Callable[..., str]) -> None:
         self._key = key
 
     @overload
-    def __call__(  # type: ignore[overload-overlap]  # a coroutine is awaited: the first that fits is meant
+    def __call__(  # type: ignore[overload-overlap]  # async functions match this overload first
         self, function: Callable[P, Coroutine[Any, Any, T]]
     ) -> Signal[P, T]: ...
     @overload
@@ -136,18 +129,19 @@ class _Decorator:
 
 
 def signal(*, key: str | Callable[..., str]) -> _Decorator:
-    """Declare an answer that a run may wait for and that comes from outside, as a webhook or a person.
+    """Declare a value that a run can wait to receive from outside, such as from a webhook or a person.
 
-    Inside an attempt a call waits for what is sent under its key (``run.send(delivered.key("A-42"), ...)``),
-    and holds nothing meanwhile: no owner, no lease, no place in a worker. What was sent before is there at
-    once. Outside of any attempt the function is called as it is written, so that tests may stand in.
+    Inside an attempt, calling the function waits for a value sent under its key, as in
+    ``run.send(delivered.key("A-42"), ...)``. The waiting run has no owner, lease or worker slot. A value that
+    was sent earlier is returned immediately. Outside an attempt the function's own body runs, so tests can
+    supply a value.
 
     Args:
-        key: names one answer within its run: a ``str.format`` template over the parameters, or a callable
-            that gets the call's arguments and returns a non-empty string.
+        key: identifies one signal within its run. Pass a ``str.format`` template over the parameters, or a
+            callable that maps the call's arguments to a non-empty string.
 
     Raises:
-        ConfigurationError: at decoration, for what can't work; KeyTemplateError for the key.
+        ConfigurationError: at decoration, for an invalid declaration (KeyTemplateError for an invalid key).
     """
     return _Decorator(key)
 

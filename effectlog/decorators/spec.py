@@ -1,4 +1,4 @@
-"""What the decorators declare, as data: the facts about one effect function or one task."""
+"""Defines the data that describes declared tasks and effects, and their calls."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class Annotation:
-    """A function's annotations, resolved when a value is first at hand: a class may be defined below it."""
+    """A function's annotations, resolved on first use because they may name a class defined later."""
 
     __slots__ = ("_function", "_resolve", "_value")
 
@@ -48,10 +48,9 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     returns: Annotation
     policy: Policy
     declared_doubt: bool = False
-    """``in_doubt=`` was given, so the policy is its author's and not the default."""
+    """Whether the policy was set explicitly with ``in_doubt=``."""
     look_up: Callable[..., Any] | None = None
     look_up_arguments: LookUpArguments | None = None
-    """What the look-up is called with."""
     lookup_budget: float = 300.0
     destination: Destination | None = None
     destination_json: str | None = None
@@ -62,11 +61,11 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     ignore: frozenset[str] = frozenset()
     approval: Approval | None = None
     transactional: bool = False
-    """Its writes commit together with its completed record, in a transaction that the store opens."""
+    """Whether the effect's writes commit with its completed record, in a transaction that the store opens."""
 
 
 class EffectCall(Struct, frozen=True):
-    """One call of an effect inside an attempt: its key, its fingerprints and what to call."""
+    """One call of an effect inside an attempt."""
 
     spec: EffectSpec
     key: str
@@ -77,7 +76,7 @@ class EffectCall(Struct, frozen=True):
     kwargs: dict[str, Any]
     instance: Any = None
     arguments: dict[str, Any] = {}
-    """The arguments by name, without ``self`` and ``cls``: what an approval is about."""
+    """The arguments by name, without ``self`` and ``cls``. An approval applies to these values."""
 
 
 class SleepCall(Struct, frozen=True):
@@ -89,11 +88,11 @@ class SleepCall(Struct, frozen=True):
     delay: float | None = None
     until: float | None = None
     length: float = 0.0
-    """Seconds that it is declared to take."""
+    """The declared length of the sleep, in seconds."""
 
 
 class FactCall(Struct, frozen=True):
-    """One fact inside an attempt: the value that ``function`` returned when it was first asked for."""
+    """One call of ``fact`` inside an attempt. The first result of ``function`` is recorded and reused."""
 
     what: str
     key: str
@@ -104,7 +103,7 @@ class FactCall(Struct, frozen=True):
 class SignalCall(Struct, frozen=True):
     """One wait for a signal inside an attempt.
 
-    ``deadline`` names the timer that ends it: after ``delay`` seconds, or ``until`` a time, as for a sleep.
+    ``deadline`` is the key of the timer that ends the wait, after ``delay`` seconds or at the time ``until``.
     """
 
     what: str
@@ -116,11 +115,11 @@ class SignalCall(Struct, frozen=True):
     delay: float | None = None
     until: float | None = None
     length: float | None = None
-    """Seconds that it is declared to take; None without a deadline."""
+    """The declared timeout in seconds, or None without a deadline."""
 
 
 class EndsCall(Struct, frozen=True):
-    """One wait inside an attempt for the ends of other runs."""
+    """One wait, inside an attempt, for other runs to end."""
 
     what: str
     run_ids: tuple[str, ...]

@@ -1,4 +1,4 @@
-"""``@durable_task``: names a function so that calls of it can be stored and executed by any worker."""
+"""Implements ``@durable_task``, which lets any worker execute stored calls of a function."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from effectlog.decorators.callables.functions import (
     refuse_uncallable,
 )
 from effectlog.decorators.callables.wrapping import BoundFunctionWrapper, FunctionWrapper, by_reference
-from effectlog.decorators.child_processes import tell_children
+from effectlog.decorators.child_processes import publish_task_status
 from effectlog.decorators.foreign_words import OF_CALLS, OF_TASKS, no_attribute, no_task
 from effectlog.decorators.registry import register
 from effectlog.decorators.spec import Annotation, TaskSpec
@@ -46,14 +46,14 @@ Owner = TypeVar("Owner")
 Owner_contra = TypeVar("Owner_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 _Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
-"""What an async task's call returns: a coroutine that fits wherever one with this result is wanted.
+"""The return type of an async task's call, assignable to any coroutine type with the same result.
 
-``Any`` in its place would keep mypy from choosing between the two forms of ``Task.__get__``.
+With ``Any`` as the type arguments, mypy could not choose between the two overloads of ``Task.__get__``.
 """
 
 
 class _Options:
-    """What a task offers besides being its function; shared by the task and its bound forms."""
+    """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
 
     _self_spec: TaskSpec
     _self_options: CallOptions
@@ -64,23 +64,23 @@ class _Options:
             try:
                 return super().__getattr__(name)
             except AttributeError as error:
-                stored = self.spec.name  # A callable object has no other.
+                stored = self.spec.name  # The fallback for a callable object, which has no ``__qualname__``.
                 written = getattr(self.__wrapped__, "__qualname__", stored).rpartition("<locals>.")[2]
                 raise no_attribute(stored, written, name, error) from None
 
     @property
     def spec(self) -> TaskSpec:
-        """What was declared."""
+        """The task's declaration."""
         return self._self_spec
 
     @property
     def options(self) -> CallOptions:
-        """What ``with_options`` set."""
+        """The call options set by ``with_options``."""
         return self._self_options
 
 
 def _with_options(task: _Options, options: CallOptions) -> Any:
-    """A pickled task with its options again."""
+    """Reapply the call options when a task is unpickled."""
     return _declared(task).with_call_options(options)
 
 
@@ -90,7 +90,7 @@ def _declared(task: Any) -> Any:
 
 
 class _BoundTask(_Options, BoundFunctionWrapper):
-    """A class or static method's task as seen through its class."""
+    """A task on a class method or static method, accessed through its class."""
 
     @property
     def spec(self) -> TaskSpec:
@@ -103,13 +103,13 @@ class _BoundTask(_Options, BoundFunctionWrapper):
         return options
 
     def with_options(self, **options: Any) -> Any:
-        """As ``Task.with_options``."""
+        """Return a copy of the task with call options. See ``Task.with_options``."""
         refuse_subclass(self)
         return self._self_parent.with_options(**options)
 
 
 class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
-    """For type checkers: a task whose first parameter is its class, which access through the class binds."""
+    """The static type of a class method task, whose first parameter is bound on attribute access."""
 
     def __call__(self, cls: type[Owner_contra], /, *args: Q.args, **kwargs: Q.kwargs) -> Call_co: ...
 
@@ -159,7 +159,7 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         return _with_options, (found, self._self_options)
 
     def with_call_options(self, options: CallOptions) -> Task[P, R_co, Call_co]:
-        """A copy of the task with these options in the place of its own."""
+        """Return a copy of the task with its call options replaced by ``options``."""
         return Task(self.__wrapped__, self._self_spec, self._self_definition, options)
 
     @answers("task.with_options(...)", OF_CALLS)
@@ -171,19 +171,17 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         at: datetime | None = None,
         correlation_id: str | None = None,
     ) -> Task[P, R_co, Call_co]:
-        """A copy of the task with options for the call that is made with it.
-
-        Those set before stay unless given anew.
+        """Return a copy of the task with options for one call. Earlier options are kept unless overridden.
 
         Args:
-            idempotency_key: one run per key, however often it is enqueued, until that run is purged.
+            idempotency_key: enqueueing the same key again creates no new run until the first run is purged.
             delay: how long until the run is due, in seconds or as a timedelta.
-            at: when the run is due; a datetime with a time zone.
-            correlation_id: carried on to every run that this one makes.
+            at: when the run is due, as a timezone-aware datetime.
+            correlation_id: an id that is passed on to every run that this run creates.
 
         Raises:
-            ConfigurationError: for a negative delay, a datetime without a zone, both at once, or a key or
-                correlation id that is empty, too long, or holds a NUL or a lone surrogate.
+            ConfigurationError: ``delay`` is negative, ``at`` is naive, or both are given. Also raised if a
+                key or correlation id is empty, too long, or contains a NUL or a lone surrogate.
         """
         before = self._self_options
         wait = 0.0 if delay is None else seconds(delay, f"task {self._self_spec.name}: with_options(delay")
@@ -218,34 +216,33 @@ def durable_task(
     missed: Literal["last", "all", "none"] | None = None,
     overlap: Literal["queue", "skip"] | None = None,
 ) -> _Decorator: ...
-def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 - they are described by name
-    """Make a function a durable task. Use it bare or with options.
+def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 - options are listed by name
+    """Make a function a durable task. Use the decorator with or without options.
 
     Args:
-        function: a function, static method or class method; instance methods can't be stored.
-        name: the stored name, by default ``module.function``; give the old one after a rename.
-        aliases: further stored names whose runs this function executes.
-        on: the event, or events, for each emit of which one run is made.
-        retry: how often and how fast an attempt that raised is followed by another.
-        timeout: how long an attempt may take, in seconds or as a timedelta; async code is cancelled then,
-            sync code
-            is reported. Time for which the whole process was stopped (a signal, a suspended host) does not
-            count.
-        concurrency: how many runs of this task are executed at a time, over all workers.
-        concurrency_key: a template over the parameters; one run at a time for each key.
-        on_dead: a durable task taking ``(run_id: str, error: str)``, run for each dead letter; where it is
-            declared further down, its stored name.
-        every: when workers run the task by itself: five fields of cron (``"30 2 * * *"``), or a timedelta. It
-            takes the time of its tick as ``tick``, a datetime in that time zone.
-        timezone: in which ``every`` is read, such as ``"Europe/Paris"``; by default UTC.
-        missed: what follows ticks that are found more than a minute late, because no worker was there: one
-            run of the ``"last"`` (the default), ``"all"`` up to a hundred, or ``"none"``.
-        overlap: while the run of an earlier tick has not ended, ``"queue"`` (the default: one run of the task
-            at a time, unless it has a limit of its own) or ``"skip"``.
+        function: a function, static method or class method. Instance methods can't be stored.
+        name: the stored name, by default ``module.function``. After renaming the function, pass its old name.
+        aliases: additional stored names whose runs this function executes.
+        on: the event or events to subscribe to. Each ``emit`` of such an event creates one run.
+        retry: the policy for retrying the run after an attempt raises.
+        timeout: how long an attempt may take, in seconds or as a timedelta. An async task that times out is
+            cancelled, while a sync task is only reported. Time during which the whole process was suspended
+            (by an OS signal or with its host) does not count.
+        concurrency: the maximum number of this task's runs that execute at once, across all workers.
+        concurrency_key: a template over the parameters. Runs with the same key execute one at a time.
+        on_dead: a durable task taking ``(run_id: str, error: str)`` that is run for each dead letter. If that
+            task is declared later, pass its stored name.
+        every: the task's schedule, as a five-field cron expression (``"30 2 * * *"``) or a timedelta. The
+            task receives the scheduled time as ``tick``, a datetime in the schedule's time zone.
+        timezone: the time zone in which ``every`` is interpreted, such as ``"Europe/Paris"``. Default: UTC.
+        missed: which ticks still get a run when worker downtime makes them more than a minute late: the
+            ``"last"`` (the default), ``"all"`` (up to a hundred), or ``"none"``.
+        overlap: whether to ``"queue"`` (the default) or ``"skip"`` a tick while an earlier tick's run has not
+            ended. Queued runs execute one at a time, unless the task sets its own concurrency limit.
 
     Raises:
-        ConfigurationError: for what can't work, or if another function has this name.
-        TypeError: for a generator function.
+        ConfigurationError: an option is invalid, or another function has this name.
+        TypeError: the function is a generator function.
     """
     if function is not None:
         return _declare(function)
@@ -323,7 +320,7 @@ def _declare(
     check_subscriber(spec)
     definition = Definition(function)
     register(spec, definition)
-    tell_children()  # Before the program starts any.
+    publish_task_status()  # This must happen before the program starts any child process.
     return Task(function, spec, definition)
 
 
@@ -348,20 +345,20 @@ def _task_name(task: Any, of: str) -> str | None:
             task.spec.signature.bind(run_id="", error="")
         except TypeError as error:
             raise ConfigurationError(
-                f"task {of}: on_dead={task.spec.name} is called with (run_id: str, error: str), and it takes "
-                f"{task.spec.signature}: {error}"
+                f"task {of}: on_dead={task.spec.name} is called with (run_id: str, error: str), but it "
+                f"takes {task.spec.signature}: {error}"
             ) from None
         return task.spec.name
-    raise ConfigurationError(f"task {of}: on_dead= names a durable task, not {type(task).__qualname__}")
+    raise ConfigurationError(f"task {of}: on_dead= must name a durable task, not {type(task).__qualname__}")
 
 
 def _unbound(task: Any) -> Any:
-    """From Python 3.13 on a class method's task comes as an ordinary method of its class."""
+    """Unwrap a class method task, which Python 3.13 and later return as an ordinary bound method."""
     return task.__func__ if type(task) is MethodType else task
 
 
 def spec_of(task: Any) -> TaskSpec:
-    """The declaration behind a task. Raises ConfigurationError for anything else."""
+    """Return the task's declaration. Raise ConfigurationError if the argument is not a task."""
     found = _unbound(task)
     if isinstance(found, _Options):
         refuse_subclass(task)
@@ -370,6 +367,5 @@ def spec_of(task: Any) -> TaskSpec:
 
 
 def options_of(task: Any) -> CallOptions:
-    """The call options that a task carries."""
     task = _unbound(task)
     return task.options if isinstance(task, _Options) else CallOptions()

@@ -1,4 +1,4 @@
-"""A task's arguments between a call and a record: bound by name, encoded, and called with again."""
+"""Binds and encodes a task's arguments for storage, and decodes them for execution."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _KINDS = inspect.Parameter
 
 
 def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Parameter name to given value, without defaults; a wrong call raises TypeError, as Python's own."""
+    """Map parameter names to the given arguments, without defaults. Raise TypeError if they don't match."""
     try:
         return dict(task.signature.bind(*args, **kwargs).arguments)
     except TypeError as error:
@@ -32,7 +32,7 @@ def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> d
 
 
 def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec) -> bytes:
-    """The arguments as stored. Raises EncodingError naming task, parameter, type and remedy."""
+    """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
     try:
         return encode_as(codec, dict(arguments), "arguments")
     except EncodingError:
@@ -46,26 +46,25 @@ def _check(task: TaskSpec, name: str, value: Any, codec: Codec) -> None:
         encode_as(codec, value, name)
     except EncodingError as error:
         raise EncodingError(
-            f"argument {name!r} of task {task.name} can't be stored: {error}. Pass what identifies it (an "
-            "id, a URL) and build the object inside the task",
+            f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier (an id, a "
+            "URL) and build the object inside the task",
             path=f"{name}{getattr(error, 'path', '')}",
             type_name=type(value).__qualname__,
         ) from error
 
 
 def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
-    """One fingerprint a given parameter, to tell whether an idempotency key is used for the same call."""
+    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
     return fingerprints(arguments, frozenset(), owner=task.name)
 
 
 def differing_parameters(
     task: TaskSpec, stored: Mapping[str, str], given: Mapping[str, str], run_id: str, seals: Seals
 ) -> list[str]:
-    """The parameters that differ between a run's stored call and a new one.
+    """Return the parameters that differ between a run's stored call and a new call.
 
-    An absent one counts as its default.
-
-    Raises OtherSecretError if that can't be told.
+    An omitted argument counts as its default. Raises OtherSecretError if the stored fingerprints were made
+    with a secret that this log does not have.
     """
     defaults: dict[str, Any] = {}
     for name, parameter in task.signature.parameters.items():
@@ -80,10 +79,10 @@ def differing_parameters(
 
 
 def call_arguments(task: TaskSpec, data: bytes, codec: Codec) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """What to call the task with.
+    """Decode the stored arguments into the ``(args, kwargs)`` for calling the task.
 
-    Raises DecodingError for arguments that can't be rebuilt, TypeError naming the parameter for
-    arguments that no longer fit the signature.
+    Raises DecodingError if the arguments can't be rebuilt. Raises TypeError, naming the parameter, if they no
+    longer match the task's signature.
     """
     values = codec.decode(data, task.accepts.value)
     if not isinstance(values, dict):

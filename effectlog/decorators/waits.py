@@ -1,6 +1,6 @@
-"""``sleep``, ``sleep_until`` and ``fact``: waits and values that are recorded, and alike in every attempt.
+"""Implements ``sleep``, ``sleep_until`` and ``fact``, which every attempt replays identically.
 
-Outside of any attempt they are what they look like.
+Outside an attempt, the sleeps are ordinary sleeps and ``fact`` just calls its function.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ TEN_YEARS = timedelta(days=3653)
 
 
 def sleep(key: str, duration: Duration) -> Coroutine[Any, Any, None]:
-    """Wait this long (seconds, or a timedelta) without holding anything.
+    """Sleep durably for ``duration`` (seconds or a timedelta) without occupying a worker.
 
-    Its end is recorded when the body first comes to it, so no crash, no deploy and no other duration in newer
-    code changes it. Above one second the attempt ends meanwhile: the run has no owner and no place in a
-    worker. The body is executed anew once the time has come, with its effects replayed. ``finally`` blocks
-    and context managers run when the attempt ends.
+    The wake-up time is recorded when the task first reaches this call, so crashes, deploys and later edits to
+    the duration don't change it. A sleep of more than one second ends the attempt and frees its worker slot.
+    ``finally`` blocks and context managers run when the attempt ends. At the wake-up time, the task runs
+    again from the start and its effects are replayed.
 
-    ``key`` names this sleep within its run. Raises ConfigurationError for a key that is empty or was used
-    before in the attempt, for a negative time, for more than ten years, inside an effect, and for more than a
-    minute in a task or thread beside the body.
+    ``key`` names this sleep within its run. Raises ConfigurationError if the key is empty or already used in
+    the attempt, if the duration is negative or over ten years, or if called inside an effect. A sleep of more
+    than a minute is also refused in an asyncio task or thread that the task body started.
     """
     what, length = _described("sleep", key, duration)
     here = attempt_to_wait_in(what)
@@ -52,7 +52,7 @@ def sleep(key: str, duration: Duration) -> Coroutine[Any, Any, None]:
 
 
 def sleep_until(key: str, when: datetime) -> Coroutine[Any, Any, None]:
-    """As ``sleep``, until a moment, which needs a time zone; one that has passed is no wait."""
+    """Sleep durably, like ``sleep``, until a timezone-aware datetime. Return at once if it has passed."""
     what, moment = _described_until(key, when)
     length = max(0.0, moment - time.time())
     here = attempt_to_wait_in(what)
@@ -65,7 +65,7 @@ def sleep_until(key: str, when: datetime) -> Coroutine[Any, Any, None]:
 
 
 def sleep_blocking(key: str, duration: Duration) -> None:
-    """``effectlog.blocking.sleep``: as ``sleep``, for sync tasks."""
+    """Blocking version of ``sleep`` for sync tasks, exported as ``effectlog.blocking.sleep``."""
     what, length = _described("blocking.sleep", key, duration)
     _refuse_loop(what, "sleep")
     here = attempt_to_wait_in(what)
@@ -76,7 +76,7 @@ def sleep_blocking(key: str, duration: Duration) -> None:
 
 
 def sleep_until_blocking(key: str, when: datetime) -> None:
-    """``effectlog.blocking.sleep_until``: as ``sleep_until``, for sync tasks."""
+    """Blocking version of ``sleep_until`` for sync tasks, exported as ``effectlog.blocking.sleep_until``."""
     what, moment = _described_until(key, when, "blocking.sleep_until")
     _refuse_loop(what, "sleep_until")
     length = max(0.0, moment - time.time())
@@ -88,14 +88,14 @@ def sleep_until_blocking(key: str, when: datetime) -> None:
 
 
 def fact(key: str, function: Callable[[], T]) -> T:
-    """Return what ``function`` returned when this fact was first asked for: the same in every attempt.
+    """Record the first result of ``function`` under ``key``, and return that value in every attempt.
 
-    For what must not change between attempts and touches nothing outside: the time, a random value, a new id,
-    a flag. Anything else is an effect. Works alike in sync and async tasks, and is called without ``await``.
-    It is recorded before whatever the attempt records later.
+    Use a fact for a value that must not change between attempts, such as the time, a random value, a new id
+    or a flag. Use an effect for anything that touches an external system. Call ``fact`` without ``await``, in
+    both sync and async tasks. The value is recorded before any later record of the attempt.
 
-    Raises ConfigurationError for a key that is empty or was used before in the attempt, inside an effect, and
-    for a function that returns an awaitable; EncodingError for a value that can't be stored.
+    Raises ConfigurationError if the key is empty or already used in the attempt, if called inside an effect,
+    or if ``function`` returns an awaitable. Raises EncodingError if the value can't be stored.
     """
     what = checked_key("fact", key)
     here = attempt_to_wait_in(what)
@@ -106,12 +106,12 @@ def fact(key: str, function: Callable[[], T]) -> T:
 
 
 def checked_key(name: str, key: Any) -> str:
-    """What to call a wait in messages. Raises ConfigurationError for a key that can't name it."""
+    """Return the label of a wait or fact for messages. Raise ConfigurationError if the key is invalid."""
     what = f"{name}({key!r})"
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
         raise ConfigurationError(
-            f"{what[:80]}: its key is no text of 1 to {MAX_KEY_LENGTH} characters; name what tells it apart "
-            "from the other waits and facts of its run"
+            f"{what[:80]}: its key must be a string of 1 to {MAX_KEY_LENGTH} characters that is unique "
+            "among the waits and facts of its run"
         )
     return what
 
@@ -130,9 +130,11 @@ def _described_until(key: str, when: datetime, name: str = "sleep_until") -> tup
 
 
 def moment_to_wait_for(what: str, when: datetime) -> float:
-    """The moment as stored. Raises ConfigurationError for one that can't be waited for."""
+    """Return ``when`` as a timestamp. Raise ConfigurationError if it is naive or over ten years away."""
     if not isinstance(when, datetime) or when.tzinfo is None:
-        raise ConfigurationError(f"{what}: {when!r} is no datetime with a time zone, as datetime.now(UTC) is")
+        raise ConfigurationError(
+            f"{what}: {when!r} is not a datetime with a time zone, like datetime.now(UTC)"
+        )
     if when - datetime.now(UTC) > TEN_YEARS:
         raise ConfigurationError(f"{what}: {when} is more than ten years away")
     return when.timestamp()
@@ -147,7 +149,7 @@ def _refuse_loop(what: str, twin: str) -> None:
 
 
 def attempt_to_wait_in(what: str) -> RunningAttempt | None:
-    """The attempt to wait in; None outside of any. Raises ConfigurationError inside an effect."""
+    """Return the current attempt, or None outside an attempt. Raise ConfigurationError inside an effect."""
     here = place.get()
     if isinstance(here, Request):
         raise ConfigurationError(
@@ -155,8 +157,8 @@ def attempt_to_wait_in(what: str) -> RunningAttempt | None:
         )
     if here is None and context.running_attempts:
         warnings.warn(
-            f"{what} was called outside any attempt while this process executes one: nothing is recorded. In "
-            "a thread pool of your own, submit current_attempt().bind(function)",
+            f"{what} was called outside any attempt while this process is executing a task: nothing is "
+            "recorded. In a thread pool of your own, submit current_attempt().bind(function)",
             EffectLogWarning,
             stacklevel=users_level(),
         )

@@ -1,7 +1,7 @@
-"""``effectlog demo``: kills a real worker at the worst moment, three times, and counts what arrived.
+"""The demo, which kills a real worker in three scenarios and counts the resulting charges.
 
-A destination and two workers run as processes of their own. It is a program on the public face and
-the command line; the core knows nothing of it. The one invariant: it leaves neither process nor file.
+A destination and two workers run as separate processes. The demo uses only the public API and the command
+line, and the core does not depend on it. The demo never leaves a process or file behind.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ if TYPE_CHECKING:
 
 
 def run_demo(*, quiet: bool = False) -> list[Outcome]:
-    """Play all three parts and return what came of each; unless it is to be quiet, print them."""
-    import asyncio  # noqa: PLC0415 - the demo's processes import this package too, and need none of this
+    """Run all three scenarios and return their outcomes. Also print the outcomes, unless ``quiet`` is set."""
+    import asyncio  # noqa: PLC0415 - the demo's child processes import this package but don't need this
 
     from effectlog.demo.runner import play_all  # noqa: PLC0415
 

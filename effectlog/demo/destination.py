@@ -1,8 +1,8 @@
-"""The destination of the demo: takes charges over HTTP and writes them to a SQLite file of its own.
+"""The demo's destination, which accepts charges over HTTP and stores them in its own SQLite file.
 
-``POST /charges`` charges; a key in ``Idempotency-Key`` is unique, so that a repeat gets the first answer.
-``POST /slow/charges`` does the same, but the first answer of an order is held back until the caller has
-hung up: that is how a worker dies after the acceptance and before it hears of it.
+``POST /charges`` creates a charge. A request that repeats an ``Idempotency-Key`` gets the original response.
+``POST /slow/charges`` also charges, but delays an order's first response until the client disconnects. The
+delay lets the demo kill a worker after the charge is accepted but before the response arrives.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from effectlog.demo.events import tell
 
 _PATIENCE = 10.0
-"""Seconds for which an answer is held back at most."""
+"""Maximum number of seconds to delay a response."""
 
 _SCHEMA = """
 CREATE TABLE requests (id INTEGER PRIMARY KEY, charged TEXT NOT NULL, key TEXT);
@@ -27,7 +27,7 @@ CREATE TABLE effects (id INTEGER PRIMARY KEY, charged TEXT NOT NULL, key TEXT UN
 
 
 class Book:
-    """What arrived and what took effect, apart; key and effect are one transaction."""
+    """Records requests and accepted charges separately. A charge and its key are stored atomically."""
 
     def __init__(self, path: str) -> None:
         self._mutex = threading.Lock()
@@ -35,7 +35,7 @@ class Book:
         self._db.executescript(_SCHEMA)
 
     def charge(self, order: str, cents: int, key: str | None) -> tuple[int, bool, dict[str, int]]:
-        """The effect's number, whether this request made it, and the order's counts with it."""
+        """Record a request. Return the charge's number, whether the charge is new, and the order's counts."""
         with self._mutex:
             self._db.execute("INSERT INTO requests (charged, key) VALUES (?, ?)", (order, key))
             made = self._db.execute(
@@ -47,7 +47,7 @@ class Book:
             return int(found[0]), made is not None, self._counts(order)
 
     def counts(self, order: str) -> dict[str, int]:
-        """Requests and accepted effects of an order."""
+        """Return the numbers of requests and accepted effects for an order."""
         with self._mutex:
             return self._counts(order)
 
@@ -56,7 +56,7 @@ class Book:
 
     def _count(self, table: str, order: str) -> int:
         (count,) = self._db.execute(
-            f"SELECT count(*) FROM {table} WHERE charged = ?",  # noqa: S608 - our own two names
+            f"SELECT count(*) FROM {table} WHERE charged = ?",  # noqa: S608 - the table name is a constant
             (order,),
         ).fetchone()
         return int(count)
@@ -77,7 +77,7 @@ class _Handler(BaseHTTPRequestHandler):
         self._answer(self.book.counts(self.path.rpartition("/")[2]))
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
-        """Say nothing: the demo tells the story."""
+        """Suppress the access log, because the demo prints its own timeline."""
 
     def _wait_until_hung_up(self) -> None:
         self.connection.settimeout(_PATIENCE)
@@ -86,7 +86,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _answer(self, body: dict[str, Any]) -> None:
         data = json.dumps(body).encode()
-        with suppress(OSError):  # Nobody is there any more: the point of the demo.
+        with suppress(OSError):  # The demo may have killed the client on purpose.
             self.send_response(200)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(data)))
@@ -95,7 +95,7 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def main(path: str) -> None:
-    """Serve until the demo is over."""
+    """Serve requests until the demo exits."""
     from effectlog.demo import exit_with_parent  # noqa: F401, PLC0415 - importing it is using it
 
     handler = type("Handler", (_Handler,), {"book": Book(path)})

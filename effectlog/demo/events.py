@@ -1,4 +1,4 @@
-"""How the demo's processes tell it what happens: one JSON line an event on standard output. Leaf module."""
+"""Reports events from the demo's child processes as JSON lines on standard output."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import time
 
 
 def tell(event: str, **facts: object) -> None:
-    """Say what happens now, by the clock that all processes of the machine share."""
+    """Report an event, timestamped with the monotonic clock that all processes on the machine share."""
     line = json.dumps({"event": event, "at": time.monotonic(), **facts})
-    # One write, so that lines of several threads don't mix.
+    # Use a single write, so that lines from different threads don't interleave.
     sys.stdout.write(f"{line}\n")
     sys.stdout.flush()

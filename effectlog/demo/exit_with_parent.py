@@ -1,6 +1,6 @@
-"""Ends a process of the demo when the demo itself is gone, however it went.
+"""Ends a child process when the demo exits for any reason.
 
-Import it to be on the leash: standard input is a pipe from the demo, and its end is the demo's end.
+On import, a thread starts reading standard input, a pipe from the demo. The process exits at end of file.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import threading
 
 
 def _wait_for_the_end() -> None:
-    # The file descriptor itself: a thread inside the buffered reader would disturb the interpreter's exit.
+    # Read the raw descriptor: a thread blocked in the buffered reader would disrupt interpreter shutdown.
     while os.read(descriptor, 1):
         pass
     os._exit(1)

@@ -1,4 +1,4 @@
-"""The demo's processes: started, listened to, killed, and always gone at the end."""
+"""Starts the demo's child processes, collects their events, and always kills them at the end."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
 
 PATIENCE = 15.0
-"""Seconds that anything in the demo may take before it counts as failed."""
+"""Timeout for each step of the demo, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that a process told; ``at`` is on the clock that all of them share."""
+    """An event reported by a child process. ``at`` uses the monotonic clock that all processes share."""
 
     name: str
     at: float
@@ -31,27 +31,25 @@ class Event:
 
 @dataclass(slots=True, eq=False)
 class Child:
-    """One process of the demo."""
-
     process: asyncio.subprocess.Process
     killed_at: float | None = None
     last_words: str = ""
 
     def kill(self) -> None:
-        """SIGKILL: it gets no chance to record anything."""
+        """Send SIGKILL, so that the process has no chance to record anything."""
         self.process.kill()
         self.killed_at = time.monotonic()
 
 
 @dataclass(slots=True, eq=False)
 class Processes:
-    """All that the processes have reported so far, and a way to wait for more."""
+    """Starts child processes and collects the events that they report."""
 
     events: list[Event] = field(default_factory=list)
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
     async def told(self, what: str, wanted: Callable[[Event], bool]) -> Event:
-        """Wait for an event; raises EffectLogError where it does not come."""
+        """Wait for a matching event, or raise EffectLogError on timeout."""
         try:
             async with asyncio.timeout(PATIENCE), self._news:
                 while True:
@@ -59,11 +57,11 @@ class Processes:
                         return found
                     await self._news.wait()
         except TimeoutError:
-            raise EffectLogError(f"the demo waited {PATIENCE:.0f} s for '{what}' in vain") from None
+            raise EffectLogError(f"the demo timed out after {PATIENCE:.0f} s waiting until {what}") from None
 
     @contextlib.asynccontextmanager
     async def child(self, *arguments: str) -> AsyncIterator[Child]:
-        """Run ``python -m …`` as long as the block lasts."""
+        """Run ``python -m …`` for the duration of the ``async with`` block."""
         process = await asyncio.create_subprocess_exec(
             sys.executable,
             "-m",
@@ -71,11 +69,14 @@ class Processes:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
-            # Ctrl-C is for the demo alone, which then ends its processes itself.
+            # Only the demo receives Ctrl-C, and it then kills its child processes.
             start_new_session=True,
         )
         child = Child(process)
-        listeners = [asyncio.create_task(self._hear(child)), asyncio.create_task(self._overhear(child))]
+        listeners = [
+            asyncio.create_task(self._read_stdout(child)),
+            asyncio.create_task(self._read_stderr(child)),
+        ]
         try:
             yield child
         finally:
@@ -85,14 +86,14 @@ class Processes:
             for listener in listeners:
                 listener.cancel()
 
-    async def _hear(self, child: Child) -> None:
+    async def _read_stdout(self, child: Child) -> None:
         assert child.process.stdout is not None  # noqa: S101 - it was started with a pipe
         async for line in child.process.stdout:
             facts = json.loads(line)
             await self._add(Event(facts.pop("event"), facts.pop("at"), child, facts))
 
-    async def _overhear(self, child: Child) -> None:
-        """A worker says on standard error that it serves; anything else there is for the case of trouble."""
+    async def _read_stderr(self, child: Child) -> None:
+        """Watch standard error for the worker's ready message, and keep the last line for troubleshooting."""
         assert child.process.stderr is not None  # noqa: S101 - as above
         async for line in child.process.stderr:
             child.last_words = line.decode(errors="replace").strip()

@@ -1,4 +1,4 @@
-"""What the demo prints. Narrow enough for a README."""
+"""Prints the demo's output, in lines short enough for a README."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 
 
 def opening(url: str) -> None:
-    """What there is: said before anything is killed."""
-    click.secho("A worker charges a card and dies before it can record that.", bold=True)
+    """Print the introduction, before any worker is killed."""
+    click.secho("A worker charges a card and dies before it can record the charge.", bold=True)
     click.echo(f"Destination: {url}, with its own file. Workers A and B: one store, lease 30 s.")
 
 
 def played(number: int, outcome: Outcome) -> None:
-    """One part: its timeline and its counts."""
+    """Print one scenario's timeline and counts."""
     click.echo()
     click.secho(f"{number}. {outcome.part.title}", bold=True)
     for moment in outcome.moments:
@@ -47,13 +47,13 @@ def _broken(outcome: Outcome) -> str:
     promised = outcome.part.promised
     return click.style(
         f"NOT AS PROMISED: {promised.attempts} attempts, {promised.requests} requests and "
-        f"{promised.effects} accepted effects were",
+        f"{promised.effects} accepted effects were expected",
         fg="red",
     )
 
 
 def verdict(outcomes: Sequence[Outcome], seconds: float) -> None:
-    """One line over everything."""
+    """Print a one-line summary of all scenarios."""
     kept = sum(outcome.as_promised for outcome in outcomes)
     slowest = max(outcome.took_over_in for outcome in outcomes) * 1000
     click.echo()

@@ -1,4 +1,4 @@
-"""Plays the parts: enqueues a charge, kills its worker at the right moment, lets the other one finish."""
+"""Runs each demo scenario: enqueues a charge, kills its worker, and lets another worker finish."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _CENTS = 1999
 
 @dataclass(slots=True)
 class Scenarios:
-    """One store, one destination, and two workers at the beginning of every part."""
+    """The setup that every scenario starts with: one store, one destination and two workers."""
 
     stage: Processes
     log: EffectLog
@@ -39,7 +39,7 @@ class Scenarios:
     workers: list[Child] = field(default_factory=list)
 
     async def fill(self) -> None:
-        """Start workers until there are two; the survivor of the part before goes on."""
+        """Start workers until there are two, reusing the survivor of the previous scenario."""
         command = (
             "effectlog",
             "worker",
@@ -57,17 +57,16 @@ class Scenarios:
         return await self.running.enter_async_context(self.stage.child(*command))
 
     def kill(self, child: Child) -> None:
-        """SIGKILL to one of the workers."""
         child.kill()
         self.workers.remove(child)
 
 
 async def play_all(*, quiet: bool) -> list[Outcome]:
-    """Play every part, all of it in a folder that is removed, and print it unless it is to be quiet."""
+    """Run every scenario in a temporary directory, and print the outcomes unless ``quiet`` is set."""
     began = time.monotonic()
     _end_on_sigterm()
     outcomes: list[Outcome] = []
-    async with _theatre() as theatre:
+    async with _set_up() as theatre:
         if not quiet:
             report.opening(theatre.url)
         for number, part in enumerate(PARTS, 1):
@@ -80,11 +79,11 @@ async def play_all(*, quiet: bool) -> list[Outcome]:
 
 
 @contextlib.asynccontextmanager
-async def _theatre() -> AsyncIterator[Scenarios]:
+async def _set_up() -> AsyncIterator[Scenarios]:
     stage = Processes()
     with tempfile.TemporaryDirectory(prefix="effectlog-demo-") as folder:
         store = str(Path(folder) / "store.db")
-        # What is entered last is left first: no process has a file open that is being removed.
+        # The stack exits first, so no process has a file open when the directory is removed.
         async with contextlib.AsyncExitStack() as running:
             log = await running.enter_async_context(EffectLog(store))
             destination = ("effectlog.demo.destination", str(Path(folder) / "destination.db"))
@@ -94,13 +93,13 @@ async def _theatre() -> AsyncIterator[Scenarios]:
 
 
 def _end_on_sigterm() -> None:
-    """SIGTERM ends the demo as Ctrl-C does: with everything that it started."""
+    """Make SIGTERM stop the demo and all its child processes, as Ctrl-C does."""
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     if task is None:
         return
     try:
         loop.add_signal_handler(signal.SIGTERM, task.cancel)
-    except NotImplementedError:  # Windows' loop has no such thing.
+    except NotImplementedError:  # The Windows event loop does not support signal handlers.
         signal.signal(signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(task.cancel))
 
 
@@ -115,7 +114,7 @@ async def _play(part: Part, theatre: Scenarios) -> Outcome:
     theatre.kill(sent.child)
     await run.result(timeout=PATIENCE)
     record = await run.record()
-    seen = await asyncio.to_thread(_ask, f"{url}/counts/{part.order}")
+    seen = await asyncio.to_thread(_get_json, f"{url}/counts/{part.order}")
     counts = Counts(len(record.attempts), seen["requests"], seen["effects"])
     told = [event for event in stage.events if event.facts.get("order") == part.order]
     return Outcome(part, counts, timeline(told, sent, record))
@@ -130,12 +129,12 @@ def _about(part: Part, name: str) -> Callable[[Event], bool]:
 
 
 async def _completed(run: Run[Any]) -> None:
-    """Return when the journal has the effect's result: from then on no crash can lose it."""
+    """Wait until the effect's result is in the journal, where a crash can no longer lose it."""
     async with asyncio.timeout(PATIENCE):
-        while not any(effect.finished_at for effect in (await run.record()).effects):  # noqa: ASYNC110 - nobody tells
+        while not any(effect.finished_at for effect in (await run.record()).effects):  # noqa: ASYNC110 - poll
             await asyncio.sleep(0.001)
 
 
-def _ask(url: str) -> Any:
+def _get_json(url: str) -> Any:
     with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - our own http URL
         return json.load(answer)

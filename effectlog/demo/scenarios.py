@@ -1,4 +1,4 @@
-"""The three parts of the demo and what each promises. Leaf of the demo: data only."""
+"""The demo's three scenarios and their expected counts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """Attempts by effectlog's records; requests and accepted effects by the destination's own file."""
+    """The attempts that effectlog recorded, and the requests and effects that the destination recorded."""
 
     attempts: int
     requests: int
@@ -22,14 +22,14 @@ class Counts:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """One story: which task, where its worker dies, and what must come out."""
+    """A demo scenario: the task, the point at which its worker is killed, and the expected counts."""
 
     order: str
     title: str
     task: Task[..., str, Any]
     path: str
     killed_after: str
-    """``accepted``: inside the call, before the answer. ``completed``: once the journal has the result."""
+    """``accepted`` kills before the response arrives. ``completed`` kills once the result is journaled."""
     promised: Counts
     moral: str
 
@@ -42,7 +42,7 @@ PARTS = (
         "/slow",
         "accepted",
         Counts(attempts=2, requests=2, effects=2),
-        "charged twice: nobody can tell the resend from a second order",
+        "charged twice: to the destination, the resend looks like a second order",
     ),
     Part(
         "order-2",

@@ -1,4 +1,4 @@
-"""What the demo's workers execute: one charge, sent with and without a key."""
+"""The demo's tasks, which send one charge with or without an idempotency key."""
 
 from __future__ import annotations
 
@@ -12,31 +12,29 @@ from effectlog.demo.events import tell
 
 @effect(key="charge:{order}")
 def charge(destination: str, order: str, cents: int) -> str:
-    """Charge without a key: the destination can't tell a repeat from a second order."""
+    """Charge without an idempotency key, so the destination treats a resend as a second order."""
     return _post(destination, order, cents, key=None)
 
 
 @effect(key="charge:{order}")
 def charge_with_key(destination: str, order: str, cents: int) -> str:
-    """Charge under the operation id, which is the same in every attempt and on every worker."""
+    """Charge with the operation id as idempotency key. The id is the same for every attempt and worker."""
     return _post(destination, order, cents, key=operation_id())
 
 
 @durable_task
 def sell(destination: str, order: str, cents: int) -> str:
-    """One charge without a key."""
     return charge(destination, order, cents)
 
 
 @durable_task
 def sell_with_key(destination: str, order: str, cents: int) -> str:
-    """One charge under its operation id."""
     return charge_with_key(destination, order, cents)
 
 
 @durable_task
 def sell_and_pack(destination: str, order: str, cents: int) -> str:
-    """One charge, and then work that the first worker doesn't live to finish."""
+    """Charge once. The first attempt then blocks until its worker is killed."""
     receipt = charge_with_key(destination, order, cents)
     if current_attempt().number == 1:
         threading.Event().wait()

@@ -1,4 +1,4 @@
-"""What was seen of one part, put in order on the clock that all processes share. Pure."""
+"""Orders a demo scenario's events by the clock that all processes share."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Moment:
-    """Something that happened, with the seconds since the first request was sent."""
+    """A timeline entry. ``at`` is the number of seconds since the first request was sent."""
 
     at: float
     who: str
@@ -26,7 +26,7 @@ class Moment:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of one part."""
+    """The observed counts and timeline of one scenario."""
 
     part: Part
     counts: Counts
@@ -34,7 +34,7 @@ class Outcome:
 
     @property
     def as_promised(self) -> bool:
-        """Every count is what the part promised."""
+        """Whether the observed counts equal the scenario's expected counts."""
         return self.counts == self.part.promised
 
     @property
@@ -49,7 +49,7 @@ TAKEOVER = "takes over: attempt 2"
 
 
 def timeline(told: list[Event], first: Event, record: RunRecord) -> tuple[Moment, ...]:
-    """Everything from the first request on; worker A is the one that sent it."""
+    """Return the events in order, starting at the first request. The worker that sent it is labelled A."""
     return tuple(sorted(_moments(told, first, record)))
 
 
@@ -73,5 +73,5 @@ def _words(event: Event, first: Event) -> tuple[str, str]:
 
 
 def _shared(wall: datetime) -> float:
-    """A store's wall-clock time on the clock that the processes tell their events by."""
+    """Convert a wall-clock time from the store to the monotonic clock that events use."""
     return wall.timestamp() - (time.time() - time.monotonic())

@@ -1,7 +1,7 @@
-"""Built-in destination contracts: what well-known services promise about repeated requests.
+"""Built-in contracts that describe how well-known services handle repeated requests.
 
-Each is a frozen ``Destination`` with source and day checked; ``STRIPE.replace(account="live/eu")`` changes
-one value. ``by_name("stripe/v1")`` finds one by name, ``ALL`` has them all.
+Each contract is a frozen ``Destination`` with its source and the date it was checked. ``ALL`` lists them,
+``by_name("stripe/v1")`` finds one, and ``STRIPE.replace(account="live/eu")`` returns a modified copy.
 """
 
 from effectlog.contract import FOREVER, Destination, Verdict

@@ -1,4 +1,4 @@
-"""Finds a built-in contract by its name. Invariant: names are unique."""
+"""Finds a built-in contract by its unique name."""
 
 from __future__ import annotations
 
@@ -20,16 +20,14 @@ _BY_NAME: Final = {contract.name: contract for contract in ALL}
 
 
 def by_name(name: str) -> Destination:
-    """The built-in contract of this name, as in ``by_name("stripe/v1")``.
+    """Return the built-in contract with this name, as in ``by_name("stripe/v1")``.
 
-    Raises:
-        ConfigurationError: no contract has this name; the message lists all names.
-
+    Raises ConfigurationError, listing all valid names, if no contract has this name.
     """
     if name not in _BY_NAME:
         raise ConfigurationError(
-            f"There is no built-in destination {name!r}. Built in are: {', '.join(sorted(_BY_NAME))}. "
-            "For any other system make your own with Destination(name, …).",
+            f"There is no built-in destination {name!r}. Choose from: {', '.join(sorted(_BY_NAME))}. For "
+            "any other system, define a contract with Destination(name, …).",
             destination=name,
         )
     return _BY_NAME[name]

@@ -1,10 +1,10 @@
 """Contracts of mail, chat, text-message and queue services, as documented in November 2026.
 
-Data only; the remarks of ``payments`` hold here too. Many of these ignore keys: a second request is a
-second message. Their contracts say ``on_repeat="ignores"``, so an effect must say by itself what is to
-happen in doubt: hold for a person, look up, or accept a duplicate.
+Providers change their behaviour, so verify any value that you depend on. Many of these services ignore
+idempotency keys, so a second request sends a second message. Their contracts set ``on_repeat="ignores"``, and
+the effect must then declare its own in-doubt policy: hold, look up, or accept a duplicate.
 
-Invariant: a service that merely stores your marker is not one that deduplicates by it.
+A service that only stores your identifier is never treated as deduplicating by that identifier.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ RESEND: Final = Destination(
     max_key_length=256,
     retention=timedelta(hours=24),
     on_repeat="replays",
-    look_up="the list of sent mails; not by key",
+    look_up="list the sent emails; there is no search by key",
     classify=by_code(
         (Verdict.IN_FLIGHT, 409, "concurrent_idempotent_requests"),
         (Verdict.KEY_MISUSED, 409, "invalid_idempotent_request"),
@@ -46,12 +46,12 @@ SQS_FIFO: Final = Destination(
     source="https://docs.aws.amazon.com/AWSSimpleQueueService/latest/SQSDeveloperGuide/FIFO-queues-exactly-once-processing.html",
     checked_on=_READ,
 )
-"""Amazon SQS FIFO queues. The body is not compared: a changed one is dropped in silence."""
+"""Amazon SQS FIFO queues. A message with a repeated id is silently dropped, even if its body differs."""
 
 SNS_FIFO: Final = SQS_FIFO.replace(
     name="aws/sns-fifo", source="https://docs.aws.amazon.com/sns/latest/dg/fifo-message-dedup.html"
 )
-"""Amazon SNS FIFO topics; as ``SQS_FIFO``."""
+"""Amazon SNS FIFO topics, which deduplicate in the same way as ``SQS_FIFO``."""
 
 POSTMARK: Final = Destination(
     "postmark",
@@ -61,13 +61,13 @@ POSTMARK: Final = Destination(
     source="https://postmarkapp.com/developer",
     checked_on=_READ,
 )
-"""Postmark: no keys, but the message search takes your own metadata. How far it lags is not documented."""
+"""Postmark has no idempotency keys, but can search messages by metadata. The search lag is undocumented."""
 
 SENDGRID: Final = Destination(
     "sendgrid/v3",
     on_repeat="ignores",
     settle=timedelta(minutes=10),
-    look_up="Email Activity (a paid addition) or the event webhook, by custom argument",
+    look_up="Email Activity (a paid add-on) or the event webhook, by custom argument",
     source="https://github.com/twilio/sendgrid-oai",
     checked_on=_READ,
 )
@@ -77,13 +77,13 @@ MAILGUN: Final = Destination(
     "mailgun",
     on_repeat="ignores",
     settle=timedelta(minutes=10),
-    look_up="logs by message id, recipient, subject, tag or time, for 1 to 30 days by plan",
+    look_up="logs by message id, recipient, subject, tag or time, for 1 to 30 days depending on the plan",
     source="https://documentation.mailgun.com",
     checked_on=_READ,
 )
-"""Mailgun. A mail may go out although the answer was a 5xx."""
+"""Mailgun. An email may be sent even if the response was a 5xx."""
 
-# The errors that the service model (in botocore) gives SendEmail: each says that the message was not taken.
+# The SendEmail errors in botocore's service model. Each one means that SES did not accept the message.
 _SES_REFUSALS: Final = (
     "TooManyRequestsException",
     "LimitExceededException",
@@ -102,20 +102,20 @@ SES: Final = Destination(
     source="https://docs.aws.amazon.com/ses/latest/dg/header-fields.html",
     checked_on=_READ,
 )
-"""Amazon SES v2: no key, and no search by a marker of yours.
+"""Amazon SES v2, which has no idempotency key and no search by a custom identifier.
 
-botocore resends a request by itself after a lost answer, which at SES is a second mail: give the client
-``Config(retries={"total_max_attempts": 1})``.
+botocore retries automatically after a lost response, which sends a second email. To prevent that, create the
+client with ``Config(retries={"total_max_attempts": 1})``.
 """
 
 TWILIO: Final = Destination(
     "twilio/messages",
     on_repeat="ignores",
-    look_up="list by recipient, sender and date: a guess, no proof",
+    look_up="list by recipient, sender and date; a match is not proof",
     source="https://github.com/twilio/twilio-oai",
     checked_on=_READ,
 )
-"""Twilio Messages: no key on creation."""
+"""Twilio Messages, which accepts no idempotency key when creating a message."""
 
 SLACK: Final = Destination(
     "slack/chat.postMessage",
@@ -124,7 +124,7 @@ SLACK: Final = Destination(
     source="https://docs.slack.dev",
     checked_on=_READ,
 )
-"""Slack's ``chat.postMessage``: no documented key. ``chat.update`` of a known message is safe to repeat."""
+"""Slack's ``chat.postMessage`` documents no idempotency key. ``chat.update`` is safe to repeat."""
 
 SMTP: Final = Destination(
     "smtp",
@@ -132,8 +132,8 @@ SMTP: Final = Destination(
     source="https://www.rfc-editor.org/rfc/rfc1047",
     checked_on=_READ,
 )
-"""Plain SMTP: after the final dot an answer that is lost leaves the outcome unknown.
+"""Plain SMTP. If the server's response to the final dot is lost, the outcome is unknown.
 
-Keep Message-ID and Date the same on a resend (``effectlog.clients.smtp``): a mailbox *may* fold the
-copies (RFC 7352), and a reader can see that they are one.
+Keep Message-ID and Date the same on a resend (``effectlog.clients.smtp``). The mailbox *may* then merge the
+copies (RFC 7352), and the recipient can recognise them as duplicates.
 """

@@ -1,11 +1,11 @@
-"""Contracts of payment providers, as they were documented in November 2026.
+"""Contracts of payment providers, as documented in November 2026.
 
-Data only. Contracts drift, so every one has its source and the day it was read; check a value that you
-depend on and change it with ``replace`` where your account has another. ``retention=None`` means that the
-provider publishes none: effectlog then resends by itself for one hour only, until you set it.
+Providers change their behaviour, so each contract records its source and the date it was checked. Verify any
+value that you depend on, and override it with ``replace`` if your account differs. ``retention=None`` means
+the provider does not say how long it keeps keys; effectlog then resends automatically for only one hour.
 
-Invariant: nothing here is a guess in the risky direction. Where the documentation is silent, the value
-is unknown and the error has no rule.
+The contracts make no unsafe guesses. Undocumented values are left unknown, and undocumented errors have no
+classification rule.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _UUID: Final = "[0-9a-fA-F]{8}-([0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}"
 
 
 def _about_the_account(error: BaseException) -> bool:
-    """Whether Stripe's 429 is about the rate, and not about one object that another request keeps locked."""
+    """Whether Stripe's 429 reports an account-wide rate limit rather than a lock on a single object."""
     return "lock_timeout" not in read_answer(error).codes
 
 
@@ -33,24 +33,24 @@ STRIPE: Final = Destination(
     key_field="Idempotency-Key",
     max_key_length=255,
     retention=timedelta(hours=24),
-    failure_rule="replayed",  # a stored 500 comes back too: treat it as unknown, Stripe says
+    failure_rule="replayed",  # Stripe also replays a stored 500, and says to treat its outcome as unknown
     on_repeat="replays",
-    look_up="list endpoints at once; Search by metadata lags, so set settle to some minutes for it",
+    look_up="list endpoints are up to date; Search by metadata lags, so it needs settle= of a few minutes",
     classify=by_code(
         (Verdict.IN_FLIGHT, 409, "idempotency_key_in_use"),
         (Verdict.KEY_MISUSED, 400, "idempotency_error"),
-        (Verdict.NOT_APPLIED, 401, None),  # refused before the endpoint began, and so was any try before it
+        (Verdict.NOT_APPLIED, 401, None),  # refused before execution, as were the client's earlier tries
     ),
     concerns_all=_about_the_account,
     source="https://docs.stripe.com/api/idempotent_requests",
     checked_on=_READ,
 )
-"""Stripe's v1 API, ``POST`` only. Keys belong to one account and mode: put those into ``account``."""
+"""Stripe's v1 API, ``POST`` only. Keys are scoped to an account and mode, so name both in ``account``."""
 
 STRIPE_V2: Final = STRIPE.replace(
     name="stripe/v2",
     retention=timedelta(days=30),
-    failure_rule="forgotten",  # failed or partial work is carried on, finished work is not repeated
+    failure_rule="forgotten",  # a resend continues failed or partial work, without repeating finished work
     source="https://docs.stripe.com/api-v2-overview",
 )
 """Stripe's v2 API, ``POST`` and ``DELETE``."""
@@ -66,26 +66,26 @@ ADYEN: Final = Destination(
     source="https://docs.adyen.com/development-resources/api-idempotency",
     checked_on=_READ,
 )
-"""Adyen. Regions do not share keys: put the region into ``account``."""
+"""Adyen. Idempotency keys are not shared between regions, so include the region in ``account``."""
 
 PAYPAL_ORDERS: Final = Destination(
     "paypal/orders-v2",
     key_field="PayPal-Request-Id",
     max_key_length=108,
     retention=timedelta(hours=6),
-    failure_rule="forgotten",  # a 5xx may be sent again
+    failure_rule="forgotten",  # a request may be resent after a 5xx
     on_repeat="returns_current",
-    look_up="by the order's PayPal id only; a resend inside the retention answers as a look-up",
+    look_up="by the order's PayPal id only; a resend within the retention period serves as a look-up",
     source="https://developer.paypal.com/api/rest/reference/idempotency/",
     checked_on=_READ,
 )
-"""PayPal orders v2. PayPal can lengthen the retention to 72 hours on request."""
+"""PayPal orders v2. On request, PayPal can extend the key retention to 72 hours."""
 
 PAYPAL_PAYMENTS: Final = PAYPAL_ORDERS.replace(
     name="paypal/payments-v2",
     max_key_length=None,
     retention=timedelta(days=45),
-    look_up="by the payment's PayPal id only; a resend inside the retention answers as a look-up",
+    look_up="by the payment's PayPal id only; a resend within the retention period serves as a look-up",
     classify=by_code((Verdict.IN_FLIGHT, 409, "PREVIOUS_REQUEST_IN_PROGRESS")),
 )
 """PayPal payments v2: captures, refunds, authorizations."""
@@ -96,7 +96,7 @@ PAYPAL_PAYOUTS: Final = PAYPAL_ORDERS.replace(
     retention=timedelta(days=30),
     look_up="by the batch's PayPal id; sender_batch_id is unique for 30 days as well",
 )
-"""PayPal payouts. Put the operation id into ``sender_batch_id`` too: a repeat is then refused by it."""
+"""PayPal payouts. Also send the operation id as ``sender_batch_id``, so that PayPal refuses a duplicate."""
 
 SQUARE: Final = Destination(
     "square/payments",
@@ -110,9 +110,9 @@ SQUARE: Final = Destination(
     source="https://developer.squareup.com/docs/working-with-apis/idempotency",
     checked_on=_READ,
 )
-"""Square payments. Square publishes no retention; set the one you rely on.
+"""Square payments. Square does not say how long it keeps keys, so set ``retention`` yourself.
 
-Its cancel-by-key call succeeds even when no payment was made, which is a safe way to give up one in doubt.
+Square's cancel-by-key call succeeds even if no payment was made, so it safely abandons a payment in doubt.
 """
 
 BRAINTREE: Final = Destination(
@@ -142,18 +142,18 @@ MOLLIE: Final = Destination(
     source="https://docs.mollie.com/reference/api-idempotency",
     checked_on=_READ,
 )
-"""Mollie. What happens to failures and to simultaneous requests is not documented."""
+"""Mollie. Its documentation does not say how keys apply to failed or simultaneous requests."""
 
 CHECKOUT_COM: Final = Destination(
     "checkout.com/payments",
     key_field="Cko-Idempotency-Key",
     retention=timedelta(hours=24),
-    failure_rule="forgotten",  # only 2xx answers are kept: a declined payment sent again is a new try
-    after_5xx="unknown",  # and so is one that may have been made before the error
+    failure_rule="forgotten",  # only 2xx responses are stored, so resending a declined payment retries it
+    after_5xx="unknown",  # a resend after a 5xx is also executed, though the first request may have paid
     on_repeat="replays",
     in_flight_wait=timedelta(seconds=30),
     look_up="GET /payments?reference=…",
-    # The documentation gives simultaneous requests the status alone and gives 409 no other meaning.
+    # The documentation uses status 409 only for simultaneous requests, and gives no error code.
     classify=by_code((Verdict.IN_FLIGHT, 409, None)),
     source="https://www.checkout.com/docs/payments/manage-payments/retry-a-payment",
     checked_on=_READ,
@@ -175,7 +175,7 @@ GOCARDLESS: Final = Destination(
     source="https://developer.gocardless.com/api-reference",
     checked_on=_READ,
 )
-"""GoCardless, ``POST`` requests that create. A repeat is refused and names the resource that exists."""
+"""GoCardless, ``POST`` requests that create. A repeat fails with an error naming the existing resource."""
 
 RAZORPAY_PAYOUTS: Final = Destination(
     "razorpay/payouts",
@@ -183,13 +183,13 @@ RAZORPAY_PAYOUTS: Final = Destination(
     max_key_length=36,
     key_pattern="[A-Za-z0-9_ -]{4,36}",
     retention=None,
-    failure_rule="new_key",  # after a payout that *failed*, never while one is being processed
+    failure_rule="new_key",  # use a new key only after a payout *failed*, never while it is processing
     on_repeat="replays",
     look_up="payout webhooks",
     source="https://razorpay.com/docs/api/x/payout-idempotency/",
     checked_on=_READ,
 )
-"""RazorpayX payouts. The key is mandatory."""
+"""RazorpayX payouts. The idempotency key is mandatory."""
 
 WISE: Final = Destination(
     "wise/transfers",
@@ -215,9 +215,9 @@ PLAID_TRANSFER: Final = Destination(
     source="https://github.com/plaid/plaid-openapi",
     checked_on=_READ,
 )
-"""Plaid: the authorization carries the key; creating with one authorization twice yields one transfer.
+"""Plaid transfers. The key is sent with the authorization, which can create at most one transfer.
 
-The 48 hours do not hold for an authorization that waits on its user.
+The 48-hour key retention does not apply to an authorization that is waiting for user action.
 """
 
 SHOPIFY: Final = Destination(
@@ -235,4 +235,5 @@ SHOPIFY: Final = Destination(
     source="https://shopify.dev/docs/api/usage/idempotent-requests",
     checked_on=_READ,
 )
-"""Shopify's Admin GraphQL API. The order of the input fields is part of the comparison: keep it."""
+"""Shopify's Admin GraphQL API. Keep input fields in the same order on a resend: Shopify compares the order.
+"""

@@ -1,11 +1,10 @@
-"""Reads what an exception says about the destination's answer, whichever client raised it.
+"""Extracts a destination's response from any client library's exception, and classifies it.
 
-Holds ``Answer`` (status, error codes, body, headers), ``read_answer`` and ``ByCode``, the classifier
-that every built-in contract uses. It imports no client library: exceptions are read by the attributes
-that the common clients give them.
+No client library is imported. ``read_answer`` inspects the attributes that common clients set on exceptions,
+and the built-in contracts classify the result with ``ByCode``.
 
-Invariant: nothing here raises or reads from the network; what can't be read is simply not known, and
-an error that matches no rule is ``Verdict.UNKNOWN``.
+Reading a response never raises and never uses the network. Unreadable details are left unknown, and an error
+that matches no rule is classified as ``Verdict.UNKNOWN``.
 """
 
 from __future__ import annotations
@@ -37,16 +36,16 @@ _CODE_FIELDS: Final = (
 )
 _STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
 _BODY_FIELDS: Final = ("json_body", "body", "http_body", "errors", "error")
-_USERS_OWN: Final = {"metadata", "meta_data", "custom", "notes"}  # echoed data is no error code
+_USERS_OWN: Final = {"metadata", "meta_data", "custom", "notes"}  # echoed user data, never error codes
 _DEPTH: Final = 6
 _CHAIN: Final = 5
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What could be read from an exception; ``status`` is ``None`` where there was no HTTP answer.
+    """The response details read from an exception. ``status`` is ``None`` if there was no HTTP response.
 
-    ``retries`` counts the requests that the client made by itself before the one that was answered.
+    ``retries`` counts the client's earlier requests (automatic retries and redirects) before this response.
     """
 
     status: int | None = None
@@ -56,13 +55,13 @@ class Answer:
     retries: int = 0
 
     def find(self, name: str) -> Any:
-        """The first value stored under this name anywhere in the body, or ``None``."""
+        """Return the first value with this key at any nesting level of the body, or ``None``."""
         return next((value for key, value in _pairs(self.body) if key == name), None)
 
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One line of a contract's error table; a field that is ``None`` matches anything."""
+    """Maps an HTTP status and a provider error code to a verdict. A ``None`` field matches anything."""
 
     verdict: Verdict
     status: int | None = None
@@ -70,16 +69,16 @@ class Rule:
 
     def matches(self, answer: Answer) -> bool:
         if self.verdict is Verdict.NOT_APPLIED and answer.retries:
-            return False  # a refused retry proves nothing about the tries before it
+            return False  # a refused retry does not prove that the earlier requests had no effect
         return self.status in {None, answer.status} and (self.code is None or self.code in answer.codes)
 
 
 @dataclass(frozen=True, slots=True)
 class ByCode:
-    """Classifier: the verdict of the first rule that matches, ``UNKNOWN`` without one.
+    """An error classifier that returns the verdict of the first matching rule, or ``UNKNOWN``.
 
-    A rule on a status alone is for statuses whose meaning the provider documents for every error; there is
-    none for 409, which means four different things at different providers.
+    Match on a status alone only if the provider documents a single meaning for that status. There is no
+    default rule for 409, which has four different meanings across providers.
     """
 
     rules: tuple[Rule, ...]
@@ -90,18 +89,18 @@ class ByCode:
 
 
 def by_code(*rules: tuple[Verdict, int | None, str | None]) -> ByCode:
-    """Build a classifier from lines of verdict, status and provider error code."""
+    """Build a classifier from (verdict, HTTP status, provider error code) tuples."""
     return ByCode(tuple(Rule(*rule) for rule in rules))
 
 
 def read_answer(error: BaseException) -> Answer:
-    """Read the answer off the exception, or off what it was explicitly raised from."""
+    """Extract the destination's response from the exception or its ``__cause__`` chain."""
     coded: Answer | None = None
     cause: BaseException | None = error
     for _ in range(_CHAIN):
         if cause is None:
             break
-        with suppress(Exception):  # a property of a client's exception may do anything
+        with suppress(Exception):  # any property of a client's exception may raise
             answer = _read_one(cause)
             if answer.status is not None:
                 return answer if coded is None else _joined(coded, answer)
@@ -112,7 +111,7 @@ def read_answer(error: BaseException) -> Answer:
 
 
 def _joined(coded: Answer, answer: Answer) -> Answer:
-    """What a provider's own exception says, with the status of the client's error that it was made from."""
+    """Merge the codes and body of a provider's exception with those of the HTTP error that caused it."""
     bodies = [body for body in (coded.body, answer.body) if body]
     return replace(
         answer, codes=coded.codes | answer.codes, body=bodies[0] if len(bodies) == 1 else bodies or None
@@ -134,18 +133,18 @@ def _read_one(error: BaseException) -> Answer:
 
 
 def _redirects(error: BaseException, response: Any) -> int:
-    """How many redirects the client followed: each is the answer to an earlier request, the first to ours."""
+    """Count the redirects that the client followed. Each one means that an earlier request was received."""
     histories = (_attribute(response, "history"), _attribute(error, "history"))
     return max((len(seen) for seen in histories if isinstance(seen, list | tuple)), default=0)
 
 
 def status_of(error: BaseException) -> int | None:
-    """The HTTP status of the answer that an exception carries."""
+    """Return the HTTP status of the response attached to an exception."""
     return _status(error, _attribute(error, "response"))
 
 
 def _metadata(response: Any) -> Mapping[str, Any]:
-    """What botocore notes about its own requests."""
+    """Return botocore's ``ResponseMetadata``, or an empty mapping."""
     found = response.get("ResponseMetadata") if isinstance(response, Mapping) else None
     return found if isinstance(found, Mapping) else {}
 
@@ -153,7 +152,7 @@ def _metadata(response: Any) -> Mapping[str, Any]:
 def _attribute(owner: object, name: str) -> Any:
     try:
         return getattr(owner, name, None)
-    except Exception:  # httpx: the response of an error without one is a property that raises
+    except Exception:  # in httpx, the property raises if the error has no response
         return None
 
 
@@ -181,7 +180,7 @@ def _bodies(error: BaseException, response: Any) -> Iterator[Any]:
 
 
 def _json_of(response: Any) -> Any:
-    # A requests response that was not read yet would now read from the network.
+    # In the requests library, calling json() on an unread response would read from the network.
     if _attribute(response, "_content") is False:
         return None
     reader = _attribute(response, "json")
@@ -189,7 +188,7 @@ def _json_of(response: Any) -> Any:
         body = reader() if callable(reader) else reader
     except Exception:
         return None
-    if inspect.iscoroutine(body):  # an asynchronous client: not for us to await
+    if inspect.iscoroutine(body):  # an async client's body can't be awaited here
         body.close()
         return None
     return _as_data(body)
@@ -225,7 +224,7 @@ def _codes(pairs: list[tuple[str, Any]]) -> Iterator[str]:
 
 
 def headers_of(error: BaseException) -> dict[str, str]:
-    """The headers of the answer that an exception carries, their names in lower case."""
+    """Return the headers of the response attached to an exception, with lower-case names."""
     response = _attribute(error, "response")
     named = _attribute(response, "headers") or _attribute(error, "headers")
     headers = named or _metadata(response).get("HTTPHeaders")

@@ -1,1 +1,1 @@
-"""How store, workers and runs are, and what of it needs a person: for the command line and the page."""
+"""Health checks of the store, workers and runs, for the command line and the web page."""

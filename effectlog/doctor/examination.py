@@ -1,4 +1,4 @@
-"""Reads the facts about store, workers and runs, and has them judged. Writes nothing."""
+"""Collects health data about the store, workers and runs, without writing to the store."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from effectlog.clock import utc
 from effectlog.doctor.facts import Health, PendingFacts
 from effectlog.doctor.findings import problems
-from effectlog.doctor.places import places_of
+from effectlog.doctor.places import slot_usage
 from effectlog.doctor.workers import known_tasks, workers_of
 from effectlog.model import UNREADABLE_HERE, MarkKind, RunState
 from effectlog.runs.aftermath import aftermath_among
@@ -19,28 +19,28 @@ from effectlog.store.rules.cron import is_ahead
 if TYPE_CHECKING:
     from datetime import timedelta
 
-    from effectlog.doctor.places import Places
+    from effectlog.doctor.places import SlotUsage
     from effectlog.model import RunSummary
     from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredDoubt
 
 _NEWEST = 500
-"""Pending runs that are looked at one by one."""
+"""Maximum number of pending or waiting runs to inspect individually."""
 _DEAD = 100
-"""Dead letters of which it is asked what was done since."""
+"""Maximum number of dead letters to check for later effects of ``on_dead=`` runs."""
 _DOUBTS = 5_000
-"""Effects in doubt that are looked at, the oldest first."""
+"""Maximum number of effects in doubt to inspect, oldest first."""
 _APART = frozenset({"states", "pending", "waiting_tasks", "oldest_doubt_at", "clock", "without_session"})
 
 
 async def examine(log: RunService, since: timedelta) -> Health:
-    """Read the facts and judge them; a dead letter counts if it is not older than ``since``."""
+    """Collect health data and identify problems. Ignore dead letters that are older than ``since``."""
     store = log.engine.store
     health: dict[str, Any] = await log.engine.read(store.health())
     lapsed = await log.engine.read(log.lapsed())
     workers = await workers_of(log, {run.owner for run in lapsed}, health.get("without_session", ()))
     known = known_tasks(worker for worker in workers if not worker.silent)
-    places = await places_of(log, [row["task"] for row in health["pending"]], workers)
+    places = await slot_usage(log, [row["task"] for row in health["pending"]], workers)
     now = store.clock.wall()
     pending = [
         await _pending(log, row, places[row["task"]], now, known=row["task"] in known)
@@ -85,13 +85,13 @@ async def examine(log: RunService, since: timedelta) -> Health:
 
 
 def _typed(span: timedelta) -> str:
-    """As ``--since`` takes it."""
+    """Format a duration as a value for ``--since``."""
     seconds = round(span.total_seconds())
     return f"{seconds}s" if seconds % 86400 else f"{seconds // 86400}d"
 
 
 async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
-    """The doubts that wait for a person, of the oldest ``_DOUBTS``: no attempt is going to answer them."""
+    """Return the doubts, among the oldest ``_DOUBTS``, that no attempt will resolve without an operator."""
     store = log.engine.store
     if not isinstance(store, ListsDoubts):
         return []
@@ -107,7 +107,7 @@ async def _dead_letters(log: RunService, since: float) -> dict[str, int]:
 
 
 async def _ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
-    """Runs that wait for each other, of the newest waiting ones."""
+    """Return a cycle of runs that wait for each other, searching only the newest waiting runs."""
     if not health.get("waiting", {}).get(MarkKind.RESULT):
         return ()
     found = await log.find(RunFilter(RunState.WAITING, limit=_NEWEST))
@@ -115,21 +115,21 @@ async def _ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
     while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
         for run_id in ends:
             del left[run_id]
-    for run_id, awaited in left.items():  # Each is in a ring, or waits for one that is.
+    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
         if ring := await log.engine.read(ring_of(log.engine.store, run_id, awaited)):
             return (run_id, *ring)
     return ()
 
 
 async def unreadable(log: RunService) -> tuple[RunSummary, ...]:
-    """The newest pending runs that were given back more than once for what their process does not know."""
+    """Return recent pending runs that workers released repeatedly because they could not decode the data."""
     found = await log.find(RunFilter(RunState.PENDING, limit=_NEWEST))
     given_back = [one for one in found if one.row.error and one.row.error.type == UNREADABLE_HERE]
     return tuple(run_summary(one) for one in given_back if one.attempts > 1)
 
 
 async def _pending(
-    log: RunService, row: dict[str, Any], places: Places, now: float, *, known: bool
+    log: RunService, row: dict[str, Any], places: SlotUsage, now: float, *, known: bool
 ) -> PendingFacts:
     waits = places.awaited() if known and row["due_at"] <= now else ""
     if not waits and known and places.running:

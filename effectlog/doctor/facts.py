@@ -1,4 +1,4 @@
-"""What ``doctor`` knows: facts about store, workers and runs. Leaf module: values only."""
+"""Data classes for the health data that ``doctor`` collects."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ def _ends_of(task: str) -> Iterator[str]:
 
 @dataclass(frozen=True, slots=True)
 class WorkerFacts:
-    """One worker that has reported itself and not left.
+    """A worker that is currently registered in the store.
 
-    ``silent``: it let a lease end, or has not reported for a minute; its process may be there all the same.
-    ``cut_off``: it has no session with the server, by which others see that it is alive.
+    ``silent``: the worker let a lease expire or has not reported for a minute, though it may still exist.
+    ``cut_off``: the worker lacks the database session that shows other processes that it is alive.
     """
 
     name: str
@@ -37,13 +37,13 @@ class WorkerFacts:
     silent: bool = False
     cut_off: bool = False
     limits: dict[str, int] = field(default_factory=dict)
-    """``concurrency=`` of those of its tasks that have one."""
+    """The ``concurrency=`` setting of each of the worker's tasks that has one."""
 
     @property
     def main_tasks(self) -> tuple[str, ...]:
-        """Its tasks for a list that people read: without ``srv.shop.sell`` where ``shop.sell`` is there.
+        """The worker's task names for display, omitting ``srv.shop.sell`` if ``shop.sell`` is also listed.
 
-        A module that is found in its own folder is known by both names.
+        A task has both names if its module was imported from the module's own directory.
         """
         names = set(self.tasks)
         return tuple(task for task in self.tasks if names.isdisjoint(_ends_of(task)))
@@ -53,7 +53,7 @@ class WorkerFacts:
 class PendingFacts:
     """The pending runs of one task.
 
-    ``known``: a worker that is at work can execute it. ``executing``: a run of it is being executed now.
+    ``known``: a responsive worker can execute the task. ``executing``: a run of the task is running now.
     """
 
     task: str
@@ -62,12 +62,12 @@ class PendingFacts:
     known: bool
     executing: bool
     waits: str = ""
-    """What its due runs wait for; empty where they begin any moment."""
+    """The reason that the task's due runs have not started, or empty if they are about to start."""
 
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """Everything ``doctor`` prints; ``problems`` need a person."""
+    """The report that ``doctor`` prints. ``problems`` lists the findings that an operator must act on."""
 
     store: dict[str, Any]
     clock: dict[str, Any]
@@ -75,39 +75,39 @@ class Health:
     pending: tuple[PendingFacts, ...]
     workers: tuple[WorkerFacts, ...]
     stuck: tuple[str, ...]
-    """Running runs that nobody owns any more."""
+    """Ids of running runs that have lost their owner."""
     held: tuple[str, ...]
     oldest_doubt_at: datetime | None
     dead_letters: dict[str, int] = field(default_factory=dict)
-    """Recent ones of each task that nobody has retried or purged."""
+    """The number of recent dead letters per task that have not been retried or purged."""
     dead_in_doubt: int = 0
-    """Their effects in doubt, which a retry may send again."""
+    """The number of effects in doubt in recent dead letters. A retry may resend these effects."""
     doubts: int = 0
-    """Effects in doubt that no attempt is going to answer: of runs that are held or have ended."""
+    """The number of effects in doubt that no attempt will resolve, because their run is held or has ended."""
     questions: int = 0
-    """Questions that a person can answer now."""
+    """The number of open approval questions."""
     unreadable: tuple[RunSummary, ...] = ()
-    """Pending runs that were given back, because no process that tried can read what is recorded of them."""
+    """Pending runs that were released because no worker that claimed them could decode their stored data."""
     ring: tuple[str, ...] = ()
-    """Runs that wait for each other, each for the next one and the last for the first."""
+    """A cycle of runs: each run waits for the next, and the last waits for the first."""
     unserved_waits: dict[str, int] = field(default_factory=dict)
-    """How many runs wait of each task that no worker is there to go on with."""
+    """The number of waiting runs for each task that no responsive worker can execute."""
     unserved_schedules: tuple[str, ...] = ()
-    """Tasks with a schedule that no worker is there to follow."""
+    """Scheduled tasks that no responsive worker declares."""
     paused: tuple[str, ...] = ()
-    """Tasks whose schedule makes no runs until somebody resumes it."""
+    """Tasks whose schedule is paused."""
     schedules_ahead: tuple[str, ...] = ()
-    """Tasks whose next tick is later than their schedule says."""
+    """Tasks whose stored next tick is later than their schedule specifies."""
     aftermath: str | None = None
-    """What runs of ``on_dead=`` have done since the newest dead letters failed, which no retry knows."""
+    """Describes the effects of ``on_dead=`` runs for recent dead letters. A retry ignores these effects."""
     problems: list[str] = field(default_factory=list)
 
     @property
     def alive(self) -> tuple[WorkerFacts, ...]:
-        """The workers that are alive, as far as anybody can tell."""
+        """The workers that are not known to be dead."""
         return tuple(worker for worker in self.workers if worker.alive)
 
     @property
     def working(self) -> tuple[WorkerFacts, ...]:
-        """Those of them that give a sign of life."""
+        """The live workers that are still sending heartbeats."""
         return tuple(worker for worker in self.alive if not worker.silent)

@@ -1,14 +1,13 @@
-"""Which of doctor's facts need a person. Pure.
+"""Derives the problems that need an operator from the collected health data.
 
-The one invariant: whatever is a problem says what to do about it, and what the workers will deal with by
-themselves is not one.
+Every problem message says what to do. Conditions that workers handle automatically are not reported.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.doctor.strangers import about_strangers
+from effectlog.doctor.strangers import foreign_lock_problems
 from effectlog.model import RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
 
@@ -19,30 +18,31 @@ if TYPE_CHECKING:
     from effectlog.model import RunSummary
 
 _LATE = 60.0
-"""Seconds for which a due run may wait before somebody should look why."""
+"""Seconds that a run may be overdue before it is reported."""
 _TOO_LATE = 600.0
-"""Seconds for which it may wait for a place: the alert for it in docs/deployment.md allows as many."""
+"""Seconds that a due run may wait for a slot before it is reported, as in the alert in docs/deployment.md."""
 _HANGS = (
-    "'effectlog runs --state running' says since when each runs. If one hangs, 'effectlog cancel RUN --force' "
-    "ends it and leaves its request in doubt, and a restart of its worker ends code that never returns; if none "
-    "hangs, start more workers or raise the limit"
+    "'effectlog runs --state running' says since when each run has been running. If a run hangs, "
+    "'effectlog cancel RUN --force' ends it and leaves its request in doubt; restart its worker to stop "
+    "code that never returns. If no run hangs, start more workers or raise the concurrency"
 )
 _OLD_DOUBT = 3600.0
-"""Seconds after which a doubt that the next attempt is to answer will hardly be answered by it."""
+"""Seconds after which a doubt is reported, because the next attempt is then unlikely to resolve it."""
 _MANY = 5
-"""As many doubts are hardly decided one by one."""
+"""The number of doubts from which the report suggests the bulk commands."""
 _NAMED = 3
-"""Tasks that one line names."""
+"""Maximum number of tasks named in one message."""
 _UNKNOWN = "no live worker knows the task: start one that imports it, or give the renamed task aliases="
 _LARGE_WAL = 256 * 1024 * 1024
 _STEPPED = 60.0
-"""Seconds by which a report may lie ahead of the wall clock before it counts as stepped back."""
+"""If a worker's report is more than this many seconds in the future, a clock is assumed to have moved back.
+"""
 
 
 def problems(found: Health, now: float, since: str = "7d") -> list[str]:
-    """Everything that needs a person, in the order of urgency.
+    """Return the problems that need an operator, most urgent first.
 
-    ``now`` is the store's wall clock. ``since``: the age up to which dead letters count, as it is typed.
+    ``now`` is the store's wall-clock time. ``since`` is the maximum age of dead letters, such as ``7d``.
     """
     noted = [
         _held(found),
@@ -58,7 +58,7 @@ def problems(found: Health, now: float, since: str = "7d") -> list[str]:
     noted += [_waiting(task, count, found) for task, count in found.unserved_waits.items()]
     noted += [_schedule(task) for task in found.unserved_schedules]
     noted += [_schedule_ahead(task) for task in found.schedules_ahead]
-    noted += [_wal(found), _doubt(found, now), *about_strangers(found.store)]
+    noted += [_wal(found), _doubt(found, now), *foreign_lock_problems(found.store)]
     noted += [_transaction(row) for row in found.store.get("open_transactions", [])]
     return [problem for problem in noted if problem]
 
@@ -71,10 +71,10 @@ def _held(found: Health) -> str:
     told = f"{counted(count, 'run')} held for a decision: "
     if lists:
         told += f"{' and '.join(lists)} {'list' if len(lists) > 1 else 'lists'} what to decide, "
-    told += f"'effectlog show {shell_word(found.held[0])}' one of them"
+    told += f"'effectlog show {shell_word(found.held[0])}' shows one of them"
     if found.doubts < _MANY:
         return told
-    return f"{told}; after an outage, 'effectlog ask' and 'effectlog reconcile' answer many doubts at once"
+    return f"{told}; after an outage, 'effectlog ask' and 'effectlog reconcile' resolve many doubts at once"
 
 
 def _dead_letters(found: Health, since: str) -> str:
@@ -83,7 +83,7 @@ def _dead_letters(found: Health, since: str) -> str:
         return ""
     tasks = ", ".join(f"{task} ({number})" for task, number in found.dead_letters.items())
     told = (
-        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why; mend the "
+        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why; fix the "
         f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
         f"{sent_by_retry(found.dead_in_doubt)}"
     )
@@ -94,27 +94,25 @@ def _ring(found: Health) -> str:
     if not found.ring:
         return ""
     runs = ", ".join(found.ring)
-    return (
-        f"runs {runs} wait for each other, and none can go on: 'effectlog cancel {found.ring[0]}' ends that"
-    )
+    return f"runs {runs} wait for each other: 'effectlog cancel {found.ring[0]}' ends the deadlock"
 
 
 def about_unreadable(runs: Sequence[RunSummary]) -> str:
-    """Of runs that were given back for what no process knows; empty without one."""
+    """Describe the runs whose stored data no worker could decode, or return "" if there are none."""
     if not runs:
         return ""
     run = runs[0]
     message = run.error.message if run.error else ""
     return (
-        f"{counted(len(runs), 'pending run')} can't go on in any worker that tried, such as "
-        f"{run.id} of {run.task}: {message}. Next try: {moment(run.due_at)}"
+        f"{counted(len(runs), 'pending run')} could not be read by any worker that tried, such as {run.id} "
+        f"of {run.task}: {message}. Next try: {moment(run.due_at)}"
     )
 
 
 def _doubt(found: Health, now: float) -> str:
-    """A doubt that no attempt answers, such as one of a run that was cancelled.
+    """Report doubts that no attempt is resolving, such as those of a cancelled run.
 
-    Held runs and dead letters have a line of their own.
+    Held runs and dead letters are reported separately.
     """
     if found.states.get(RunState.HELD) or found.dead_in_doubt:
         return ""
@@ -127,17 +125,17 @@ def _doubt(found: Health, now: float) -> str:
 
 def _stuck(found: Health) -> str:
     if not found.stuck or found.working:
-        return ""  # A live worker takes them over by itself.
+        return ""  # A live worker takes over these runs automatically.
     lost = "1 run lost its owner" if len(found.stuck) == 1 else f"{len(found.stuck):,} runs lost their owners"
-    return f"{lost} and {_nobody(found)} to take over: start one"
+    return f"{lost} and {_no_worker(found)} to take over: start one"
 
 
-def _nobody(found: Health) -> str:
+def _no_worker(found: Health) -> str:
     return "no worker that is alive gives a sign of life" if found.alive else "no worker is alive"
 
 
 def _unserved(found: Health, now: float) -> str:
-    """Due runs that no worker is there for, of whatever task."""
+    """Report the due runs of all tasks when no responsive worker exists."""
     due = [row for row in found.pending if row.due_at.timestamp() < now]
     if not due:
         return ""
@@ -145,7 +143,7 @@ def _unserved(found: Health, now: float) -> str:
     if len(due) > _NAMED:
         tasks += f" and {counted(len(due) - _NAMED, 'other task')}"
     runs = counted(sum(row.count for row in due), "pending run")
-    return f"{runs} of {tasks}, and {_nobody(found)}: start one"
+    return f"{runs} of {tasks}, and {_no_worker(found)}: start one"
 
 
 def _pending(row: PendingFacts, found: Health, now: float) -> str:
@@ -157,10 +155,11 @@ def _pending(row: PendingFacts, found: Health, now: float) -> str:
     seconds = now - row.due_at.timestamp()
     late = f"{what} due for {span(seconds)}"
     if row.executing or _full(found):
-        # A queue before busy workers, or before a task's own limit, gets shorter by itself, unless one hangs.
+        # A backlog caused by busy workers or the task's concurrency limit clears unless a run hangs.
         return f"{late}: {row.waits}; {_HANGS}" if seconds > _TOO_LATE and row.waits else ""
     return (
-        f"{late}, and nobody executes any, though a worker knows it: restart it, for code that never returns may keep its places"
+        f"{late}, and none is running, though a worker knows the task: restart that worker, because hung "
+        "code may be occupying its slots"
         if _late(row, now)
         else ""
     )
@@ -168,7 +167,7 @@ def _pending(row: PendingFacts, found: Health, now: float) -> str:
 
 def _waiting(task: str, count: int, found: Health) -> str:
     if not found.working:
-        return ""  # What needs a worker by now is pending, and has a line of its own.
+        return ""  # Runs that need a worker now are pending, and are reported separately.
     return f"{counted(count, 'waiting run')} of {task}, and {_UNKNOWN}"
 
 
@@ -181,8 +180,8 @@ def _schedule(task: str) -> str:
 
 def _schedule_ahead(task: str) -> str:
     return (
-        f"the schedule of {task} goes on later than it says, as after a clock that ran ahead: 'effectlog resume "
-        f"{shell_word(task)}' lets it go on from now"
+        f"the schedule of {task} has its next tick too late, perhaps because a clock ran ahead: 'effectlog "
+        f"resume {shell_word(task)}' restarts it from now"
     )
 
 
@@ -207,15 +206,15 @@ def _worker(worker: WorkerFacts, found: Health, now: float) -> str:
 
 
 def _silent(worker: WorkerFacts, found: Health, seconds: float) -> str:
-    """Whoever is at work does without it, unless something waits that only the silent one knows."""
+    """Report a silent worker if no other worker is responsive, or if pending runs depend on that worker."""
     missed = any(row.task in worker.tasks and not row.known for row in found.pending)
     if found.working and not missed:
         return ""
     return (
         f"worker {worker.name} (pid {worker.pid} on {worker.host}) gave its last sign of life "
         f"{span(max(0.0, seconds))} ago, and its process was not seen to end: it is stopped (SIGSTOP, a "
-        "debugger, a paused machine) or its loop is blocked; let it go on, or start another and kill it, once "
-        f"'ps -p {worker.pid}' there shows that this is still the worker"
+        "debugger, a paused machine) or its loop is blocked. Resume it, or start another and kill this one "
+        f"once 'ps -p {worker.pid}' there shows that this is still the worker"
     )
 
 
@@ -224,7 +223,7 @@ def _late(row: PendingFacts, now: float) -> bool:
 
 
 def _full(found: Health) -> bool:
-    """Every place of every live worker is taken."""
+    """Whether every slot of every responsive worker is in use."""
     return found.states.get(RunState.RUNNING, 0) >= sum(worker.concurrency for worker in found.working)
 
 

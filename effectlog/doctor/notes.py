@@ -1,4 +1,4 @@
-"""What a list says beside a run: what it is in, what it waits for, and what keeps it from going on."""
+"""Builds the status note shown beside each listed run, such as the reason it is waiting."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
-from effectlog.doctor.places import places_of
+from effectlog.doctor.places import slot_usage
 from effectlog.doctor.workers import known_tasks, workers_of
 from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import ago, awaited, counted, error_text
@@ -15,7 +15,7 @@ from effectlog.runs.records import doubts, run_summary
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from effectlog.doctor.places import Places
+    from effectlog.doctor.places import SlotUsage
     from effectlog.model import RunSummary
     from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredSummary
@@ -24,34 +24,34 @@ if TYPE_CHECKING:
 async def notes_about(
     service: RunService, runs: Sequence[StoredSummary], short: Callable[[str], str] = str
 ) -> Notes:
-    """Read what the notes about these runs need; ``short`` makes the ids in them short."""
+    """Load the data needed for notes about these runs. ``short`` abbreviates the run ids in the notes."""
     gone = await service.gone(run.row for run in runs)
     held = await service.held_among(run_id for run in runs for run_id in run.awaited)
     workers, now = await workers_of(service), service.engine.store.clock.wall()
     known = known_tasks(workers)
     due = [run.row for run in runs if run.row.state is RunState.PENDING and run.row.due_at <= now]
-    places = await places_of(service, {row.task for row in due if row.task in known}, workers)
+    places = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
     return Notes(gone, held, known, places, now, short)
 
 
 @dataclass(frozen=True, slots=True)
 class Notes:
-    """What is known of the runs around a list, and of the workers."""
+    """Data about workers and related runs, used to write the status notes for a list of runs."""
 
     gone: frozenset[str]
-    """Running runs that nobody owns any more."""
+    """Ids of running runs that have lost their owner."""
     held: Mapping[str, Sequence[str]]
-    """Held runs that others wait for, with their effects in doubt."""
+    """The held runs that listed runs await, each mapped to its effects in doubt."""
     known: frozenset[str]
-    """The tasks that live workers know."""
-    places: Mapping[str, Places]
-    """Of each task with a due run in the list."""
+    """The tasks that live workers can execute."""
+    places: Mapping[str, SlotUsage]
+    """The slot usage of each task that has a due run in the list."""
     now: float = field(compare=False)
-    """The wall clock when they were read."""
+    """The wall-clock time at which this data was read."""
     short: Callable[[str], str]
 
     def about(self, run: StoredSummary) -> str:
-        """The note beside one run."""
+        """Return the status note for a run."""
         owner_gone = run.row.id in self.gone
         if in_doubt := doubts(run, owner_gone=owner_gone):
             at_work = run.row.state is RunState.RUNNING and not owner_gone
@@ -70,7 +70,7 @@ class Notes:
         return f"{when}, after {error}" if error else when
 
     def why_not_begun(self, run: StoredSummary) -> str:
-        """What a pending run waits for: a worker, its time, or a place."""
+        """Describe whether a pending run is waiting for a worker, its due time, or a slot."""
         if run.row.task not in self.known:
             return "no worker knows it" if self.known else "no worker is alive"
         places, waits = self.places.get(run.row.task), ""
@@ -79,12 +79,12 @@ class Notes:
         return waits or f"due {ago(utc(run.row.due_at))}"
 
     def at_work(self, run: StoredSummary, resting: Sequence[str]) -> str:
-        """Who executes a running run, and which of its effects rest meanwhile."""
+        """Name the run's effects that wait in the worker for a decision, or else name the worker."""
         if not resting:
             return _running(run)
         others = sum(effect.key not in resting for effect in run.unsettled)
-        beside = f"beside {counted(others, 'other')}" if others else "while the rest gets on"
-        return f"{', '.join(resting)} rests {beside}"
+        beside = f"beside {counted(others, 'other')}" if others else "while the run continues"
+        return f"{', '.join(resting)} waits in the worker {beside}"
 
     def _resting(self, summary: RunSummary) -> str:
         error = error_text(summary.error)
@@ -95,7 +95,7 @@ class Notes:
 
 
 def _running(run: StoredSummary) -> str:
-    """Since when it is being executed, by whom, and in which effect it is."""
+    """Describe when the run's attempt started, which worker executes it, and which effects are in flight."""
     since = "" if run.running_since is None else f"since {ago(utc(run.running_since))} "
     effects = ", ".join(effect.key for effect in run.unsettled)
     asked = "; asked to cancel" if run.row.cancel_requested else ""

@@ -1,6 +1,6 @@
-"""Which place a due run waits for: its task's, its key's, or one of a worker.
+"""Determines whether a due run waits for a slot of its task, its concurrency key or a worker.
 
-The lists, ``show``, the page and ``doctor`` all say it in these words.
+Run lists, ``show``, the web page and ``doctor`` all share these messages.
 """
 
 from __future__ import annotations
@@ -21,46 +21,46 @@ if TYPE_CHECKING:
     from effectlog.runs.service import RunService
 
 _MOST = 10_000
-"""Running runs of one task that are counted."""
+"""Maximum number of running runs to count per task."""
 
 
 @dataclass(frozen=True, slots=True)
-class Places:
-    """What is taken of the places for one task's runs."""
+class SlotUsage:
+    """The usage of the concurrency slots that are available to one task."""
 
     running: int
-    """Its runs that are being executed."""
+    """The number of the task's runs that are running."""
     example: str | None
-    """The newest of them."""
+    """The id of the task's newest running run."""
     limit: int | None
-    """Its ``concurrency=``, as live workers know it."""
+    """The lowest ``concurrency=`` setting that live workers report for the task."""
     workers: int
-    """How many runs the workers at work that know it execute at a time, whatever their tasks."""
+    """The total slots of the responsive workers that can execute the task. Other tasks share these slots."""
     free: int
-    """How many more they could begin."""
+    """The number of unused slots in the workers that can execute the task."""
 
     def awaited(self, *, key_busy: bool = False, crashes: int = 0, short: Callable[[str], str] = str) -> str:
-        """What a due run waits for; empty where a place is free, so that it begins any moment."""
+        """Explain why a due run has not started, or return "" if a slot is free and it is about to start."""
         if not self.workers:
             return "waits for a worker: none that knows it gives a sign of life"
         if self.limit is not None and self.running >= self.limit and self.example is not None:
             others = f" and {counted(self.running - 1, 'other')}" if self.running > 1 else ""
             runs = "run" if others else "runs"
-            return f"waits for a place: concurrency={self.limit}, run {short(self.example)}{others} {runs}"
+            return f"waits for a slot: concurrency={self.limit}, run {short(self.example)}{others} {runs}"
         if key_busy:
-            return "waits for a place: another run with its concurrency_key= runs"
+            return "waits for a slot: another run with its concurrency_key= runs"
         if not self.free:
             taken = f"all {self.workers:,} are" if self.workers > 1 else "the only one is"
-            return f"waits for a place in a worker: {taken} taken"
+            return f"waits for a slot in a worker: {taken} taken"
         if crashes >= SUSPECT_CRASHES:
             return f"waits to be tried alone, because {crashes} attempts lost their worker"
         return ""
 
 
-async def places_of(
+async def slot_usage(
     log: RunService, tasks: Iterable[str], workers: Sequence[WorkerFacts]
-) -> dict[str, Places]:
-    """The places for the runs of each of these tasks; ``workers``: all that the store knows."""
+) -> dict[str, SlotUsage]:
+    """Return the slot usage of each task. ``workers`` must list every worker registered in the store."""
     wanted = sorted(set(tasks))
     working = [one for one in workers if one.alive and not one.silent]
     able = {task: [one for one in working if task in one.tasks] for task in wanted}
@@ -72,12 +72,12 @@ async def places_of(
 
 async def _places(
     log: RunService, task: str, able: Sequence[WorkerFacts], shared: Iterable[str], running: Mapping[str, int]
-) -> Places:
+) -> SlotUsage:
     found = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
     limits = [one.limits[task] for one in able if task in one.limits]
     places = sum(one.concurrency for one in able)
     taken = sum(running[name] for name in shared)
-    return Places(
+    return SlotUsage(
         running=running[task],
         example=found[0].row.id if found else None,
         limit=min(limits, default=None),

@@ -1,4 +1,4 @@
-"""Who works on a store: the workers that have reported themselves, and which of them are alive."""
+"""Lists the workers registered in a store and determines which are alive."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 async def workers_of(
     log: RunService, late: Container[str | None] = (), cut_off: Container[str] = ()
 ) -> tuple[WorkerFacts, ...]:
-    """Every worker known to the store. One whose death nothing can prove counts as alive.
+    """Return every worker registered in the store. A worker counts as alive unless it is provably dead.
 
-    ``late``: the owners whose lease has ended. ``cut_off``: those that have no session.
+    ``late`` holds the owners with an expired lease. ``cut_off`` holds the owners without a database session.
     """
     store = log.engine.store
     rows = await log.engine.read(store.workers())
@@ -38,7 +38,7 @@ async def workers_of(
 
 
 def known_tasks(workers: Iterable[WorkerFacts]) -> frozenset[str]:
-    """The tasks that some live worker can execute."""
+    """Return the tasks that at least one live worker can execute."""
     return frozenset(task for worker in workers if worker.alive for task in worker.tasks)
 
 

@@ -1,7 +1,7 @@
-"""One effect call inside an attempt: replay, doubt, the *started* record, the request, and its outcome.
+"""Runs one effect call: replay, doubt, the *started* record, the request and its outcome.
 
-``call`` is the flow. It is written once, as a generator of operations, which ``sync_or_async`` runs for both
-kinds of functions.
+``Call`` defines these steps once, as a generator of operations. ``run_blocking`` drives the generator for
+sync functions, and ``run_async`` drives it for async functions.
 """
 
 from effectlog.decorators.effect import effect  # The first build had the decorator here.

@@ -1,7 +1,7 @@
-"""What an exception of a request means for its effect: success in disguise, wait, give up, retry, or doubt.
+"""Decides whether a request's exception means success, a delay, failure, a retry or doubt.
 
-Whatever it means is recorded before anything follows. The invariant: only a proof makes a request
-"did nothing"; an exception without one leaves the effect in doubt.
+The outcome is recorded before the call acts on it. A request counts as not applied only if the exception
+proves that nothing happened. Without proof of the outcome, the effect stays in doubt.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.clients.retry_after import pause_asked_by
+from effectlog.clients.retry_after import retry_delay_of
 from effectlog.codec import convert
 from effectlog.contract import Verdict
 from effectlog.effects.doubt import doubt
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 IN_FLIGHT_BUDGET = 120.0
-"""Seconds that answers of "another request is in flight" are waited out before the attempt is given back."""
+"""Seconds to keep retrying on "another request is in flight" responses before releasing the run."""
 
 _NOT_TAKEN = {401, 408, 409, 425, 429}
-"""Statuses which say that the request wasn't executed, or that another one was: not that it failed."""
+"""HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
 
 
 def after_error(state: CallState, error: BaseException, request: Request | None = None) -> Operations:
-    """Record what the exception says: (True, value) for success, (False, None) to look again, or raise."""
+    """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
     if request is not None and request.refused is not None and isinstance(error, Exception):
-        # The first request has been sent, and the next try would end here as well.
+        # The first request was sent and a second was refused. A retry would fail the same way.
         state.finish(c.RequestOutcome.UNKNOWN, request.refused, hold=True)
         state.hold(str(request.refused))
     verdict = _judge(state, error)
@@ -78,16 +78,16 @@ def _judge(state: CallState, error: BaseException) -> Verdict:
         verdict = destination.classify(error)
     except Exception:
         logger.exception(
-            "effectlog: the classifier of %s failed, so the error tells nothing", destination.name
+            "effectlog: the classifier of %s failed, so the error is left unclassified", destination.name
         )
         return Verdict.UNKNOWN
     return verdict if isinstance(verdict, Verdict) else Verdict.UNKNOWN
 
 
 def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdict) -> bool:
-    """Whether the next request needs another key: the destination wants one, and answered that this failed.
+    """Whether the destination reported a failure and its contract requires a new key after failures.
 
-    Where it didn't, the same key is what catches a request that happened after all.
+    Without a reported failure the key is reused, so the destination can still detect a duplicate.
     """
     destination = state.spec.destination
     if destination is None or destination.failure_rule != "new_key":
@@ -96,8 +96,8 @@ def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdic
 
     answer = read_answer(error)
     if answer.retries:
-        return False  # It is not the answer to the first request.
-    if verdict is Verdict.NOT_APPLIED:  # The contract knows the answer.
+        return False  # The client retried, so this is not the response to the first request.
+    if verdict is Verdict.NOT_APPLIED:  # The contract recognises the response.
         return bool(answer.status or answer.codes)
     if answer.status is None:
         return bool(answer.body)
@@ -105,7 +105,7 @@ def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdic
 
 
 def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
-    """The error proves that the operation exists: success, with what it names or what a look-up finds."""
+    """Handle an error that proves the operation exists. The result comes from the error or a look-up."""
     logger.info(
         "effectlog: effect %r exists at the destination: %s", state.call.key, error, extra=state.extra
     )
@@ -118,19 +118,19 @@ def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
     state.finish(c.RequestOutcome.UNKNOWN, error)
     if state.spec.look_up is None:
         state.hold(
-            f"the destination has it already ({error}), and what it says of it ({value!r}) can't be the "
-            "declared result; resolve it with the value, or give the effect a look-up"
+            f"the destination already has the operation ({error}), but the value it reported ({value!r}) "
+            "can't be the declared result; resolve the effect with the right value, or give it a look-up"
         )
     return False, None
 
 
 def _named_by(state: CallState, error: BaseException) -> Any:
     destination = state.spec.destination
-    assert destination is not None  # noqa: S101 - its classifier spoke
+    assert destination is not None  # noqa: S101 - its classifier gave the verdict
     try:
         return destination.existing(error)
     except Exception:
-        logger.exception("effectlog: existing= of %s failed, so the error names nothing", destination.name)
+        logger.exception("effectlog: existing= of %s failed, so it supplies no result", destination.name)
         return None
 
 
@@ -143,19 +143,19 @@ def _fits(state: CallState, value: Any) -> bool:
 
 
 def _wait_out(state: CallState, error: BaseException) -> Operations:
-    """Another request with this key is being executed over there: wait, using no attempt and no try."""
+    """Wait while the destination executes another request with this key. Uses up no attempt or retry."""
     state.finish(c.RequestOutcome.UNKNOWN, error)
     if state.attempt.is_left_behind(state.call.key):
         raise error
     destination = state.spec.destination
-    assert destination is not None  # noqa: S101 - its classifier spoke
+    assert destination is not None  # noqa: S101 - its classifier gave the verdict
     state.tries -= 1
     state.in_flight += 1
     effect = state.effect
-    # The answers that earlier attempts had count as well: each was a request.
+    # Responses to earlier attempts count towards the backoff too, one for each request.
     answers = max(state.in_flight, 0 if effect is None else effect.requests - 1)
     grown = doubt.in_flight_again(answers, destination.in_flight_wait.total_seconds())
-    pause = max(grown, _asked_pause(state, error))
+    pause = max(grown, _requested_delay(state, error))
     if effect is not None:
         pause = min(pause, doubt.horizon_left(effect, destination, state.attempt.engine.store.clock))
         state.attempt.resting.open(effect.key, time.monotonic() + pause, rests=True, binds=state.binds)
@@ -176,14 +176,14 @@ def _misused(state: CallState, error: BaseException) -> str:
     ignored = f" (not compared: {', '.join(sorted(state.spec.ignore))})" if state.spec.ignore else ""
     return (
         f"the destination has this key with other parameters: {error}. The arguments' fingerprints were "
-        f"{shown(then)} and are {shown(now)}{ignored}, so what changed is something that the function reads "
-        "by itself. The first request may have happened as it was: look there, then resolve; "
-        "NotApplied(new_operation=True) sends it anew under another id"
+        f"{shown(then)} and are {shown(now)}{ignored}, so the change is in data that the function reads "
+        "itself. The first request may have been applied: check the destination, then resolve the effect; "
+        "NotApplied(new_operation=True) sends it again under a new id"
     )
 
 
 def _may_have_lost_its_key(state: CallState, error: BaseException, request: Request | None) -> bool:
-    """Whether a resend, which is declared, may be a second effect after this error; a look-up sends none."""
+    """Whether the policy is to resend although the destination may have dropped the key after a 5xx."""
     contract = state.spec.destination
     if contract is None or contract.after_5xx == "resend" or state.spec.policy is not Policy.RESEND:
         return False
@@ -193,30 +193,30 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
 
 
 def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> Operations:
-    """Wait for the effect's own next try, or raise the error where there is none.
+    """Sleep until the effect's next retry, or raise the error if the effect is not retried.
 
-    Where the destination ``slowed`` everybody down, that try is no other, and waits as every request does.
+    If the destination ``slowed`` all callers, the retry isn't counted and the rate limit sets the delay.
     """
     retry = state.spec.retry
     over = retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl)
     if over or isinstance(error, asyncio.CancelledError):
         raise error
-    assert retry is not None  # noqa: S101 - just asked
+    assert retry is not None  # noqa: S101 - checked above
     if retry.ends_after_error(state.tries - slowed) or isinstance(error, retry.give_up_on):
         raise error
-    state.attempt.check_open()  # The body must not take it for the last try.
+    state.attempt.check_open()  # The task body must not conclude that retries are exhausted.
     if state.effect is not None and state.effect.unsettled and state.effect.policy is Policy.HOLD:
-        return  # Nothing is sent again, so there is nothing to wait for.
+        return  # A held effect is not resent, so no delay is needed.
     if slowed:
         state.tries -= 1
         return
-    asked = _asked_pause(state, error)
+    asked = _requested_delay(state, error)
     yield Sleep(state.attempt, retry.delay_after(state.tries, asked))
 
 
-def _asked_pause(state: CallState, error: BaseException) -> float:
-    """Seconds that the destination asked for, which whoever goes on after a release keeps as well."""
-    asked = pause_asked_by(error)
+def _requested_delay(state: CallState, error: BaseException) -> float:
+    """Return the retry delay in seconds that the destination requested. It still applies after a release."""
+    asked = retry_delay_of(error)
     if asked:
         state.attempt.not_before = max(state.attempt.not_before, time.monotonic() + asked)
     return asked

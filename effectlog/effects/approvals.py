@@ -1,7 +1,7 @@
-"""Before a request: is a person's approval needed, and is it there? The store decides; here it is asked.
+"""Checks with the store whether a request needs a person's approval and has received it.
 
-The invariant: a call that needs an approval leaves the attempt, or goes on to a *started* record that the
-store accepts only as it was approved.
+A call that needs approval either raises or proceeds to its *started* record. The store accepts that record
+only if it matches the approved call.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 
 def ask_first(call: CallState) -> Operations:
-    """See to it that a person has approved the call, where one must.
+    """Make sure that a person has approved the call, if approval is required.
 
-    Raises EffectHeld where nobody answers in time, EffectRejected, and EffectConflict where another call of
-    this key was approved or asked about.
+    Raises EffectHeld if no answer arrives in time, and EffectRejected if the call is rejected. Raises
+    EffectConflict if the stored question is about a different call with the same key.
     """
     try:
         call.question = _question(call)
@@ -39,14 +39,14 @@ def ask_first(call: CallState) -> Operations:
         call.attempt.refuse(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
         raise call.attempt.signal() from error
     if call.question is None or (call.effect is not None and call.effect.unsettled):
-        return  # A doubt has an answer of its own, and was approved when it began.
+        return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
     attempt, key = call.attempt, call.call.key
     attempt.resting.open(key)
     attempt.resting.questions.add(key)
     while isinstance(outcome := (yield from _ask(call, call.question)), c.MarkStored):
         attempt.waits.learn(outcome.mark)
         yield from rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
-    attempt.resting.close(key)  # Answered, and nothing is sent yet.
+    attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)
 
@@ -56,12 +56,12 @@ def _ask(call: CallState, question: Question) -> Operations:
     try:
         return (yield Commit(attempt, c.Ask(attempt.fence, key, question)))
     except StoreError as error:
-        attempt.refuse(f"effect {key!r} needs an approval, and nobody could be asked: {error}")
+        attempt.refuse(f"effect {key!r} needs an approval, but the question could not be stored: {error}")
         raise
 
 
 def _is_over(call: CallState, asked: MarkRow) -> bool:
-    """The question has an answer, is void or has expired: the store says which when it is asked again."""
+    """Whether the question is answered, void or expired. The next ``Ask`` command returns which."""
     marks, until = call.attempt.waits.marks, question_of(asked).until
     expired = until is not None and until <= store_now(call.attempt)
     return expired or any((kind, asked.key) in marks for kind in (MarkKind.ANSWER, MarkKind.VOID))
@@ -79,7 +79,7 @@ def _raise_refused(call: CallState, question: Question, refused: c.Refused) -> N
 
 
 def check_unchanged(call: CallState) -> None:
-    """The last look before the call: a list among the arguments may have changed since they were approved."""
+    """Raise EffectConflict if a mutable argument, such as a list, has changed since the approval."""
     if call.question is not None:
         now = _sealed(call, call.question.fingerprints)
         asked = call.question.fingerprints
@@ -88,7 +88,7 @@ def check_unchanged(call: CallState) -> None:
 
 
 def _question(call: CallState) -> Question | None:
-    """What has to be approved of this call; None where its code asks for nothing and nobody was asked."""
+    """Return the call's approval question, or None if no approval is required or was ever requested."""
     spec, arguments = call.spec, call.call.arguments
     marks = call.attempt.waits.marks
     asked = (
@@ -120,7 +120,7 @@ def _rejected(call: CallState, answer: MarkRow) -> EffectRejected:
     why = f": {verdict.reason}" if verdict.reason else ""
     what = "was not approved in time" if verdict.expired else f"was rejected by {answer.by}{why}"
     return EffectRejected(
-        f"{where} {what}; nothing was sent, and this stands: what shall be done after all needs a new run",
+        f"{where} {what}; nothing was sent, and this is final. To send it anyway, start a new run",
         run_id=call.attempt.run_id,
         effect_key=call.call.key,
         by=answer.by,
@@ -132,8 +132,8 @@ def _rejected(call: CallState, answer: MarkRow) -> EffectRejected:
 def _conflict(call: CallState, names: list[str]) -> EffectConflict:
     return EffectConflict(
         f"effect {call.call.key!r} of run {call.attempt.run_id} is not what a person was asked about: "
-        f"{', '.join(names)} differ{'s' if len(names) == 1 else ''}. Nothing was sent; an approval is for those "
-        "very arguments, so call it with them, or begin a new run",
+        f"{', '.join(names)} differ{'s' if len(names) == 1 else ''}. Nothing was sent. An approval covers "
+        "only the original arguments, so call the effect with those, or start a new run",
         run_id=call.attempt.run_id,
         effect_key=call.call.key,
         parameters=names,

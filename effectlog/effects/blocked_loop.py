@@ -1,4 +1,4 @@
-"""Says once an effect that a sync effect, called in an async task, keeps the worker's other runs waiting."""
+"""Warns, once per effect, when a sync effect in an async task delays the worker's other runs."""
 
 from __future__ import annotations
 
@@ -13,28 +13,32 @@ from effectlog.user_warnings import warn
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
 
-FELT = 0.1
-"""Seconds for which other attempts on the loop have to wait before it is said."""
-_told: set[str] = set()
+WARN_AFTER = 0.1
+"""Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
+_warned: set[str] = set()
 
 
-def tell_if_felt(attempt: Attempt, effect: str, began: float, credit: float) -> None:
-    """After one call of a sync effect: all of it blocks its thread, pauses and look-ups as well."""
+def warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float) -> None:
+    """Warn if a sync effect call blocked the event loop. Retry delays and look-ups count as blocking."""
     took = time.monotonic() - began
-    # From a third of the lease on, the worker's watch over its loop says it, and which run it was.
-    if FELT <= took < attempt.runtime.lease / 3 and effect not in _told and running_loop() is not None:
-        _tell(attempt, effect, took, credit)
+    # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
+    if (
+        WARN_AFTER <= took < attempt.runtime.lease / 3
+        and effect not in _warned
+        and running_loop() is not None
+    ):
+        _warn(attempt, effect, took, credit)
 
 
-def _tell(attempt: Attempt, effect: str, took: float, credit: float) -> None:
+def _warn(attempt: Attempt, effect: str, took: float, credit: float) -> None:
     others = attempt.others()
     if attempt.notice_pause is not None:
         with contextlib.suppress(EffectLogError):
             attempt.engine.call(attempt.notice_pause()).result()
-    took -= attempt.pause_credit - credit  # Nobody's code is to blame for a process that stood still.
-    if not others or took < FELT:
+    took -= attempt.pause_credit - credit  # Don't blame user code while the process was suspended.
+    if not others or took < WARN_AFTER:
         return
-    _told.add(effect)
+    _warned.add(effect)
     warn(
         f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
         f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "

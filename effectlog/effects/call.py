@@ -1,7 +1,7 @@
-"""One effect call inside an attempt, from journal to result, as operations that sync and async code share.
+"""Runs one effect call, from reading the journal to returning the result.
 
-The order is the product: the *started* record is durable before the function is called, the outcome is with
-the engine before the caller gets it, and nothing is sent twice but by the declared answer to doubt.
+The *started* record is durable before the function is called. The outcome is submitted to the engine before
+the caller receives it. An effect in doubt is resent only if its declared policy allows that.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from effectlog.decorators.retry_horizon import check_task
 from effectlog.decorators.spec import EffectCall
 from effectlog.effects.after_error import after_error
 from effectlog.effects.approvals import ask_first, check_unchanged
-from effectlog.effects.blocked_loop import tell_if_felt
+from effectlog.effects.blocked_loop import warn_if_blocking
 from effectlog.effects.call_state import CallState, NeedsDecision
 from effectlog.effects.doubt import doubt
 from effectlog.effects.doubt.look_up import look_up
-from effectlog.effects.doubt.waits_in_doubt import recall, see_news, times_asked, wait
+from effectlog.effects.doubt.waits_in_doubt import look_ups_requested, recall, reread_effect, wait
 from effectlog.effects.journal import Answer, answer
-from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_turn
+from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_slot
 from effectlog.effects.replay import replay
 from effectlog.effects.rest import leave, rest
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, run_async, run_blocking
@@ -47,7 +47,7 @@ logger = logging.getLogger("effectlog")
 
 
 def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
-    """Make one effect call or wait: the result of a sync one, the coroutine of an async one."""
+    """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not isinstance(call, EffectCall):
         return waits.make(attempt, call)
     in_time = attempt.stop_reason is None
@@ -56,14 +56,14 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
         try:
             return run_blocking(attempt, perform(attempt, call, in_time=in_time))
         finally:
-            tell_if_felt(attempt, call.spec.name, began, credit)
+            warn_if_blocking(attempt, call.spec.name, began, credit)
     coroutine = run_async(attempt, perform(attempt, call, in_time=in_time))
-    attempt.unawaited[id(call)] = (call.spec.name, coroutine)  # Until somebody awaits it.
+    attempt.unawaited[id(call)] = (call.spec.name, coroutine)  # Removed when the coroutine is awaited.
     return coroutine
 
 
 def perform(attempt: Attempt, call: EffectCall, *, in_time: bool) -> Operations:
-    """Answer one effect call from the journal, or make it happen."""
+    """Replay an effect call from the journal, or execute it."""
     attempt.unawaited.pop(id(call), None)
     task = attempt.waits.note_caller()
     while other := attempt.enter(call.key, task if call.spec.is_async else None):
@@ -81,10 +81,10 @@ def perform(attempt: Attempt, call: EffectCall, *, in_time: bool) -> Operations:
 
 
 class Call(CallState):
-    """The flow of one call: what the journal answers, a request, what its outcome means."""
+    """The steps of one effect call: read the journal, send a request, and handle the outcome."""
 
     def run(self) -> Operations:
-        """Return the result, however often it takes a decision to get there."""
+        """Return the call's result, waiting for a decision each time the effect is held."""
         attempt, key = self.attempt, self.call.key
         reason = ""
         try:
@@ -96,7 +96,7 @@ class Call(CallState):
                 except NeedsDecision as needed:
                     reason = str(needed)
                 except asyncio.CancelledError:
-                    # Whoever catches a time limit could take another way, and pay again.
+                    # A caller that catches a timeout could run a fallback and, for example, pay twice.
                     if attempt.interrupted or not attempt.resting.binds(key):
                         raise
                     leave(self)
@@ -115,7 +115,7 @@ class Call(CallState):
     def _result(self) -> Operations:
         while True:
             if self.attempt.stop_reason is StopReason.HELD and self._answer(self.effect) is Answer.SEND:
-                yield from ask_first(self)  # Ten payments side by side are ten questions at once.
+                yield from ask_first(self)  # Concurrent calls all ask for approval in one attempt.
             self.attempt.check_open(self.spec.name if self.in_time else None)
             effect, again = self.effect, False
             if effect is not None and not effect.unsettled:
@@ -128,14 +128,14 @@ class Call(CallState):
                     self.attempt.observer.replayed(effect)
                     return replay(self.attempt, self.call, effect)
                 case Answer.RERAISE if effect is not None:
-                    error = effect.error or ErrorInfo("", "it failed for good")
+                    error = effect.error or ErrorInfo("", "it failed permanently")
                     self.attempt.observer.replayed(effect)
                     raise declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key)
                 case Answer.DOUBT if effect is not None:
                     self.attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
                     if not (yield from self._answer_doubt(effect)):
                         if self.effect is not None and self.effect.unsettled:
-                            yield from see_news(self, effect)
+                            yield from reread_effect(self, effect)
                         continue
                     again = True
             if self.spec.destination is not None:
@@ -150,10 +150,10 @@ class Call(CallState):
             if not (yield from self._start()):
                 continue
             if is_stale(self, asked_at):
-                self._take_back("this process stood still, and others have used what it was granted")
+                self._take_back("this process was suspended, and others have used its rate limit slot")
                 continue
             if again and effect is not None:
-                self._tell_resent(effect)  # Not before it has its turn at the destination.
+                self._log_resend(effect)  # Log the resend only once the rate limit has allowed it.
             done, value = yield from self._request()
             if done:
                 return value
@@ -162,14 +162,14 @@ class Call(CallState):
         try:
             return answer(effect, self.call, self.attempt.runtime.seals)
         except OtherSecretError as error:
-            # Another process may have that secret: the run goes back and no attempt is used.
+            # Another process may have the secret, so release the run without using up an attempt.
             self.attempt.refuse(f"effect {self.call.key!r} can't be compared with its record: {error}")
             raise self.attempt.signal() from error
 
     def _answer_doubt(self, effect: EffectRow) -> Operations:
-        """Deal with an earlier request without an outcome; True if another may be sent now."""
-        if self.spec.policy is not Policy.LOOK_UP and times_asked(self.attempt, effect):
-            self.hold("somebody has it looked up, and this release of the code declares no look-up")
+        """Handle an earlier request that has no outcome. Return True if it may be resent now."""
+        if self.spec.policy is not Policy.LOOK_UP and look_ups_requested(self.attempt, effect):
+            self.hold("an operator wants it looked up, but this release of the code declares no look-up")
         recall(self, effect)
         settle = self.settle(effect)
         left = self.attempt.settle_left(effect, settle, also_own=False, known=self.sent_since)
@@ -184,7 +184,7 @@ class Call(CallState):
                 yield from look_up(self, effect)
         return False
 
-    def _tell_resent(self, effect: EffectRow) -> None:
+    def _log_resend(self, effect: EffectRow) -> None:
         logger.warning(
             "effectlog: effect %r of run %s is in doubt and is sent again with operation id %s",
             self.call.key,
@@ -197,10 +197,10 @@ class Call(CallState):
     # --- a request -----------------------------------------------------------------------------
 
     def _fit_lease(self, timeout: float) -> Operations:
-        """Wait for a renewal where the effect's timeout does not fit what is left of the lease."""
+        """Wait for a lease renewal if the effect's timeout is longer than the rest of the lease."""
         attempt = self.attempt
         fresh = trusted_until(0.0, attempt.runtime.lease)
-        # One that no lease can hold gets most of one, without asking for a renewal at every call.
+        # If the timeout exceeds a full lease, accept 80% of a lease so that not every call forces a renewal.
         needed = timeout if timeout <= fresh else 0.8 * fresh
         seen = attempt.lease_until
         while attempt.lease_until - time.monotonic() < needed and attempt.lease_until == seen:
@@ -209,7 +209,7 @@ class Call(CallState):
             yield Sleep(attempt, 0.02)
 
     def _start(self) -> Operations:
-        """Make the *started* record durable; False if the journal turned out to hold something new."""
+        """Commit the *started* record. Return False if the caller must check the journal again first."""
         effect = self.effect
         try:
             outcome = yield Commit(self.attempt, self._start_command(effect))
@@ -218,7 +218,7 @@ class Call(CallState):
             if isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE:
                 raise self._shut_out(error) from None
             if isinstance(error, StoreError):
-                # Whatever the body makes of it, it must not go on as if the effect had been tried and failed.
+                # End the attempt, or the body could catch the error and assume that the effect failed.
                 self.attempt.refuse(f"effect {self.call.key!r} could not be recorded as started: {error}")
             raise
         if isinstance(outcome, c.EffectStored):
@@ -228,10 +228,10 @@ class Call(CallState):
         if isinstance(outcome, c.Refused):
             self.attempt.relearn(self.call.key, outcome.effect)
             if outcome.turn is not None:
-                yield from wait_for_turn(self, outcome.turn)
+                yield from wait_for_slot(self, outcome.turn)
                 return False
             if outcome.reason is c.Refusal.CHANGED:
-                self._take_back("the answer to its *started* record was lost")
+                self._take_back("the store's response to its *started* record was lost")
                 return False
             if outcome.reason is c.Refusal.UNAPPROVED:
                 self.unapproved = True
@@ -241,12 +241,12 @@ class Call(CallState):
         raise self.attempt.signal()
 
     def _shut_out(self, error: StoreError) -> StoreError:
-        """End the attempt, because the task has a transaction open that this effect waits for."""
+        """End the attempt, because an open transaction in this process blocks the *started* record."""
         attempt = self.attempt
         attempt.shut_out = StoreError(
-            f"effect {self.spec.name} of run {attempt.run_id} was not called, because a transaction that is open "
-            f"on {attempt.store_name} in this process lets nobody else write. If the task has it open, each "
-            "waits for the other: commit first, and call the effect after that",
+            f"effect {self.spec.name} of run {attempt.run_id} was not called, because an open transaction "
+            f"on {attempt.store_name} in this process blocks all other writes. If the task opened it, each "
+            "waits for the other: commit first, then call the effect",
             transient=True,
             reason=error.reason,
         )
@@ -255,7 +255,7 @@ class Call(CallState):
         return attempt.shut_out
 
     def _take_back(self, why: str) -> None:
-        """Record that nothing was called after a *started* record, or it is a doubt."""
+        """Record that no request followed the *started* record, so that the effect is not left in doubt."""
         effect = self.effect
         if effect is not None and effect.unsettled and self.attempt.fence.attempt in effect.executing:
             self.finish(c.RequestOutcome.NOT_MADE, ErrorInfo("", why))
@@ -279,7 +279,7 @@ class Call(CallState):
         )
 
     def _request(self) -> Operations:
-        """Call the function once; (True, result), or (False, None) to look at the journal again."""
+        """Call the function once. Return (True, result), or (False, None) to check the journal again."""
         effect = self.effect
         assert effect is not None  # noqa: S101 - it was started just now
         try:
@@ -304,7 +304,7 @@ class Call(CallState):
             )
             value = yield InvokeWithin(self, invoke) if self.spec.transactional else invoke
             if scope.refused is not None and not self.spec.transactional:
-                raise scope.refused  # The function went on without its second request.
+                raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
             if self.spec.transactional:
                 return (yield from after_rollback(self, error))
@@ -312,7 +312,7 @@ class Call(CallState):
         return True, value if self.spec.transactional else self.complete(value)
 
     def _check_still_allowed(self, effect: EffectRow) -> None:
-        """The last look before the call: the process may have been stopped since the record was written."""
+        """Recheck just before sending: the process may have been suspended since the *started* record."""
         self.attempt.check_open(self.spec.name if self.in_time else None)
         check_unchanged(self)
         resending = effect.open_requests > 1
@@ -322,13 +322,13 @@ class Call(CallState):
             self.hold("the send horizon passed right before the call")
 
     def _not_called(self, error: BaseException) -> None:
-        """Record that a request which may have been announced was never made."""
+        """Record that the request was never made, in case its *started* record was committed."""
         attempt, nothing = self.attempt, c.RequestOutcome.NOT_MADE
         command = c.FinishEffect(attempt.fence, self.call.key, nothing, error=describe(error))
         if self.effect is not None and attempt.fence.attempt in self.effect.executing:
             attempt.record(command)
             return
-        # The *started* record may or may not have landed; the store ignores this where it has not.
+        # The store ignores this command if the *started* record was not committed.
         try:
             attempt.post(command, lambda *_: None)
         except Exception:

@@ -1,6 +1,6 @@
-"""The state of one effect call, and what is recorded of it: below the modules that decide what happens next.
+"""Holds the state of one effect call and records its outcome.
 
-The invariant: what the caller gets is what a replay would return, and whatever was returned is recorded.
+The caller receives the same value that a replay would return. Every return of the function is recorded.
 """
 
 from __future__ import annotations
@@ -24,46 +24,46 @@ if TYPE_CHECKING:
 
 
 class NeedsDecision(EffectHeld):
-    """The call can't go on before a person or a program has decided; ``Call.run`` lets it rest."""
+    """The call needs a decision by a person or a program. ``Call.run`` catches this and waits."""
 
 
 class CallState:
-    """One call at its key: at most one of these per key and attempt is under way."""
+    """The state of one effect call. An attempt has at most one active call per effect key."""
 
     def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
         self.attempt = attempt
         self.in_time = in_time
-        """The call was made before the attempt began to end."""
+        """Whether the call was made before the attempt began to stop."""
         self.call = call
         self.spec = call.spec
         self.tries = 0
         self.exists = False
-        """The destination has said that it has the operation."""
+        """Whether the destination has reported that it already has the operation."""
         self.in_flight = 0
         self.waiting_since: float | None = None
         self.asked = 0
-        # Since when (monotonic), over all attempts: ``waits_in_doubt`` keeps them.
+        # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
         self.sent_since: float | None = None
-        """All requests had been sent by then."""
+        """The time by which all of the effect's requests had been sent."""
         self.asked_since: float | None = None
         self.unknown_since: float | None = None
-        """The look-up answered for the first time that it can't tell."""
+        """When the look-up first returned ``Unknown``."""
         self.dead_since: float | None = None
-        """Whoever may have been sending was found dead."""
+        """When all earlier owners that might have been sending a request were found dead."""
         self.look_up_error: ErrorInfo | None = None
-        """What the last look-up raised, if it did."""
+        """The error raised by the last look-up, if any."""
         self.question: Question | None = None
-        """What a person must have approved of this call."""
+        """The question that a person must approve before this call is sent."""
         self.unapproved = False
-        """The store says that an approval is needed, whatever the code here does."""
+        """Whether the store requires an approval, even if the running code declares none."""
         self.lane: int | None = None
-        """Where it had its place in the queue of its destination's limit, once the time of that has come."""
+        """The lane of the rate limit's queue in which this call waited for its slot."""
         self.stale = 0
-        """How often it could not use in time what it was granted."""
+        """How many rate limit slots this call was granted but could not use in time."""
 
     @property
     def extra(self) -> dict[str, Any]:
-        """What a log line about this call carries beside its text."""
+        """The ``extra`` fields for log records about this call."""
         return self.attempt.extra | {"effect_key": self.call.key}
 
     @property
@@ -72,24 +72,24 @@ class CallState:
 
     @property
     def binds(self) -> bool:
-        """Whether a doubt about it keeps the caller from taking another way.
+        """Whether the caller is barred from running a fallback while this effect is in doubt.
 
-        Who resends has accepted a second one.
+        The resend policy allows a fallback, because that policy already accepts a second request.
         """
         return self.spec.policy is not Policy.RESEND
 
     def hold(self, reason: str) -> NoReturn:
-        """Leave the effect to a decision."""
+        """Hold the effect for a decision by raising NeedsDecision."""
         raise NeedsDecision(reason, effect_key=self.call.key)
 
     def settle(self, effect: EffectRow, otherwise: float = 0.0) -> float:
-        """Seconds that a request may take to show at the destination; ``otherwise`` without a contract."""
+        """Return the seconds a request may take to appear at the destination (no contract: ``otherwise``)."""
         contract = contract_of(effect, self.spec)
         declared = contract.settle.total_seconds() if contract else otherwise
         return min(declared, self.attempt.runtime.longest_settle)
 
     def request_scope(self, effect: EffectRow) -> Request:
-        """What the effect's function, and a look-up, may know of the request."""
+        """Return the request context that the effect's function and its look-up can read."""
         return Request(
             self.attempt,
             self.call.key,
@@ -104,13 +104,13 @@ class CallState:
         self.attempt.record(c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more))
 
     def complete(self, value: Any) -> Any:
-        """Record what the function returned. Returns what a replay would, so that the two can't differ."""
+        """Record the function's result. Return a decoded copy, the same value that a replay would return."""
         if inspect.isawaitable(value):
             self._refuse_awaitable(value)
         try:
             data, copy, not_as_declared = self.stored_form(value)
         except BaseException as error:
-            # The request was made and has returned: whatever is wrong with its value, it is not made again.
+            # The request has completed. It must not be repeated, even though its result can't be stored.
             told = describe(error)
             problem = told.message if isinstance(error, EffectLogError) else f"{told.type}: {told.message}"
             self._succeed(None, problem)
@@ -121,9 +121,9 @@ class CallState:
         return copy
 
     def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:
-        """What is stored of a result, what a replay returns, and how that differs from what is declared.
+        """Return the encoded result, its decoded copy, and any mismatch with the declared return type.
 
-        A difference is stored, for a replay to know whether the declaration has changed since.
+        The mismatch is stored, so that a replay can detect whether the declared type has changed since.
         """
         runtime, returns = self.attempt.runtime, self.spec.returns.value
         data = runtime.stored(value, "the result takes", path="result")
@@ -149,7 +149,7 @@ class CallState:
 
 
 def awaitable_error(name: str, value: Any) -> ConfigurationError:
-    """The error for a sync function that returned an awaitable, which is closed where that can be."""
+    """Return the error for a sync function that returned an awaitable. Close it if it is a coroutine."""
     if inspect.iscoroutine(value):
         value.close()
     return ConfigurationError(

@@ -1,4 +1,4 @@
-"""What an effect call must do, given what the journal holds under its key. Pure."""
+"""Decides an effect call's next step from its journal record, without I/O."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ _UNKEYED = Seals()
 
 
 class Answer(Enum):
-    """What the record of an effect says about the next call."""
+    """The next step for an effect call, according to the journal."""
 
     SEND = "send"
-    """Nothing is recorded, or only definite failures that may be asked again."""
+    """The journal has no record, or only definite failures that may be retried."""
     REPLAY = "replay"
     """A result is recorded."""
     RERAISE = "reraise"
-    """It failed for good."""
+    """The effect failed permanently."""
     DOUBT = "doubt"
     """An earlier request has no outcome."""
 
 
 def answer(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYED) -> Answer:
-    """Read the journal for one call.
+    """Return the next step for a call, given its journal record.
 
-    Raises EffectConflict if the key was used by another effect function or with other arguments,
-    OtherSecretError if that can't be decided.
+    Raises EffectConflict if the key was used by another effect function or with other arguments. Raises
+    OtherSecretError if the secret needed to compare the arguments is missing.
     """
     if effect is None:
         return Answer.SEND
@@ -47,7 +47,7 @@ def answer(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYED) 
 
 
 def check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
-    """Refuse a call that would be answered with another call's record."""
+    """Raise EffectConflict if the record belongs to a different function or different arguments."""
     if not is_same_function(effect.name, call.spec.name):
         raise EffectConflict(
             f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
@@ -69,10 +69,10 @@ def check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
         now = {name: given.get(name, "absent") for name in names}
         raise EffectConflict(
             f"effect {call.spec.name} of run {effect.run_id} was recorded under key {call.key!r} with "
-            f"another {', '.join(names)} (fingerprints {was}, now {now}), so it was not called again. If both "
-            "are one operation, name what may differ in ignore=, and retry the run. If they are two, put what "
-            "tells them apart into the key, for new runs alone: this one has its record under the old key, and "
-            "would send the recorded call again under a new one",
+            f"another {', '.join(names)} (fingerprints {was}, now {now}), so it was not called again. If "
+            "both calls are one operation, list the arguments that may differ in ignore=, and retry the "
+            "run. If not, add the differing values to the key, for new runs alone: this run has its record "
+            "under the old key, and would send the recorded call again under a new one",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=names,

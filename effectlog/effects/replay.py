@@ -1,4 +1,4 @@
-"""A completed effect's recorded result for a later call: the value that the first one got, or why not."""
+"""Returns a completed effect's recorded result, or explains why the result can't be used."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
-"""Seconds before a run is offered again of which something could not be read here."""
+"""Seconds before a run can be claimed again after this process failed to read one of its results."""
 
 
 def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
-    """What the completed effect returned, as the call's function declares it; nothing is sent."""
+    """Return the effect's recorded result as the declared return type, without sending a request."""
     if effect.result is None:
         raise unstorable(attempt.run_id, call.key, effect.result_error or "")
     try:
@@ -34,14 +34,14 @@ def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
             raise _unreadable(attempt, call, error) from error
         raise _given_back(
             attempt,
-            f"{error}; it is in the recorded result of effect {call.key!r}, so only a process that knows it "
-            "can go on",
+            f"{error}; the type occurs in the recorded result of effect {call.key!r}, so only a process "
+            "that knows it can resume the run",
         ) from error
     return _as_declared(attempt, call, effect, value)
 
 
 def unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
-    """The error for a completed effect whose result is not there, the first time and on every replay."""
+    """Return the error for a result that couldn't be stored. The first call and every replay raise it."""
     command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
     return EncodingError(
         f"effect {key!r} of run {run_id} was completed, but its result could not be stored: {problem}. It is "
@@ -53,14 +53,14 @@ def unstorable(run_id: str, key: str, problem: str, cause: Exception | None = No
 
 
 def _given_back(attempt: Attempt, reason: str) -> EffectLogControl:
-    """Give the run back, for another process may know better what to make of it; no attempt is used."""
+    """Release the run without using up an attempt: another process may be able to read the result."""
     attempt.unreadable_here = True
     attempt.refuse(reason, back_in=_pause(attempt))
     return attempt.signal()
 
 
 def _pause(attempt: Attempt) -> float:
-    """Twice as long after each attempt in a row that could not read it: what helps is a deploy."""
+    """Return a delay that doubles with each consecutive failed read, since only a deploy can fix it."""
     return float(min(_FIRST_PAUSE * 2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), _LONGEST_PAUSE))
 
 
@@ -75,21 +75,21 @@ def _unreadable(attempt: Attempt, call: EffectCall, error: DecodingError) -> Dec
 
 
 def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any) -> Any:
-    """The value, if it is what the effect is declared to return now; else the run is given back.
+    """Return the value if it matches the effect's current return type. Otherwise release the run.
 
-    What was decided is converted first: whoever did may not have had this code at hand.
+    A value supplied by resolving the effect is converted first: its author may not have had the code.
     """
     returns = call.spec.returns.value
     if effect.resolved_by is None:
-        # What did not fit when it was recorded was good enough for the caller then, and is so now.
+        # If the value didn't match the type when it was recorded, the caller accepted it then. Accept it now.
         found = None if effect.result_error is not None else misfit(value, returns)
         if found is None:
             return value
         raise _given_back(
             attempt,
-            f"the recorded result of effect {call.key!r} is {found}, and {call.spec.name} is now declared to "
-            f"return {declared(returns)}; it is not sent again. Deploy a declaration that takes in both, or "
-            "the earlier one, and the run goes on",
+            f"the recorded result of effect {call.key!r} is {found}, and {call.spec.name} is now declared "
+            f"to return {declared(returns)}; the effect is not sent again. Deploy a declaration that takes "
+            "in both types, or the earlier declaration, and the run will resume",
         )
     if is_late_outcome(effect.resolved_by):
         return value
@@ -98,15 +98,15 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
     except DecodingError as error:
         raise _given_back(
             attempt,
-            f"effect {call.key!r} was resolved by {effect.resolved_by} with a value that {call.spec.name} is "
-            f"not declared to return: {error}. Deploy a declaration that takes it in, and the run goes on",
+            f"effect {call.key!r} was resolved by {effect.resolved_by} with a value that {call.spec.name} "
+            f"is not declared to return: {error}. Deploy a declaration that accepts it to resume the run",
         ) from error
 
 
 def as_answered(value: Any, returns: Any) -> Any:
-    """What somebody answered, as the effect returns it. Raises DecodingError.
+    """Convert a person's answer to the effect's return type, or raise DecodingError.
 
-    A text may stand for a number: the cells of an export are texts, whatever they hold.
+    A string is accepted for a number, because every cell of an exported table is a string.
     """
     try:
         return convert(value, returns)

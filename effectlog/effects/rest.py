@@ -1,7 +1,7 @@
-"""A call that needs a person rests in its place as long as the attempt's other work gets on.
+"""Lets a call wait in the worker for a person while the attempt's other work makes progress.
 
-So nothing beside it is cancelled for it, and the answer may come in time. The invariant: only its answer or
-the end of the attempt ends such a call, and no exception that lets the body take another way.
+This avoids cancelling concurrent work, and the answer may arrive meanwhile. Only the answer or the end of the
+attempt ends such a call. The call never raises an exception that would let the body run a fallback.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import contextlib
 import time
 from typing import TYPE_CHECKING, NoReturn
 
-from effectlog.attempt.concurrent_work import others_get_on
+from effectlog.attempt.concurrent_work import others_progressing
 from effectlog.attempt.in_flight import running_loop
 from effectlog.attempt.stop_reason import StopReason
 from effectlog.effects.doubt.doubt import look_up_again
@@ -26,13 +26,13 @@ if TYPE_CHECKING:
     from effectlog.errors import EffectLogControl
 
 _LOOK = 0.1
-"""Seconds between two looks whether the others get on."""
+"""Seconds between checks that the attempt's other work is still making progress."""
 
 
 def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> Operations:
-    """Wait for an answer that others record. Ends the attempt as held where nothing else of it gets on.
+    """Wait for an answer to be recorded. End the attempt as held once its other work stops progressing.
 
-    Raises EffectHeld, or the control signal for another end of the attempt.
+    Raises EffectHeld, or the matching control signal if the attempt ends for another reason.
     """
     attempt, key = state.attempt, state.call.key
     attempt.resting.open(key, rests=True)
@@ -45,12 +45,12 @@ def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> Operati
 
 
 def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> Operations:
-    """False once the others no longer get on, or the attempt ends."""
+    """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
     attempt = state.attempt
     while attempt.stop_reason is None and _may_stay(state):
         yield Sleep(attempt, _LOOK)
         if attempt.resting.is_time_to_look():
-            with contextlib.suppress(StoreError):  # Nothing is sent without the store's consent.
+            with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
                 yield ReadRun(attempt)
         if is_answered():
             return True
@@ -58,22 +58,22 @@ def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> 
 
 
 def _may_stay(state: CallState) -> bool:
-    """A sync effect that is called on the loop would keep all others from getting on."""
+    """Whether the call may keep waiting. A sync effect on the event loop may not: it blocks other work."""
     on_loop = not state.spec.is_async and running_loop() is not None
-    return not on_loop and others_get_on(state.attempt)
+    return not on_loop and others_progressing(state.attempt)
 
 
 def leave(state: CallState) -> NoReturn:
-    """End the attempt, because the caller was cancelled; the next one goes on with the question or the doubt.
+    """End the attempt because the caller was cancelled. The next attempt resumes the approval or doubt.
 
-    A caller whose time never suffices for an answer is not tried for ever.
+    If the caller keeps timing out before the doubt is resolved, the effect is eventually held.
     """
     attempt, effect, now = state.attempt, state.effect, time.monotonic()
     if effect is not None and effect.unsettled and not attempt.resting.doubts.get(effect.key):
         state.asked_since = state.asked_since or now
         waited = now - state.asked_since
         if waited > max(state.spec.lookup_budget, LONGEST_OUTAGE):
-            attempt.resting.doubts[effect.key] = f"its caller has left it again and again for {waited:.0f} s"
+            attempt.resting.doubts[effect.key] = f"its caller has left it repeatedly for {waited:.0f} s"
             attempt.resting.open(effect.key)
         else:
             remember(state, effect)
@@ -87,7 +87,7 @@ def leave(state: CallState) -> NoReturn:
 
 
 def _signal(state: CallState, why: str) -> EffectLogControl:
-    """The control signal for a call that is left without its answer."""
+    """Return the control signal for a call that ends without an answer."""
     attempt, key = state.attempt, state.call.key
     if attempt.stop_reason is not StopReason.HELD:
         return attempt.signal()

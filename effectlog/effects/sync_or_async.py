@@ -1,7 +1,7 @@
-"""The few things that an effect call waits for, each in two forms: blocking a thread, or awaited.
+"""Defines the operations that an effect call waits for, each in a blocking and an async form.
 
-``effectlog.effects.call`` yields these from one generator; ``run_blocking`` and ``run_async`` run that
-generator for sync and for async functions. So what an effect call does is written once.
+``Call`` yields these operations from one generator, so its logic is written only once. ``run_blocking``
+drives the generator for sync functions, and ``run_async`` drives it for async functions.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 from msgspec import Struct
 
 from effectlog.attempt import others_return
-from effectlog.attempt.in_flight import InFlight, running_loop, take_note
+from effectlog.attempt.in_flight import InFlight, retrieve_exception, running_loop
 from effectlog.attempt.marks import record_failures
 from effectlog.attempt.owned_request import CallerLeft, result_of, shielded_from_anyio
 from effectlog.context import Request, place
@@ -34,14 +34,14 @@ if TYPE_CHECKING:
 
 
 class Operation(Protocol):
-    """Something to wait for."""
+    """One step of an effect call that can either block or be awaited."""
 
     def block(self) -> Any:
-        """Wait on this thread."""
+        """Perform the operation, blocking the current thread."""
         ...
 
     async def wait(self) -> Any:
-        """Wait on this loop."""
+        """Perform the operation on the running event loop."""
         ...
 
 
@@ -49,7 +49,7 @@ Operations: TypeAlias = "Generator[Operation, Any, Any]"
 
 
 def run_blocking(attempt: Attempt, operations: Operations) -> Any:
-    """Run the operations on the calling thread and return what they return."""
+    """Run the operations on the calling thread and return the generator's result."""
     try:
         operation = next(operations)
         while True:
@@ -70,7 +70,7 @@ def run_blocking(attempt: Attempt, operations: Operations) -> Any:
 
 
 def _stop_of_users(error: RuntimeError) -> BaseException:
-    """The error itself, or the StopIteration that the user's function raised and a generator can't."""
+    """Unwrap a StopIteration from user code that the generator turned into a RuntimeError, if any."""
     cause = error.__cause__
     return (
         cause
@@ -80,9 +80,9 @@ def _stop_of_users(error: RuntimeError) -> BaseException:
 
 
 async def run_async(attempt: Attempt, operations: Operations, begun: Operation | None = None) -> Any:
-    """Run the operations on the calling loop and return what they return.
+    """Run the operations on the calling event loop and return the generator's result.
 
-    ``begun``: the operation that they already wait for.
+    If the generator has already started, ``begun`` is the operation that it is waiting for.
     """
     cancelled: asyncio.CancelledError | None = None
     try:
@@ -90,7 +90,7 @@ async def run_async(attempt: Attempt, operations: Operations, begun: Operation |
         while True:
             try:
                 if _is_inquiry(operation):
-                    value, cancelled = await _to_its_end(attempt, operation, cancelled)
+                    value, cancelled = await _finish_shielded(attempt, operation, cancelled)
                 elif cancelled is not None:
                     raise cancelled
                 else:
@@ -107,22 +107,22 @@ async def run_async(attempt: Attempt, operations: Operations, begun: Operation |
         return end.value
     except EffectLogControl:
         if (task := asyncio.current_task()) is not None:
-            task.add_done_callback(take_note)  # The body may have stopped waiting for it.
+            task.add_done_callback(retrieve_exception)  # The body may have stopped awaiting this task.
         await others_return.wait(attempt)
         raise
 
 
 def _is_inquiry(operation: Operation) -> bool:
-    """Whether it puts a question or looks up a doubt. Half of that would tell nothing."""
+    """Whether the operation is part of an approval or a look-up, and so is useless if cancelled halfway."""
     if isinstance(operation, Commit):
         return type(operation.command) in _INQUIRIES
     return type(operation) in _INQUIRIES
 
 
-async def _to_its_end(
+async def _finish_shielded(
     attempt: Attempt, operation: Operation, cancelled: asyncio.CancelledError | None
 ) -> tuple[Any, asyncio.CancelledError | None]:
-    """What the operation returns, and the cancellation that the caller is still to learn of."""
+    """Finish the operation despite cancellation. Return its result and any deferred CancelledError."""
     task = asyncio.ensure_future(operation.wait())
     with shielded_from_anyio():
         while not task.done():
@@ -162,17 +162,17 @@ class Sleep(Struct):
         self.attempt.wait_for_stop(self.seconds)
 
     async def wait(self) -> None:
-        # Ending cancels the task that sleeps here, so a plain sleep is interruptible enough; a task that
-        # user code shielded wakes up at the latest when its own time is over.
+        # Ending the attempt cancels the sleeping task, so a plain sleep is enough. A task that user code has
+        # shielded wakes up by its deadline at the latest.
         deadline = time.monotonic() + self.seconds
-        # Any thread may end the attempt, so there is no event of this loop to wait for.
+        # Poll instead of awaiting an asyncio event, because any thread may end the attempt.
         attempt = self.attempt
         while (left := deadline - time.monotonic()) > 0 and attempt.stop_reason is None:  # noqa: ASYNC110
             await asyncio.sleep(min(left, 0.1))
 
 
 class Join(Struct):
-    """Wait until another call of the same key in this attempt is over."""
+    """Wait until another call with the same key in this attempt has finished."""
 
     other: InFlight
     key: str
@@ -187,7 +187,7 @@ class Join(Struct):
         self.other.over().result()
 
     async def wait(self) -> None:
-        # Shielded: who waits here and is cancelled must not cancel what the others wait for.
+        # Shield the shared future, so that cancelling one waiter doesn't cancel the others.
         await asyncio.shield(asyncio.wrap_future(self.other.over()))
 
 
@@ -195,19 +195,19 @@ _NOTHING = contextlib.nullcontext()
 
 
 class Begun(Struct):
-    """Wait for a request that was made before, and whose caller has left."""
+    """Wait for a running request whose caller was cancelled."""
 
     request: asyncio.Task[Any]
 
     def block(self) -> Any:
-        raise NotImplementedError("a sync call can't be left")
+        raise NotImplementedError("the caller of a sync effect can't be cancelled")
 
     async def wait(self) -> Any:
         return await self.request
 
 
 class Invoke(Struct):
-    """Call the effect's function as one request; returns what it returns."""
+    """Call the effect's function as one request and return its result."""
 
     attempt: Attempt
     request: Request
@@ -229,7 +229,7 @@ class Invoke(Struct):
             self._report_overrun(time.monotonic() - began)
 
     async def wait(self) -> Any:
-        if self.attempt.waits.in_own_strand:
+        if self.attempt.waits.in_body:
             return await self.call()
         return await result_of(self.attempt, self.request.key, self.call())
 
@@ -261,7 +261,7 @@ class Invoke(Struct):
         )
 
     def _was_paused(self, seconds: float) -> bool:
-        """True if the process stood still for at least this long during the attempt: too much was counted."""
+        """Whether the process was suspended for at least this many seconds during the attempt."""
         attempt = self.attempt
         if attempt.notice_pause is not None:
             with contextlib.suppress(EffectLogError):
@@ -288,14 +288,14 @@ class Invoke(Struct):
 
 
 class Ask(Struct):
-    """Call a look-up function, sync or async, whatever the effect is. Returns its answer."""
+    """Call a look-up function and return its result. Any effect can have a sync or an async look-up."""
 
     request: Request
     function: Callable[..., Any]
     args: tuple[Any, ...]
     kwargs: dict[str, Any]
     timeout: float
-    """Seconds after which an answer is not waited for any more (TimeoutError); a sync form can't be left."""
+    """Seconds to wait before raising TimeoutError. A sync look-up can't be interrupted."""
 
     def _call(self) -> Any:
         token = place.set(self.request)
@@ -308,7 +308,7 @@ class Ask(Struct):
         answer = self._call()
         if not inspect.isawaitable(answer):
             return answer
-        # This thread may have a loop that is running: the look-up gets one of its own.
+        # This thread may already be running an event loop, so run the look-up in a new thread and loop.
         outcome: Future[Any] = Future()
         thread = threading.Thread(target=_run_alone, args=(answer, self.request, outcome), daemon=True)
         thread.start()
@@ -330,7 +330,7 @@ class Ask(Struct):
 
 
 class Reread(Struct):
-    """Read an effect as the store has it now; None where it has none."""
+    """Read an effect's current row from the store. Returns None if there is no row."""
 
     attempt: Attempt
     key: str
@@ -348,7 +348,7 @@ class Reread(Struct):
 
 
 class ReadRun(Struct):
-    """Read the whole run, and learn what others have recorded of it."""
+    """Read the whole run from the store and update the attempt's effects and marks."""
 
     attempt: Attempt
 
@@ -367,8 +367,8 @@ class ReadRun(Struct):
         await self.attempt.engine.read(self._read())
 
 
-class AskDead(Struct):
-    """Ask which of these owners are known to be dead. Returns those that are."""
+class FindDead(Struct):
+    """Query the store for the subset of these owners that are known to be dead."""
 
     attempt: Attempt
     owners: frozenset[str]
@@ -383,7 +383,7 @@ class AskDead(Struct):
         return await self.attempt.engine.read(self._ask())
 
 
-_INQUIRIES: frozenset[type] = frozenset({c.Ask, c.SettleEffect, Ask, AskDead, Reread})
+_INQUIRIES: frozenset[type] = frozenset({c.Ask, c.SettleEffect, Ask, FindDead, Reread})
 
 
 def _run_alone(awaitable: Any, request: Request, outcome: Future[Any]) -> None:

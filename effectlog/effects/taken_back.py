@@ -1,6 +1,6 @@
-"""A person's answer that the effect's code can't take: the doubt is open again, and the run is held for it.
+"""Puts an effect back in doubt and holds the run if a person's answer has the wrong type.
 
-The invariant: an answer that an earlier version of the task may have acted on stays.
+An answer is never withdrawn if an earlier version of the task may have acted on it.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 _TURN = 0.02
-"""Seconds in which the calls beside this one begin."""
+"""Seconds to allow for concurrent effect calls to start."""
 
 
 def take_back_unfit(call: CallState, effect: EffectRow) -> Operations:
-    """Open the doubt again if its answer can't be the result; False where the recorded one stands."""
+    """Reopen the doubt if the answer doesn't fit the return type. Return False if the answer is kept."""
     problem = _problem(call, effect) if is_answered(effect) else None
     if problem is None:
         return False
@@ -41,7 +41,7 @@ def take_back_unfit(call: CallState, effect: EffectRow) -> Operations:
     except asyncio.CancelledError:
         if call.attempt.interrupted:
             raise
-        # Whoever caught a time limit could take another way, and pay again.
+        # A caller that catches a timeout could run a fallback and, for example, pay twice.
         call.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
         raise call.attempt.signal() from None
 
@@ -52,9 +52,9 @@ def _take_back(call: CallState, effect: EffectRow, problem: str) -> Operations:
         if _followed(call.attempt, effect):
             return False
     logger.warning(
-        # Without the reason: the answer may be part of it.
-        "effectlog: the answer of %s to effect %r of run %s is not what %s returns, so it is in doubt again; "
-        "'effectlog show %s%s' tells why",
+        # Don't log the reason, because it may contain the value that the person entered.
+        "effectlog: the answer of %s to effect %r of run %s doesn't fit the return type of %s, so the "
+        "effect is in doubt again; run 'effectlog show %s%s' for details",
         effect.resolved_by,
         effect.key,
         call.attempt.run_id,
@@ -77,12 +77,12 @@ def _take_back(call: CallState, effect: EffectRow, problem: str) -> Operations:
 
 
 def _problem(call: CallState, effect: EffectRow) -> str | None:
-    """Why the answer can't be what the effect returns, and what to do; None where it can."""
+    """Explain why the answer doesn't fit the return type and how to fix it. Return None if it fits."""
     returns = call.spec.returns.value
     try:
         value = call.attempt.runtime.codec.decode(effect.result or b"", returns)
     except DecodingError:
-        return None  # Another process may know what it is.
+        return None  # Another process may be able to decode the value.
     try:
         as_answered(value, returns)
     except DecodingError as error:
@@ -96,10 +96,10 @@ def _problem(call: CallState, effect: EffectRow) -> str | None:
 
 
 def _followed(attempt: Attempt, effect: EffectRow) -> bool:
-    """Whether something was recorded after the answer that this attempt has not come to."""
+    """Whether the journal has records newer than the answer that this attempt has not reached yet."""
     answered = effect.finished_at or 0.0
     effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.called]
-    marks = attempt.waits.not_asked_for(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+    marks = attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
     return any(other.started_at >= answered for other in effects) or any(
         mark.at >= answered for mark in marks
     )

@@ -1,7 +1,7 @@
-"""A transactional effect's request: the function and its completed record in one transaction of the store's.
+"""Runs a transactional effect and writes its *completed* record in the same transaction.
 
-The invariant: the function's writes are committed if and only if its completed record is, so after a crash
-the journal alone says whether it happened.
+The function's writes are committed if and only if its *completed* record is. After a crash, the journal is
+therefore enough to determine whether the effect happened.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ if TYPE_CHECKING:
 
 
 class OvertakenError(Exception):
-    """The attempt no longer owns its run, so everything is rolled back. Never leaves the engine."""
+    """The attempt no longer owns its run, so the transaction is rolled back. Never reaches user code."""
 
 
 class EndedByItselfError(Exception):
-    """The function committed or rolled back the transaction that it was lent. Never leaves the engine."""
+    """The effect's function committed or rolled back effectlog's transaction. Never reaches user code."""
 
 
 def check_fits(spec: EffectSpec, store: Store) -> None:
-    """Raise ConfigurationError where this store has no transactions for this kind of function."""
+    """Raise ConfigurationError if the store has no transactions for this kind of function (sync or async)."""
     blocking, awaited = isinstance(store, BlockingTransactions), isinstance(store, AwaitedTransactions)
     if awaited if spec.is_async else blocking:
         return
@@ -52,13 +52,13 @@ def check_fits(spec: EffectSpec, store: Store) -> None:
 
 @dataclass(slots=True)
 class InvokeWithin:
-    """Call the function in a transaction and commit it with its record. Returns what a replay would."""
+    """Call the function and commit its writes with its record. Returns the same value as a replay."""
 
     state: CallState
     invoke: Invoke
 
     def block(self) -> Any:
-        store = cast("BlockingTransactions", self.state.attempt.runtime.store)  # As ``check_fits`` has found.
+        store = cast("BlockingTransactions", self.state.attempt.runtime.store)  # See ``check_fits``.
         with store.transaction_sync() as opened:
             self.invoke.request.transaction = opened.connection
             try:
@@ -72,11 +72,11 @@ class InvokeWithin:
         return result
 
     async def wait(self) -> Any:
-        store = cast("AwaitedTransactions", self.state.attempt.runtime.store)  # As above.
+        store = cast("AwaitedTransactions", self.state.attempt.runtime.store)  # See ``check_fits``.
         async with store.transaction() as opened:
             self.invoke.request.transaction = opened.connection
             try:
-                value = await self.invoke.call()  # Left by its caller, all of it is rolled back.
+                value = await self.invoke.call()  # Cancelling the caller rolls everything back.
             finally:
                 self.invoke.request.transaction = None
             command, result = self._completed(opened, value)
@@ -85,7 +85,7 @@ class InvokeWithin:
         return result
 
     async def _commit(self, opened: Any, command: c.FinishEffect, effect: EffectRow) -> None:
-        """Commit; a cancellation meanwhile waits until it is known whether it landed."""
+        """Commit the transaction, deferring any cancellation until the outcome of the commit is known."""
         committing = asyncio.ensure_future(opened.commit())
         cancelled: asyncio.CancelledError | None = None
         while not committing.done():
@@ -123,25 +123,25 @@ def _stored(outcomes: list[c.Outcome]) -> EffectRow:
 
 
 def after_rollback(state: CallState, error: BaseException) -> Operations:
-    """Follow up an exception: all is rolled back, unless the function committed or the answer was lost."""
+    """Handle an error. Writes were rolled back, unless the function committed or the outcome is unknown."""
     if isinstance(error, OvertakenError):
         state.finish(c.RequestOutcome.NOT_APPLIED, error)
         raise state.attempt.lose() from None
     if isinstance(error, EndedByItselfError):
         state.finish(c.RequestOutcome.UNKNOWN, error)
         state.hold(
-            f"{state.spec.name} ended the transaction of current_transaction() by itself, so its writes and "
-            "its record came apart; look whether they are there, and leave commit and rollback to effectlog"
+            f"{state.spec.name} ended the transaction of current_transaction() by itself, so its writes "
+            "were separated from its record; check whether they exist, and let effectlog commit or roll back"
         )
     if isinstance(error, StoreError):
-        state.attempt.engine.note(error)  # The function writes to this store and to nothing else.
+        state.attempt.engine.note(error)  # A transactional effect writes only to this store.
         if error.reason is StoreTrouble.OUTCOME_UNKNOWN:
-            return (yield from _ask_journal(state, error))
+            return (yield from _check_commit(state, error))
     return (yield from after_error(state, error))
 
 
-def _ask_journal(state: CallState, error: StoreError) -> Operations:
-    """Record that nothing was done: the store accepts that only if the commit has not landed."""
+def _check_commit(state: CallState, error: StoreError) -> Operations:
+    """Try to record the request as not applied. The store accepts this only if the commit failed."""
     nothing = c.RequestOutcome.NOT_APPLIED
     command = c.FinishEffect(state.attempt.fence, state.call.key, nothing, error=describe(error))
     outcome = yield Commit(state.attempt, command)

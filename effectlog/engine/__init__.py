@@ -1,1 +1,1 @@
-"""The thread that owns the store: it commits what callers hand in as batches, and returns their outcomes."""
+"""Runs the thread that owns the store, commits commands in batches and returns their outcomes."""

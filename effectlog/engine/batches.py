@@ -1,7 +1,7 @@
-"""Batches of entries and the store: applied together, apart where one is to blame, again where that can help.
+"""Applies batches to the store, and splits a failed batch to isolate the entry at fault.
 
-It holds no queue and never waits: what has to be tried again goes back to the engine. The invariant: within
-one chain, nothing is applied before or without what was handed in earlier.
+``Batches`` has no queue and never sleeps: it returns entries that need a retry to the engine. An entry is
+applied only if all earlier entries of its chain have been applied.
 """
 
 from __future__ import annotations
@@ -42,17 +42,18 @@ class Batches:
         self._store = store
         self.outage = Outage()
         self.waiters: Waiters | None = None
-        """Who is to hear of the runs that are ended here."""
+        """The callers to notify when a batch ends a run."""
         self.commits = 0
         self._news = False
-        """Whether a commit that nobody was told of lets somebody go on, or makes something due."""
+        """Whether listeners still need to be notified of a commit that unblocks a caller or makes work due.
+        """
         self._due = False
-        """Whether it has made runs that are due at once."""
+        """Whether a commit since the last notification created runs that are due immediately."""
         self.errors: WeakSet[StoreError] = WeakSet()
-        """The errors that callers got as this store's own."""
+        """The errors raised to callers that are known to come from this store."""
 
     async def apply(self, batch: list[Submission]) -> list[Submission]:
-        """Commit a batch. Returns what of it has to be tried again after a pause."""
+        """Commit a batch. Return the entries to retry after a delay."""
         batch = self._to_do(batch)
         if not batch:
             return []
@@ -65,7 +66,7 @@ class Batches:
         return await self.after(failure) if failure else []
 
     def apply_here(self, batch: list[Submission], apply: Apply) -> Failure | None:
-        """Commit a batch on this thread. Returns what could not be committed, for ``after`` to deal with."""
+        """Commit a batch on this thread. Return any failure, which the caller must pass to ``after``."""
         batch = self._to_do(batch)
         if not batch:
             return None
@@ -89,8 +90,8 @@ class Batches:
         telemetry.committed(self._store.name, len(outcomes), time.monotonic() - began)
         return Failure(busy, _kept_locked(busy)) if busy else None
 
-    def tell_news(self, tell: Callable[[bool], None]) -> None:
-        """Tell of what was committed, if anybody may have waited for it."""
+    def notify_listeners(self, tell: Callable[[bool], None]) -> None:
+        """Call ``tell`` if a commit since the last notification may matter to a listener."""
         if self._news:
             due, self._news, self._due = self._due, False, False
             tell(due)
@@ -106,7 +107,7 @@ class Batches:
 
     @staticmethod
     def _to_do(batch: list[Submission]) -> list[Submission]:
-        """What nobody has answered meanwhile, and no broken chain forbids."""
+        """Fail the entries whose chain is broken. Return the entries that still need an outcome."""
         broken = [entry for entry in batch if entry.chain is not None and entry.chain.broken is not None]
         for entry in broken:
             assert entry.chain is not None  # noqa: S101 - see above
@@ -115,7 +116,7 @@ class Batches:
 
     @staticmethod
     def _hand_out(batch: list[Submission], outcomes: list[Outcome]) -> list[Submission]:
-        """Hand outcomes back. Returns the entries that others' transactions still keep waiting."""
+        """Deliver the outcomes. Return the entries that are still blocked by other sessions' transactions."""
         answers: list[Answer] = []
         busy: list[Submission] = []
         at = 0
@@ -131,12 +132,12 @@ class Batches:
         return busy
 
     async def after(self, failure: Failure) -> list[Submission]:
-        """Deal with a failure. Returns what has to be tried again after a pause."""
+        """Handle a failed batch. Return the entries to retry after a delay."""
         batch, error = failure
         if len(batch) > 1 and not error.transient:
             return await self._apply_apart(batch)
         now = time.monotonic()
-        # Neither comes back.
+        # A store that is closed or gone never recovers.
         for_good = isinstance(error, StoreClosed) or error.reason is StoreTrouble.STORE_GONE
         locked = error.reason is StoreTrouble.RUN_LOCKED
         again = [
@@ -148,17 +149,16 @@ class Batches:
         return again
 
     def give_up(self, entries: Sequence[Submission], error: StoreError) -> None:
-        """Answer with an error; what comes after an outcome that is not recorded isn't recorded either."""
-        self.outage.failed("write", error)  # It may have said nothing for too long.
+        """Fail the entries. If one of them records an outcome, all later writes in its chain fail too."""
+        self.outage.failed("write", error)  # The store may have timed out without reporting an error.
         for entry in entries:
-            # An attempt's end that is given up breaks nothing: the outcomes it waits for may still be
-            # recorded.
+            # Failing to end an attempt doesn't break its chain: pending outcomes may still be recorded.
             if entry.linger and entry.chain is not None:
                 entry.chain.broken = error
         fail(entries, error)
 
     async def _apply_apart(self, batch: list[Submission]) -> list[Submission]:
-        """One entry may be to blame: the others must not fail with it, unless they follow it in its chain."""
+        """Apply entries one by one, so that a bad entry affects only the later entries of its own chain."""
         again: list[Submission] = []
         for entry in batch:
             waits = entry.chain is not None and any(entry.chain is other.chain for other in again)
@@ -167,10 +167,10 @@ class Batches:
 
 
 def _is_news(command: Command, outcome: Outcome) -> bool:
-    """Whether anybody but its sender may have waited for this.
+    """Whether a caller other than the sender may be waiting for this command.
 
-    Most of what is committed only tells what an attempt does, and nobody has to look at the store for it. But
-    an outcome that comes late may let a held run go on.
+    Most commits only record an attempt's progress, so listeners need not read the store. A late outcome is an
+    exception, because it may let a held run resume.
     """
     if type(command) is c.FinishEffect:
         in_time = type(outcome) is c.EffectStored and not outcome.late and outcome.effect.resolved_by is None
@@ -179,7 +179,7 @@ def _is_news(command: Command, outcome: Outcome) -> bool:
 
 
 def _is_due(command: Command, outcome: Outcome) -> bool:
-    """Whether this has made a run that may be claimed at once."""
+    """Whether the command created a run that can be claimed immediately."""
     if type(command) is not c.CreateRuns or type(outcome) is not c.Created or not outcome.created:
         return False
     return any(run.due_at_once for run in command.runs)
@@ -192,8 +192,8 @@ def _commands(batch: Sequence[Submission]) -> list[Command]:
 def _kept_locked(entries: Sequence[Submission]) -> StoreError:
     runs = ", ".join(sorted(needs(_commands(entries)).runs))
     return StoreError(
-        f"run {runs} is kept locked by somebody else's open transaction; end the session if it is idle in a "
-        f"transaction, and never one that waits for a standby (wait_event 'SyncRep')",
+        f"run {runs} is locked by another session's open transaction; end that session if it is idle in a "
+        "transaction, but never if it waits for a standby (wait_event 'SyncRep')",
         transient=True,
         reason=StoreTrouble.RUN_LOCKED,
     )

@@ -1,7 +1,7 @@
-"""News of the store: calls listeners whenever something may have changed, here or elsewhere.
+"""Notifies listeners whenever this process or another may have changed the store.
 
-Lives on the engine's loop; only ``listen``, ``unlisten`` and ``tell`` may be called from anywhere. The
-invariant: while there is a listener, no change goes untold.
+``Changes`` runs on the engine's loop. Only ``listen``, ``unlisten`` and ``tell`` may be called from other
+threads. A registered listener never misses a change.
 """
 
 from __future__ import annotations
@@ -16,41 +16,41 @@ if TYPE_CHECKING:
     from effectlog.store.protocol import Store
 
     Listener = Callable[[bool], object]
-    """Is told whether a run has become due for sure: whoever claims need not look first."""
+    """A callback. Its argument is True if a run is certainly due, so a worker can claim without checking."""
 
 
 class Changes:
-    """Watches the store for others' changes, as long as anybody listens."""
+    """Watches the store for changes by other processes while any listener is registered."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._listeners: list[Listener] = []
         self._of_others: list[Listener] = []
-        """Those to whom this process's own commits are no news."""
+        """The listeners that are not notified of this process's own commits."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._watch: asyncio.Task[None] | None = None
 
     def begin(self) -> None:
-        """The store is open, and belongs to the running loop."""
+        """Attach to the running event loop after the store has been opened on it."""
         self._loop = asyncio.get_running_loop()
         if self._listeners or self._of_others:
             self._begin_watching()
 
     def end(self) -> None:
-        """The store is about to be closed."""
+        """Stop watching, because the store is about to be closed."""
         self._loop = None
         if self._watch is not None:
             self._watch.cancel()
 
     def listen(self, listener: Listener, *, others: bool = False) -> None:
-        """Call ``listener`` whenever something may have changed, on the engine's thread or the store's.
+        """Call ``listener``, on the engine's or the store's thread, whenever the store may have changed.
 
-        With ``others`` not after the commits of this process that answer for themselves.
+        With ``others``, skip this process's batched commits, which notify their waiters directly.
         """
         (self._of_others if others else self._listeners).append(listener)
         loop = self._loop
         if loop is not None:
-            with contextlib.suppress(RuntimeError):  # It is closed by now.
+            with contextlib.suppress(RuntimeError):  # The loop has closed meanwhile.
                 loop.call_soon_threadsafe(self._begin_watching)
 
     def unlisten(self, listener: Listener) -> None:
@@ -59,12 +59,12 @@ class Changes:
                 listeners.remove(listener)
 
     def tell(self, due: bool) -> None:
-        """Tell of a commit of this process, on whatever thread: somebody waits for it."""
+        """Notify listeners of a commit by this process. May be called from any thread."""
         for listener in list(self._listeners):
             listener(due)
 
-    def tell_all(self) -> None:
-        """Tell of what nobody here has answered for."""
+    def notify_all(self) -> None:
+        """Notify all listeners of a change that did not come from this process's batches."""
         for listener in [*self._listeners, *self._of_others]:
             listener(False)
 
@@ -75,4 +75,4 @@ class Changes:
     async def _watch_store(self) -> None:
         while (self._listeners or self._of_others) and self._loop is not None:
             await self._store.changed()
-            self.tell_all()
+            self.notify_all()

@@ -1,8 +1,8 @@
-"""How runs end that this process waits for: those it ends itself by its own commits, others by looking.
+"""Detects the end of awaited runs, from this process's commits or by reading the store.
 
-The looks are those of one reader on the engine's loop, many runs at a time: at once for whoever comes, and
-for all that wait when another process has changed something. The invariant: a look answers nobody who came
-after it began, because a run may have been retried in between.
+One reader on the engine's loop checks many runs per query. It reads a new waiter's run immediately, and
+rereads all awaited runs when another process changes the store. A waiter never receives the result of a read
+that started before it arrived, because the run may have been retried in between.
 """
 
 from __future__ import annotations
@@ -23,19 +23,18 @@ if TYPE_CHECKING:
     from effectlog.store.rows import RunEnd
 
 LIMIT = 500
-"""Runs of one look at most: their results may be big, and whoever comes next waits for it."""
+"""Maximum runs per query. Results may be large, and new waiters must wait for the query to finish."""
 _SHARE = 1 / 16
-"""The part of the time that looks at all that wait may take, however often something changes ..."""
+"""The maximum fraction of time spent rereading all awaited runs, however often the store changes."""
 _CREDIT = 0.05
-"""... once they have taken so many seconds at a stretch: nothing keeps the first ones waiting."""
+"""Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
 _PAUSE_AFTER_FAILURE = 0.25
 
 
 class EndWatch:
-    """Tells who waits for a run how it ended.
+    """Notifies waiting callers of how a run ended.
 
-    ``soon`` calls a function on the engine's loop, or raises StoreClosed; ``note`` is told of the store's
-    errors.
+    ``soon`` schedules a function on the engine's loop or raises StoreClosed. ``note`` receives store errors.
     """
 
     def __init__(
@@ -60,9 +59,9 @@ class EndWatch:
         self._spent_at = 0.0
 
     async def end_of(self, run_id: str) -> RunEnd | None:
-        """Wait until the run has ended or is held; None if it is not stored. On any loop.
+        """Wait, on any event loop, until the run has ended or is held. Return None if it is not stored.
 
-        By then somebody may have set it going again.
+        The run may already have been restarted by the time this returns.
         """
         future: asyncio.Future[RunEnd | None] = asyncio.get_running_loop().create_future()
         waiter = self.waiters.add(run_id, future)
@@ -75,7 +74,7 @@ class EndWatch:
             self.waiters.discard(waiter)
 
     async def end(self, error: Callable[[], StoreClosed]) -> None:
-        """The store is about to be closed: stop looking, and tell everybody why."""
+        """Stop reading and fail all waiters with ``error``, because the store is about to be closed."""
         if self._reader is not None:
             self._reader.cancel()
             await asyncio.wait({self._reader})
@@ -93,10 +92,10 @@ class EndWatch:
 
     async def _look(self) -> None:
         self._changes.listen(self._others_changed, others=True)
-        self._changed = False  # Whatever changed before, the first look at each run shows.
+        self._changed = False  # The first read of each run covers all earlier changes.
         try:
             while self.waiters:
-                if asked := self.waiters.take_asked(LIMIT):
+                if asked := self.waiters.take_unread(LIMIT):
                     await self._read(asked)
                 elif (pause := self._pause()) is not None:
                     await self._wait(pause)
@@ -114,7 +113,7 @@ class EndWatch:
             timer.cancel()
 
     def _pause(self) -> float | None:
-        """Seconds until it may look again at all that wait, 0 if nothing has changed; None if it may now."""
+        """Return the seconds until the next reread, 0 if nothing has changed, or None to reread now."""
         if not self._to_look_at and not self._changed:
             return 0.0
         now = time.monotonic()
@@ -133,18 +132,18 @@ class EndWatch:
             self._spent += time.monotonic() - began
 
     async def _read(self, run_ids: Sequence[str]) -> bool:
-        """Look at these runs, and tell of those that have ended. False if the store can't be read now."""
+        """Read these runs and notify the waiters of those that ended. Return False on a transient error."""
         until = self.waiters.newest
         try:
             ends = await self._store.ends(run_ids)
-        except Exception as error:  # A store's defect, too: nobody else answers those who wait.
+        except Exception as error:  # Catch bugs in the store too, or the waiters would hang.
             if isinstance(error, StoreError):
                 self._note(error)
                 if error.transient:
                     self.waiters.ask_again(run_ids)
                     await asyncio.sleep(_PAUSE_AFTER_FAILURE)
                     return False
-            if len(run_ids) > 1:  # One may be to blame.
+            if len(run_ids) > 1:  # A single run may have caused the error.
                 return all([await self._read([run_id]) for run_id in run_ids])
             self.waiters.tell(dict.fromkeys(run_ids, error), until)
         else:

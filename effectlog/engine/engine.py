@@ -1,8 +1,8 @@
-"""The background thread: one event loop that owns the store, and the only bridge to it.
+"""Runs the background event loop that owns the store and mediates all access to it.
 
-Callers on any thread or loop hand in commands; whatever is waiting goes into the next transaction, so
-that concurrent effects share one durable commit. A batch is never cancelled halfway, whatever
-becomes of the callers. The invariant: commands are applied in the order they were handed in.
+Callers submit commands from any thread or loop. Queued commands go into the next transaction together, so
+concurrent effects share one durable commit. Cancelling a caller never interrupts a batch. Commands are
+applied in the order they were submitted.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from effectlog.engine.end_watch import EndWatch
 from effectlog.engine.fast_path import FastPath
 from effectlog.engine.green_threads import refuse_green_threads
 from effectlog.engine.own_transactions import OwnTransactions
-from effectlog.engine.pending_futures import Owed
+from effectlog.engine.pending_futures import PendingFutures
 from effectlog.engine.queue import ENGINE_THREAD, STUCK, Submission, SubmissionQueue, fail, into
 from effectlog.engine.store_reads import Calls
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
@@ -45,7 +45,7 @@ _BACKOFF = (0.02, 1.0)
 
 
 class Engine:
-    """Owns the store, on its own thread; ``start`` and ``close`` are the thread's whole life."""
+    """Owns the store on a dedicated thread, which runs from ``start`` until ``close``."""
 
     def __init__(self, store: Store) -> None:
         self.store = store
@@ -54,7 +54,7 @@ class Engine:
         self._thread: threading.Thread | None = None
         self._started = False
         self.forgotten: Callable[[], object] = lambda: None
-        """Called where the process ends and nobody has closed the log."""
+        """Called if the process exits while the log is still open."""
         self.changes = Changes(store)
         self._batches = Batches(store)
         self.outage = self._batches.outage
@@ -62,12 +62,12 @@ class Engine:
         self._begin()
 
     def _begin(self) -> None:
-        """Begin anew at each start: a forked child inherits locks that may be held, and others' entries."""
+        """Reset the state at each start: a forked child may inherit held locks and queued entries."""
         self._pid = os.getpid()
         self._signalled = False
         self._watched = False
         self._inbox = SubmissionQueue()
-        self._owed = Owed()
+        self._owed = PendingFutures()
         self._died: BaseException | None = None
         self._fast = FastPath(
             threaded(self.store),
@@ -82,45 +82,45 @@ class Engine:
 
     @property
     def commits(self) -> int:
-        """Transactions so far: what a benchmark counts."""
+        """The number of transactions committed so far, for benchmarks."""
         return self._batches.commits
 
     def note(self, error: StoreError) -> None:
-        """An error of this engine's own store that did not come by the engine."""
+        """Register an error that this engine's store raised in a call that bypassed the engine."""
         self._batches.errors.add(error)
 
     def owns_error(self, error: StoreError) -> bool:
-        """Whether the error is of this engine's own store: another store's trouble is not ours."""
+        """Whether the error came from this engine's store and not from another store."""
         return error in self._batches.errors
 
     @property
     def inherited(self) -> bool:
-        """Whether this is a forked child's copy: its thread, and all that waits there, is its parent's."""
+        """Whether this engine is a copy in a forked child. The thread and its queue belong to the parent."""
         return os.getpid() != self._pid
 
     @property
     def state(self) -> str:
-        """What the log is to whoever looks at it: never opened, open, or closed."""
+        """The log's state for display: never opened, open, or closed."""
         if not self._started:
             return "never opened"
         return "closed" if self._loop is None or self.inherited else "open"
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- lifecycle -----------------------------------------------------------------------------
 
     def start(self) -> concurrent.futures.Future[None]:
-        """Start the thread; the future is done when the store is open, or has why it is not.
+        """Start the thread. Return a future that completes when the store opens, or fails if it can't.
 
-        Raises ConfigurationError where it is at work already, or where a library has replaced threads.
+        Raises ConfigurationError if the engine is already running, or if threads are monkey-patched.
         """
         guard_logger()
         refuse_green_threads()
         if self._thread is not None and not self.inherited:
             raise ConfigurationError(
-                f"the log on {self.store.name} is open already; open it once, around all that uses it, and "
-                "pass the object on"
+                f"the log on {self.store.name} is open already; open it once, around all the code that uses "
+                "it, and share the object"
             )
         opened: concurrent.futures.Future[None] = concurrent.futures.Future()
-        opened.set_running_or_notify_cancel()  # Whoever stops waiting for it must not stop it.
+        opened.set_running_or_notify_cancel()  # A caller that stops waiting must not cancel the opening.
         self._begin()
         owed = self._owed.add(opened)
         thread = threading.Thread(target=self._main, args=(owed,), name=ENGINE_THREAD, daemon=True)
@@ -136,7 +136,7 @@ class Engine:
         return opened
 
     def close(self) -> None:
-        """Commit what was handed in, close the store and end the thread. May be called twice."""
+        """Commit the queued commands, close the store and end the thread. Safe to call twice."""
         atexit.unregister(self._close_at_exit)
         thread = self._thread
         if thread is None or self.inherited:
@@ -152,10 +152,10 @@ class Engine:
             self._signal_soon()
 
     def forget(self) -> None:
-        """Close without waiting, on whatever thread: nobody can use the log any more."""
+        """Close the engine without waiting, because the log is unreachable. May be called from any thread."""
         atexit.unregister(self._close_at_exit)
         if self._thread is not None and not self.inherited:
-            # Not here: the collector may have interrupted code of this thread that holds the queue's lock.
+            # Use a new thread: garbage collection may have interrupted code that holds the queue lock.
             threading.Thread(target=self._close_soon, name="effectlog-forgotten", daemon=True).start()
 
     def _close_at_exit(self) -> None:
@@ -170,7 +170,7 @@ class Engine:
                 try:
                     runner.run(self._serve(opened))
                 except BaseException as error:
-                    self._died = error  # Whoever finds the inbox closed is told why.
+                    self._died = error  # Set before the queue closes, so that callers see the cause.
                     raise
                 finally:
                     self._inbox.close()
@@ -201,14 +201,14 @@ class Engine:
             await self.store.close()
 
     async def _refuse_rest(self) -> None:
-        """Answer everybody who is still waiting."""
+        """Fail all remaining submissions, reads and waiters with StoreClosed."""
         self._inbox.close()
         fail(self._inbox.empty(), self.closed_error())
         await self._calls.end()
         await self._ends.end(self.closed_error)
 
     def closed_error(self) -> StoreClosed:
-        """Why nothing can be handed in any more, or yet."""
+        """Return the error that explains why the engine is not accepting commands."""
         if not self._started and self._died is None:
             return StoreClosed(
                 f"the log on {self.store.name} was never opened; use it inside 'async with EffectLog(...) as "
@@ -223,25 +223,25 @@ class Engine:
             kind = type(self._died).__qualname__
             return StoreClosed(
                 f"the log on {self.store.name} has lost its thread, which ended with {kind}: {self._died}; "
-                "close the log and open it again: what was not answered may be stored or not"
+                "close the log and open it again. Unacknowledged writes may or may not be stored"
             )
         return StoreClosed(f"the log on {self.store.name} is closed; open it again before using it")
 
-    # --- handing in ----------------------------------------------------------------------------
+    # --- submitting ----------------------------------------------------------------------------
 
     async def commit(
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> list[Outcome]:
-        """Apply the commands in order and return their outcomes, durable.
+        """Apply the commands in order, and return their outcomes once they are durable.
 
-        Being cancelled while waiting leaves the commit to go on.
+        Cancelling the caller does not cancel the commit.
         """
         return await self.submit(*commands, until=until, insist=insist, chain=chain)
 
     def submit(
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> asyncio.Future[list[Outcome]]:
-        """As ``commit``, as a future of the running loop."""
+        """Like ``commit``, but return a future on the running event loop."""
         waiter: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
         self._push(Submission(commands, chain, waiter=waiter, until=until, insist=insist))
         return waiter
@@ -249,7 +249,7 @@ class Engine:
     def commit_sync(
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> list[Outcome]:
-        """As ``commit``, blocking the calling thread."""
+        """Like ``commit``, but block the calling thread."""
         done: concurrent.futures.Future[list[Outcome]] = concurrent.futures.Future()
         self._push(Submission(commands, chain, resolve=into(done), until=until, insist=insist))
         return done.result()
@@ -261,27 +261,27 @@ class Engine:
         resolve: Callable[[list[Outcome] | None, BaseException | None], None],
         chain: Chain | None = None,
     ) -> None:
-        """Hand in an outcome without waiting; its commit begins within a millisecond.
+        """Submit an outcome without waiting. Its commit begins within a millisecond.
 
         ``resolve`` is called on the engine's or the store's thread with the outcomes or the error.
         """
         self._push(Submission(commands, chain, resolve=resolve, until=until, insist=True, linger=True))
 
     async def renew(self, command: Renew, *, until: float) -> Outcome:
-        """Renew leases, on the engine's loop: beside all other traffic where the store can do that."""
+        """Renew leases, bypassing the queue if the store allows it. Must run on the engine's loop."""
         if isinstance(self.store, Concurrent):
             return await self.store.renew(command)
         return (await self.commit(command, until=until))[0]
 
     async def commit_beside(self, *commands: Command) -> list[Outcome]:
-        """As ``commit``, on the engine's loop, and beside all other traffic where the store can do that.
+        """Like ``commit``, but bypass the queue if the store allows it. Must run on the engine's loop.
 
-        There a run that somebody keeps locked holds nobody up: its command comes back as busy.
+        When the queue is bypassed, a locked run blocks nothing: its command is refused as busy.
         """
         if not isinstance(self.store, Concurrent):
             return await self.commit(*commands)
         outcomes = await self.store.apply(commands)
-        self.changes.tell_all()
+        self.changes.notify_all()
         return outcomes
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
@@ -299,7 +299,7 @@ class Engine:
             raise
 
     async def end_of(self, run_id: str) -> RunEnd | None:
-        """Wait until the run has ended or is held, wherever that happens; None if it is not stored."""
+        """Wait until the run has ended or is held, in any process. Return None if it is not stored."""
         self._check_process()
         return await self._ends.end_of(run_id)
 
@@ -309,11 +309,11 @@ class Engine:
             self._running_loop().call_soon_threadsafe(function)
 
     def owe(self, future: concurrent.futures.Future[T]) -> concurrent.futures.Future[T]:
-        """Fail this future, should the engine's thread end before something there answers it."""
+        """Register a future to be failed if the engine's thread ends before completing it."""
         return self._owed.add(future)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """As ``call``, awaited from any loop."""
+        """Like ``call``, but awaitable from any event loop."""
         return await asyncio.wrap_future(self.call(coroutine))
 
     def _push(self, entry: Submission) -> None:
@@ -328,21 +328,21 @@ class Engine:
                 self._signal_soon()
 
     def _check_process(self) -> None:
-        # Asked before the lock is taken, which a forked child may have inherited as held.
+        # Check before taking the queue lock, which a forked child may have inherited in the locked state.
         if self.inherited:
             raise self.closed_error()
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
-        """The engine's loop, which keeps running while the lock is held."""
+        """Return the engine's loop, which can't stop while the caller holds the queue lock."""
         if self._inbox.closing or self._loop is None:
             raise self.closed_error()
         return self._loop
 
     def _signal_soon(self) -> None:
-        """Let the loop look at what there is to do, with the inbox's lock held."""
+        """Wake the engine's loop to check for work. The caller must hold the queue lock."""
         if not self._signalled and self._loop is not None:
             self._signalled = True
-            with contextlib.suppress(RuntimeError):  # It is closed by now.
+            with contextlib.suppress(RuntimeError):  # The loop has closed meanwhile.
                 self._loop.call_soon_threadsafe(self._signal)
 
     def _signal(self) -> None:
@@ -352,13 +352,13 @@ class Engine:
     # --- committing ----------------------------------------------------------------------------
 
     async def _commit_batches(self) -> None:
-        """Commit what the fast path leaves, until everything is closed and nothing is left."""
+        """Commit the batches that the fast path doesn't handle, until the queue is closed and empty."""
         backoff = 0.0
         while True:
             again = await self._commit_next()
             if again:
                 backoff = min(max(_BACKOFF[0], backoff * 2), _BACKOFF[1])
-                await self._woken(backoff)  # By something new, too.
+                await self._woken(backoff)  # A new submission also ends the backoff.
                 continue
             backoff = 0.0
             self._fast.reopen()
@@ -368,7 +368,7 @@ class Engine:
                 await self._woken()
 
     async def _commit_next(self) -> list[Submission]:
-        """Commit one batch, unless the fast path does. Returns what has to be tried again after a pause."""
+        """Commit one batch, unless the fast path handles it. Return the entries to retry after a delay."""
         failure = self._fast.take_failure()
         if failure is not None:
             again = await self._batches.after(failure)
@@ -379,12 +379,12 @@ class Engine:
         else:
             return []
         self._inbox.returned(again)
-        self._batches.tell_news(self.changes.tell)
+        self._batches.notify_listeners(self.changes.tell)
         return again
 
     async def _woken(self, seconds: float | None = None) -> None:
-        """Wait until there is something to look at, or for this many seconds."""
-        assert self._wake is not None and self._loop is not None  # noqa: S101, PT018 - called on it
+        """Wait until the loop is signalled that there is work, or until ``seconds`` have passed."""
+        assert self._wake is not None and self._loop is not None  # noqa: S101, PT018 - runs on the loop
         timer = None if seconds is None else self._loop.call_later(seconds, self._wake.set)
         await self._wake.wait()
         if timer is not None:
@@ -393,7 +393,7 @@ class Engine:
         self._signalled = False
 
     def shut_out_next(self) -> None:
-        """Try another attempt: the last one did not have the transaction that is in the way."""
+        """Fail the next blocked attempt, because the previous one did not own the blocking transaction."""
         with contextlib.suppress(StoreClosed):
             self._soon(self._shut_out_one)
 
@@ -403,7 +403,7 @@ class Engine:
             self._batches.give_up(calls, self.own_transactions.error())
 
     def _watch_store(self) -> None:
-        """Answer, at intervals, whoever waits past a deadline for a store that does not answer."""
+        """Periodically fail the submissions whose deadline has passed while the store is unresponsive."""
         late = self._inbox.take_late()
         if late:
             reason = f"{self.store.name} has not answered in time, and whether it will store this is unknown"

@@ -1,7 +1,7 @@
-"""Commits on the store's own thread, for stores that have one: two changes of thread fewer for each record.
+"""Commits directly on the store's thread, if it has one, saving two thread switches per record.
 
-All that can go wrong is left to the engine's loop: after a failure nothing is committed here until the loop
-has dealt with it. The invariant: the two never commit at the same time, so that records keep their order.
+The engine's loop handles all failures, and the fast path pauses until it has done so. The fast path and the
+loop never commit at the same time, so records stay in order.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 
 class FastPath:
-    """The way from the inbox to the store without the engine's loop; ``store`` None where there is none.
+    """Passes batches from the queue to the store, bypassing the engine's loop. Off if ``store`` is None.
 
-    ``committed`` is called after each commit that is news, and ``stopped`` when the loop has something to
-    look at: both on the store's thread.
+    ``committed`` is called after each commit that listeners care about. ``stopped`` is called when the
+    engine's loop must take over. Both callbacks run on the store's thread.
     """
 
     def __init__(
@@ -45,16 +45,16 @@ class FastPath:
 
     @property
     def resting(self) -> bool:
-        """Nothing is being committed here, and no failure waits to be dealt with."""
+        """Whether the fast path has no commit in progress and no unhandled failure."""
         return not self._working and self._failure is None
 
     @property
     def is_open(self) -> bool:
-        """Whether what is handed in goes this way."""
+        """Whether new submissions use the fast path."""
         return self._open
 
     def go(self) -> bool:
-        """Commit what waits, with the inbox's lock held; False where the loop has to."""
+        """Start committing the queue, or return False if the engine's loop must. Requires the queue lock."""
         if not self._open:
             return False
         if self._working:
@@ -64,7 +64,7 @@ class FastPath:
         return self._working
 
     def reopen(self) -> None:
-        """The loop has dealt with everything that failed."""
+        """Re-enable the fast path after the engine's loop has handled all failures."""
         with self._inbox.lock:
             if not self._open and self._store is not None:
                 self._open = True
@@ -72,7 +72,7 @@ class FastPath:
                     self.go()
 
     def take_failure(self) -> Failure | None:
-        """What could not be committed here, once."""
+        """Return and clear the fast path's last failure."""
         with self._inbox.lock:
             failure, self._failure = self._failure, None
         if isinstance(failure, BaseException):
@@ -80,15 +80,15 @@ class FastPath:
         return failure
 
     def _hand_over(self) -> bool:
-        assert self._store is not None  # noqa: S101 - it would not be open
+        assert self._store is not None  # noqa: S101 - the fast path is only open with a store
         try:
             self._store.hand_over(self._commit)
-        except StoreError:  # The loop asks the store itself, and learns why.
+        except StoreError:  # The engine's loop will call the store itself and get the error.
             self._open = False
         return self._open
 
     def _commit(self, apply: Apply) -> None:
-        """Commit one batch. Each is handed over anew, so that others get their turn on the store's thread."""
+        """Commit one batch. Batches are scheduled separately, so other work can use the store's thread."""
         with self._inbox.lock:
             while (seconds := self._inbox.linger()) > 0:
                 self._inbox.more.wait(seconds)
@@ -96,10 +96,10 @@ class FastPath:
         failure: Failure | BaseException | None
         try:
             failure = self._batches.apply_here(batch, apply)
-        except BaseException as error:  # Ours. Nobody would see it here, so the loop ends the engine with it.
+        except BaseException as error:  # An effectlog bug. The loop re-raises it and stops the engine.
             failure = error
         if failure is None:
-            self._batches.tell_news(self._committed)
+            self._batches.notify_listeners(self._committed)
         with self._inbox.lock:
             if failure is not None:
                 self._open = False

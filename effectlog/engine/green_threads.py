@@ -1,8 +1,7 @@
-"""Green threads: libraries that replace Python's threads, or what they wait with, by cooperative tasks.
+"""Detects gevent and eventlet patches that replace threads or their blocking primitives.
 
-Leaf module. Under them a heartbeat waits for whatever blocks, and a thread waits for ever where another one
-is to wake it, so nothing here could be promised. Patched sockets do no harm, as long as each thread has its
-own.
+With green threads, any blocking call delays the heartbeat, and a thread that waits for another can hang
+forever. effectlog can't keep its guarantees then. Patched sockets are safe if threads don't share them.
 """
 
 from __future__ import annotations
@@ -15,11 +14,11 @@ from typing import Any
 from effectlog.errors import ConfigurationError
 
 _NEEDED = ("threading", "thread", "queue", "selectors")
-"""Modules that have to be Python's own; ``thread`` is what eventlet calls the first."""
+"""Modules that must not be patched. ``thread`` is eventlet's name for ``threading``."""
 
 
 def refuse_green_threads() -> None:
-    """Raise ConfigurationError where gevent or eventlet has patched threads, or what they wait with."""
+    """Raise ConfigurationError if gevent or eventlet has patched threads or their blocking primitives."""
     gevent: Any = sys.modules.get("gevent.monkey")
     eventlet: Any = sys.modules.get("eventlet.patcher")
     for name, is_patched in (
@@ -42,11 +41,11 @@ def refuse_green_threads() -> None:
 def _polls() -> bool:
     """Whether event loops wait with ``select.poll``.
 
-    They do where gevent patched it before the first import of ``selectors``, which then finds nothing better.
+    ``selectors`` falls back to ``poll`` if gevent patched ``select`` before ``selectors`` was imported.
     """
     return selectors.DefaultSelector is getattr(selectors, "PollSelector", None)
 
 
 def own_socket(made_elsewhere: socket.socket) -> socket.socket:
-    """The same socket for the calling thread; where gevent has patched them, no other can wait for it."""
+    """Rewrap a socket for the calling thread. Under gevent, a socket works only in its own thread."""
     return socket.socket(fileno=made_elsewhere.detach())

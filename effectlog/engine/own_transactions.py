@@ -1,9 +1,9 @@
-"""Notices a transaction of this very process that keeps the store from writing while its owner waits for us.
+"""Detects a deadlock between the store and an open transaction in the same process.
 
-A task opens a transaction on the store's SQLite file and calls an effect before it commits: the effect waits
-for the file's one write lock, and the transaction for the effect. Nobody can tell whose connection has the
-lock, only that it is one of this process, and that nothing was committed meanwhile. So the attempts that wait
-get an error, one after the other, until the end of one lets others write: it had the transaction.
+Suppose a task opens a transaction on the store's SQLite file and calls an effect before committing. The
+effect waits for the write lock, and the transaction waits for the effect. The store can detect that this
+process holds the lock without committing, but not which connection holds it. The engine therefore fails the
+blocked attempts one at a time, until ending one of them frees the lock.
 """
 
 from __future__ import annotations
@@ -18,33 +18,33 @@ if TYPE_CHECKING:
     from effectlog.store.protocol import Store
 
 LONGEST = 3.0
-"""Seconds for which such a transaction is waited for.
+"""Seconds to wait for a blocking transaction in this process.
 
-Less than the five for which SQLite's drivers wait, so that nobody else's write fails for it.
+This is below the five-second timeout of SQLite's drivers, so that other writers don't fail meanwhile.
 """
 _LOOK_AFTER = 0.5
-"""Seconds that a call waits before anybody looks: most wait for a commit, and for much less."""
+"""Seconds a call waits before deadlock checks start. An ordinary commit takes much less time."""
 _TIME_TO_LEAVE = 1.0
-"""Seconds that a body gets to leave before another attempt is tried."""
+"""Seconds that a failed attempt's body gets to unwind before the next attempt is failed."""
 
 
 class OwnTransactions:
-    """Looks at the store at intervals, while something waits for it."""
+    """Periodically checks for a blocking transaction in this process while a call waits for the store."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._seen: object = None
         self._since = self._looked = 0.0
         self.tried: float | None = None
-        """When an attempt got the error of which nobody knows yet whether it had the transaction."""
+        """When the attempt currently suspected of owning the transaction was given the error."""
 
     def _open(self) -> object:
         return self._store.open_in_this_process() if isinstance(self._store, TellsWhoWrites) else None
 
     def try_one(self, waited: float) -> bool:
-        """Whether the attempt whose call has waited for so many seconds is to get the error now.
+        """Whether to fail the attempt whose call has been blocked for ``waited`` seconds.
 
-        To be asked again and again, for as long as a call waits.
+        The engine must poll this method for as long as the call is blocked.
         """
         if waited < _LOOK_AFTER:
             return False
@@ -60,16 +60,16 @@ class OwnTransactions:
         return True
 
     def still_open(self) -> bool:
-        """Whether the one that was seen last is, now that the attempt which got the error has ended."""
+        """Whether the blocking transaction is still open now that the suspected attempt has ended."""
         self.tried = None
         return self._seen is not None and self._open() == self._seen
 
     def error(self) -> StoreError:
-        """What those are told who have waited for it."""
+        """Return the error for callers that the transaction has blocked."""
         return StoreError(
-            f"a transaction that this process has open on {self._store.name} has kept everybody else from "
-            f"writing for {LONGEST:g} s. If the calling code has it open: commit first, or make runs inside of it "
-            "with log.within(connection)",
+            f"a transaction that this process has open on {self._store.name} has blocked all other writes "
+            f"for {LONGEST:g} s. If the calling code opened it: commit first, or create runs inside it with "
+            "log.within(connection)",
             transient=True,
             reason=StoreTrouble.LOCKED_HERE,
         )

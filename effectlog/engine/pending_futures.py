@@ -1,7 +1,7 @@
-"""Answers that a loop owes to other threads.
+"""Tracks futures that must fail if their event loop dies before completing them.
 
-Leaf module. Whoever waits on a future asks nobody whether there still is a thread that answers it. The
-invariant: once ``fail`` was called, no future that was or is added goes without an answer.
+A thread that waits on a future doesn't check whether the loop is still alive. After ``fail`` is called, every
+pending future fails, including futures that are added later.
 """
 
 from __future__ import annotations
@@ -16,28 +16,27 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-class Owed:
-    """The futures that one loop has yet to answer."""
+class PendingFutures:
+    """The futures that one event loop has not completed yet."""
 
     def __init__(self) -> None:
         self._futures: set[Future[Any]] = set()
         self._error: Callable[[], BaseException] | None = None
 
     def add(self, future: Future[T]) -> Future[T]:
-        """Remember that this future waits for the loop."""
         self._futures.add(future)
         future.add_done_callback(self._futures.discard)
-        if self._error is not None:  # Asked last: a thread that ends meanwhile finds it, or is found here.
+        if self._error is not None:  # Check after adding, so that a concurrent ``fail`` can't be missed.
             self._answer(future)
         return future
 
     def fail(self, error: Callable[[], BaseException]) -> None:
-        """The loop has ended: answer everything with an error."""
+        """Fail all pending futures, because the event loop has ended."""
         self._error = error
         for future in list(self._futures):
             self._answer(future)
 
     def _answer(self, future: Future[Any]) -> None:
         assert self._error is not None  # noqa: S101 - set by ``fail``
-        with contextlib.suppress(InvalidStateError):  # It was answered after all.
+        with contextlib.suppress(InvalidStateError):  # The future has completed meanwhile.
             future.set_exception(self._error())

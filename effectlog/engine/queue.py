@@ -1,6 +1,6 @@
-"""What is handed in to the engine: commands in order, and the way their outcome goes back.
+"""Queues commands for the engine in order, and delivers their outcomes to the callers.
 
-Knows neither store nor loop of the engine. The invariant: each entry is answered once.
+The queue is independent of the store and the engine's loop. Each entry gets exactly one result or error.
 """
 
 from __future__ import annotations
@@ -24,31 +24,31 @@ if TYPE_CHECKING:
 
 
 PATIENCE = 2.0
-"""Seconds for which anything is tried again while somebody else's transaction keeps its run."""
+"""Minimum seconds to retry a command while another session's transaction locks its run."""
 
 LATE = 10.0
-"""Seconds for which an outcome is tried past its time: as evidence, it may be all that settles the effect."""
+"""Extra seconds to retry recording an outcome past its deadline. It may be the effect's only evidence."""
 
 
 class Submission(Struct, eq=False):
-    """Commands handed in together, and how their outcome goes back."""
+    """Commands submitted together, with the callback or future that receives their outcomes."""
 
     commands: Sequence[Command]
     chain: Chain | None = None
     resolve: Callable[[list[Outcome] | None, BaseException | None], None] | None = None
     waiter: asyncio.Future[list[Outcome]] | None = None
     until: float = 0.0
-    """Monotonic time up to which a store that is unavailable for a moment is tried again."""
+    """The monotonic deadline for retrying while the store is temporarily unavailable."""
     insist: bool = False
-    """Try again after any store error: what happened outside must be recorded."""
+    """Whether to retry after any store error, because an external side effect must be recorded."""
     linger: bool = False
-    """An outcome, which nobody waits for."""
+    """Whether this entry records an outcome and no caller waits for its commit."""
     late: bool = False
-    """Its time was over before, and is now counted from when that was noticed."""
+    """Whether the deadline has already been extended once by ``LATE``."""
     since: float = field(default_factory=time.monotonic)
     answered: bool = False
     _known: dict[int, Outcome] | None = None
-    """The outcomes of a part, by place, where the rest has to be tried again."""
+    """The outcomes received so far, by command index, while the other commands await a retry."""
 
     @property
     def left(self) -> Sequence[Command]:
@@ -58,13 +58,13 @@ class Submission(Struct, eq=False):
 
     @property
     def patient_until(self) -> float:
-        """As ``until``, where the run is merely kept by somebody else's transaction."""
+        """The retry deadline that applies while another session's transaction locks the run."""
         return max(self.until, self.since + PATIENCE)
 
     def is_over(self, now: float, *, locked: bool = False) -> bool:
-        """Whether it is not worth another try.
+        """Whether the retry deadline has passed.
 
-        An outcome gets ``LATE`` more once: the process may have stood still.
+        An outcome's deadline is extended once by ``LATE``, because the process may have been suspended.
         """
         over = now >= (self.patient_until if locked else self.until)
         if over and self.linger and not self.late:
@@ -74,7 +74,7 @@ class Submission(Struct, eq=False):
         return over
 
     def take(self, outcomes: list[Outcome]) -> list[Outcome] | None:
-        """All commands' outcomes, once ``outcomes`` are those of the rest; None while some are busy."""
+        """Add the remaining commands' outcomes. Return all outcomes, or None while any command is busy."""
         if not self._known and not any(map(is_busy, outcomes)):
             return outcomes
         known = self._known = self._known or {}
@@ -86,18 +86,18 @@ class Submission(Struct, eq=False):
 
 
 def is_busy(outcome: Outcome) -> bool:
-    """Nothing was done, because somebody else's transaction was in the way."""
+    """Whether the command was refused because another session's transaction blocked it."""
     return isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.BUSY
 
 
-# A store that was slow may answer at the moment at which its caller learns that it does not.
+# Prevents double delivery: a slow store may return an outcome just as the entry times out.
 _answering = threading.Lock()
 
 Answer = tuple[Submission, "list[Outcome] | None", "BaseException | None"]
 
 
 def deliver(answers: Sequence[Answer]) -> None:
-    """Hand outcomes or errors back, with one wake-up for each loop that waits."""
+    """Deliver outcomes or errors, waking each waiting event loop only once."""
     by_loop: dict[asyncio.AbstractEventLoop, list[Answer]] = {}
     defect: BaseException | None = None
     for answer in _unanswered(answers):
@@ -107,10 +107,10 @@ def deliver(answers: Sequence[Answer]) -> None:
         elif entry.resolve is not None:
             try:
                 entry.resolve(outcomes, error)
-            except BaseException as ours:  # The others wait for their answer all the same.
+            except BaseException as ours:  # The remaining entries still need their outcomes.
                 defect = ours
     for loop, waiting in by_loop.items():
-        # A loop that was closed while its callers waited has nobody left to answer.
+        # If the event loop has closed, it has no callers left to notify.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(_settle, waiting)
     if defect is not None:
@@ -126,7 +126,6 @@ def _unanswered(answers: Sequence[Answer]) -> list[Answer]:
 
 
 def fail(entries: Sequence[Submission], error: BaseException) -> None:
-    """Answer entries with an error."""
     deliver([(entry, None, error) for entry in entries])
 
 
@@ -144,7 +143,7 @@ def _settle(answers: Sequence[Answer]) -> None:
 def into(
     done: concurrent.futures.Future[list[Outcome]],
 ) -> Callable[[list[Outcome] | None, BaseException | None], None]:
-    """A ``resolve`` that settles a thread's future."""
+    """Return a ``resolve`` callback that completes the future ``done``."""
 
     def resolve(outcomes: list[Outcome] | None, error: BaseException | None) -> None:
         if error is not None:
@@ -156,52 +155,50 @@ def into(
 
 
 LINGER = 0.0005
-"""Seconds that a batch of nothing but completed records waits for the run's next record."""
+"""Seconds that a batch of only *completed* records waits to share a commit with the run's next record."""
 BATCH_LIMIT = 512
-"""Commands in one transaction at most, so that a heartbeat never waits long."""
+"""Maximum commands per transaction, so that a heartbeat never waits long."""
 ENGINE_THREAD = "effectlog-engine"
-"""The name of the thread that takes from here."""
 STUCK = 0.25
-"""Seconds without an answer of the store after which the deadlines of those who wait are looked at."""
+"""Seconds without a response from the store before the engine checks the deadlines of waiting entries."""
 
 
 class SubmissionQueue:
-    """The entries of one opening of a store."""
+    """The pending submissions. A new queue is created each time the store is opened."""
 
     def __init__(self) -> None:
-        # Between a look at ``closing`` and what follows from it nothing may close: it would never be
-        # answered.
+        # Hold this lock from checking ``closing`` until the entry is added. If the queue closed in between,
+        # the entry would never get an outcome.
         self.lock = threading.RLock()
         self.more = threading.Condition(self.lock)
-        """Told of each entry, and of the close, while somebody lingers on another thread."""
+        """Wakes a thread that is delaying a commit when an entry arrives or the queue closes."""
         self.closing = False
-        """Nothing is taken in any more."""
+        """Whether the queue has stopped accepting entries."""
         self._waiting: deque[Submission] = deque()
         self._with_store: Sequence[Submission] = ()
         self._taken_at = 0.0
 
     def __bool__(self) -> bool:
-        """Whether anything waits."""
         return bool(self._waiting)
 
     @property
     def idle(self) -> bool:
-        """Nothing waits, and the store has nothing."""
+        """Whether the queue is empty and the store is not applying a batch."""
         return not self._waiting and not self._with_store
 
     def add(self, entry: Submission) -> None:
-        """Take in an entry; to be called with the lock held."""
+        """Append an entry. The caller must hold the lock."""
         self._waiting.append(entry)
 
     def linger(self) -> float:
-        """Seconds that what waits may still wait for a record to share its commit; 0 if it may not."""
-        with self.lock:  # Others hand in while we look.
+        """Return the seconds that the commit may still be delayed to include another record, or 0."""
+        with self.lock:  # Other threads may be adding entries.
             if self.closing or not self._waiting or not all(entry.linger for entry in self._waiting):
                 return 0.0
             return max(0.0, self._waiting[0].since + LINGER - time.monotonic())
 
     def take(self) -> list[Submission]:
-        """The next batch, which the store is about to get."""
+        """Remove and return the next batch for the store."""
         batch: list[Submission] = []
         size = 0
         with self.lock:
@@ -214,15 +211,15 @@ class SubmissionQueue:
         return batch
 
     def returned(self, again: Sequence[Submission] = ()) -> None:
-        """Take note that the batch is through; ``again`` has to be tried once more, before all others."""
+        """Note that the batch has finished. Put the entries in ``again`` at the front of the queue."""
         with self.lock:
             self._with_store = ()
             self._waiting.extendleft(reversed(again))
 
     def take_late(self) -> list[Submission]:
-        """Those whose time is over, where the store has not answered for a while.
+        """Remove and return the expired entries if the store has been unresponsive for ``STUCK`` seconds.
 
-        What it has, it may still do.
+        The store may still apply entries that it has already received.
         """
         now = time.monotonic()
         with self.lock:
@@ -231,12 +228,12 @@ class SubmissionQueue:
             waiting = (entry for entry in (*self._with_store, *self._waiting) if not entry.answered)
             late = [entry for entry in waiting if entry.until and entry.is_over(now)]
             for entry in late:
-                with contextlib.suppress(ValueError):  # It is with the store.
+                with contextlib.suppress(ValueError):  # The store has already received the entry.
                     self._waiting.remove(entry)
             return late
 
     def oldest_calls(self) -> list[Submission]:
-        """What the attempt waits for that has waited longest. The store may have it, and do it still."""
+        """Return the entries of the attempt that has waited longest. The store may still apply them."""
         with self.lock:
             calls = [
                 entry
@@ -246,13 +243,13 @@ class SubmissionQueue:
         return [entry for entry in calls if entry.chain is calls[0].chain]
 
     def close(self) -> None:
-        """Take in nothing more; what is here is still committed."""
+        """Stop accepting entries. Entries that are already queued are still committed."""
         with self.lock:
             self.closing = True
             self.more.notify_all()
 
     def empty(self) -> list[Submission]:
-        """Give up everything that is here."""
+        """Remove and return all entries, including the batch that the store is applying."""
         with self.lock:
             rest = [*self._with_store, *self._waiting]
             self._with_store = ()

@@ -1,4 +1,4 @@
-"""``Runtime``: one log's engine and settings, for all that makes or executes its runs."""
+"""Bundles a log's engine and settings for the code that creates or executes its runs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from effectlog.codec import encode_as
-from effectlog.validation import fitting
+from effectlog.validation import checked_size
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,37 +21,36 @@ if TYPE_CHECKING:
 
 
 class Use:
-    """Held by whatever can still use a log: the log itself, its workers, the handles of its runs."""
+    """A token referenced by every user of a log: the log itself, its workers and its run handles."""
 
     __slots__ = ("__weakref__",)
 
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """A log's engine and settings, handed down from ``EffectLog`` as one value. Times are seconds."""
+    """A log's engine and settings, passed down from ``EffectLog`` as one value. Times are in seconds."""
 
     engine: Engine
     codec: Codec
     seals: Seals
-    """How this log keeps and compares the fingerprints of arguments."""
+    """Seals argument fingerprints for storage and comparison."""
     max_value_bytes: int
     lease: float
     heartbeat: float
     log: Callable[[], Any] = lambda: None
-    """Returns the ``EffectLog`` itself, for ``current_log()``; None where there is none, or it is gone."""
+    """Returns the ``EffectLog`` for ``current_log()``, or None if there is none or it was collected."""
     around_request: Callable[[Request], AbstractContextManager[object]] | None = None
-    """Entered around each call of an effect's function. A seam for tests: None in production."""
+    """A test hook: a context manager entered around each call of an effect's function. None in production."""
     longest_settle: float = math.inf
-    """No settle time counts for longer: tests that simulate the destination need not wait for it."""
+    """A cap on settle times, so that tests with a simulated destination need not wait."""
     patience: float = 1.0
-    """By how much calls at rest shorten the time in which nothing else gets on; for such tests as well."""
+    """Scales the time after which waiting calls treat their attempt as stalled. Tests lower it."""
 
     use: Use = field(default_factory=Use, compare=False)
-    """Once nobody holds it, nobody can close the log any more."""
+    """Once this token is garbage-collected, no code can close the log any more."""
 
     @property
     def store(self) -> Store:
-        """The store that the engine owns."""
         return self.engine.store
 
     def stored(self, value: Any, what: str, *, path: str) -> bytes:
@@ -59,4 +58,6 @@ class Runtime:
 
         ``what`` begins the message, as in ``"the result takes"``; ``path`` names the value.
         """
-        return fitting(encode_as(self.codec, value, path), self.max_value_bytes, what, path=path, value=value)
+        return checked_size(
+            encode_as(self.codec, value, path), self.max_value_bytes, what, path=path, value=value
+        )

@@ -1,6 +1,6 @@
-"""Says once that the store can't be used, and once that it can again.
+"""Logs one warning when the store becomes unavailable and one when it recovers.
 
-Claims, heartbeats, commits and reads all notice it, again and again, and none of them says it by itself.
+Claims, heartbeats, commits and reads all fail repeatedly during an outage, so they don't log it themselves.
 """
 
 from __future__ import annotations
@@ -22,51 +22,51 @@ T = TypeVar("T")
 
 logger = logging.getLogger("effectlog")
 
-TOLD_AFTER = 1.0
-"""Seconds without a success of the kind that failed: shorter troubles are tried again, and are no news."""
+WARN_AFTER = 1.0
+"""Seconds that one kind of operation must keep failing before a warning. Shorter failures retry silently."""
 SILENT_AFTER = 4.0
-"""Seconds without an answer to a quick read after which the store counts as away."""
+"""Seconds without a response to a quick read before the store counts as unavailable."""
 
 
-def is_away(error: BaseException) -> bool:
-    """Whether an error means that the store can't be used for now, whatever it is asked."""
+def is_unavailable(error: BaseException) -> bool:
+    """Whether the error means that the whole store is temporarily unavailable."""
     if not isinstance(error, StoreError) or isinstance(error, StoreClosed):
         return False
     if error.reason in (StoreTrouble.RUN_LOCKED, StoreTrouble.STORE_GONE):
-        return False  # One run's trouble; and what does not come back, which whoever needs it says.
+        return False  # A lock affects only one run. A store that is gone is reported by the caller.
     return error.transient or error.reason is StoreTrouble.TAKES_NO_WRITES
 
 
 class Outage:
-    """Hears of every failure and success of one store, by what was tried; on any thread."""
+    """Tracks one store's failures and successes by kind of operation. Thread-safe."""
 
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
         self._answered: dict[str, float] = {}
         self._told: float | None = None
-        """Since when it has been away, if that was said."""
+        """When the current outage began, or None if no outage has been logged."""
         self._lost = 0
         self._lock = threading.Lock()
 
     def failed(self, what: str, error: BaseException, began: float | None = None) -> None:
-        """``began``: when the call did that failed. A store has tried for a while by then."""
-        if not is_away(error):
+        """Note a failure. ``began`` is when the call started, since a store retries before it fails."""
+        if not is_unavailable(error):
             return
         now = time.monotonic()
         with self._lock:
             since = now if began is None else max(began, self._answered.get(what, began))
-            if now - self._since.setdefault(what, since) < TOLD_AFTER or self._told is not None:
+            if now - self._since.setdefault(what, since) < WARN_AFTER or self._told is not None:
                 return
             self._told = min(self._since.values())
         self._tell(error)
 
-    def took_a_run(self, why: object) -> bool:
-        """Whether it is away: then how many attempts lost their runs by that is said once, at its return."""
+    def count_lost_run(self, why: object) -> bool:
+        """Return whether there is an outage. If so, count one lost run for the message logged on recovery."""
         with self._lock:
             if not self._since:
                 return False
             self._lost += 1
-            new = self._told is None  # However short it is, it is felt.
+            new = self._told is None  # Log even a short outage if it cost an attempt its run.
             if new:
                 self._told = min(self._since.values())
         if new:
@@ -82,13 +82,13 @@ class Outage:
         )
 
     async def heard(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """What only the store can answer: an answer shows that it can be used; failures show themselves."""
+        """Run a read that must reach the store, and note its success. Failures are noted elsewhere."""
         answer = await read(*args, **kwargs)
         self.answered("read")
         return answer
 
-    async def heard_soon(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """The same for a quick read: a store may try to reach its server for long, and report nothing."""
+    async def tracked_quick(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like ``heard``, but count a slow read as an outage: a store may keep reconnecting silently."""
         silent = asyncio.get_running_loop().call_later(SILENT_AFTER, self._is_silent, time.monotonic())
         try:
             return await self.heard(read, *args, **kwargs)
@@ -108,5 +108,5 @@ class Outage:
                 return
             away, self._told = time.monotonic() - self._told, None
             lost, self._lost = self._lost, 0
-        more = f"; {counted(lost, 'attempt')} lost the run meanwhile, and others go on" if lost else ""
+        more = f"; {counted(lost, 'attempt')} lost the run meanwhile; new attempts take over" if lost else ""
         logger.warning("effectlog: the store can be used again after %.1f s%s", away, more)

@@ -1,6 +1,6 @@
-"""Others' coroutines on the engine's loop, such as a store's reads: each is answered, whatever happens.
+"""Runs callers' coroutines, such as store reads, on the engine's loop.
 
-The invariant: once ``end`` has returned, none is under way, and those that were stopped know why.
+Every call gets a result or an error. ``end`` stops all running calls, which then raise StoreClosed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Calls:
-    """The calls of one opening of a store; what it raises is noted in ``errors``."""
+    """The calls made while the store is open. Their store errors are added to ``errors``."""
 
     def __init__(
         self, closed: Callable[[], StoreClosed], errors: WeakSet[StoreError], outage: Outage
@@ -34,11 +34,11 @@ class Calls:
         self._ended = False
 
     async def answered(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """What the coroutine returns, or why we stopped it. To be run as a separate task."""
+        """Return the coroutine's result, or raise StoreClosed on shutdown. Must run as a separate task."""
         task = asyncio.current_task()
-        assert task is not None  # noqa: S101 - as said above
+        assert task is not None  # noqa: S101 - see the docstring
         self._tasks.add(task)
-        telemetry.leave_out_statements()  # The task has its caller's context, and not the thread's.
+        telemetry.leave_out_statements()  # The task inherits its caller's context, not the thread's.
         began = time.monotonic()
         try:
             return await coroutine
@@ -54,9 +54,9 @@ class Calls:
             self._tasks.discard(task)
 
     async def end(self) -> None:
-        """Stop all that are under way, and those that were handed in before."""
+        """Cancel all calls, including calls that were submitted but have not started yet."""
         for _ in range(2):
-            await asyncio.sleep(0)  # What was called before the door closed begins to run.
+            await asyncio.sleep(0)  # Let calls that were submitted before the close start running.
         self._ended = True
         for task in self._tasks:
             task.cancel()

@@ -1,4 +1,4 @@
-"""A log that was opened and never closed: its engine ends, and the warning points to where it was made."""
+"""Stops the engine of a log that was never closed, and warns at the line that created the log."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Unclosed:
-    """Watches one log from open to close. Made together with the log, whose maker the warning names."""
+    """Watches one log from open to close. Captures the line that created the log, for the warning."""
 
     def __init__(self, engine: Engine) -> None:
         self._made_at = users_line()
@@ -24,19 +24,19 @@ class Unclosed:
         self._watching: weakref.finalize[..., Any] | None = None
 
     def watch(self, use: Use) -> None:
-        """The log is open until ``over``, or until nobody (no worker, no handle) holds ``use``."""
+        """Watch the log until ``over`` is called, or until no worker, handle or log references ``use``."""
         self._watching = weakref.finalize(use, _forget, self._engine, *self._made_at)
-        self._watching.atexit = False  # The engine is closed in order there.
+        self._watching.atexit = False  # At exit, the engine's own handler closes it cleanly.
         self._engine.forgotten = partial(_warn, self._engine.store.name, *self._made_at)
 
     def over(self) -> None:
-        """Somebody closes it."""
+        """Stop watching, because the log is being closed."""
         if self._watching is not None:
             self._watching.detach()
 
 
 def _forget(engine: Engine, file: str, line: int) -> None:
-    """Let go of a log that nobody can use or close any more."""
+    """Shut down a log that has become unreachable without being closed."""
     telemetry.unwatch(engine.store)
     engine.forget()
     if not engine.inherited:
@@ -45,7 +45,7 @@ def _forget(engine: Engine, file: str, line: int) -> None:
 
 def _warn(store: str, file: str, line: int) -> None:
     message = (
-        f"the log on {store} was never closed: use 'with EffectLog(...)' or 'async with', or close it; what "
-        "was acknowledged is stored, but a run under way is taken for a crash"
+        f"the log on {store} was never closed: use 'with EffectLog(...)' or 'async with', or close it. "
+        "Every acknowledged write is stored, but a run in progress is treated as crashed"
     )
     warnings.warn_explicit(message, ResourceWarning, file, line)

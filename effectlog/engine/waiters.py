@@ -1,7 +1,6 @@
-"""Who waits for the end of which run. Each is told once, by whoever learns of the end first.
+"""Tracks the callers that wait for runs to end, and notifies each caller exactly once.
 
-Leaf module; used on any thread. The invariant: once ``close`` was called, nobody who waits or comes goes
-without an answer.
+``Waiters`` is thread-safe. After ``close``, every current and future waiter receives an error.
 """
 
 from __future__ import annotations
@@ -20,35 +19,35 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     Answer = RunEnd | BaseException | None
-    """None: the run is not stored."""
+    """None means that the run is not stored."""
 
 
 class Waiter(Struct, eq=False):
-    """One call that waits, on its own loop."""
+    """One caller that waits, on its own event loop, for a run to end."""
 
     run_id: str
     number: int
-    """Grows with each that comes: who came after a look began must not be told what it saw."""
+    """A sequence number. A waiter must not receive the result of a read that began before it arrived."""
     future: asyncio.Future[RunEnd | None]
 
 
 class Waiters:
-    """Those of one opening of a store."""
+    """The waiters registered since the store was opened."""
 
     def __init__(self) -> None:
-        # Reentrant: the collector may drop a call that waits while this thread is at work here.
+        # Reentrant, because garbage collection may discard a waiter while this thread holds the lock.
         self._lock = threading.RLock()
         self._of: dict[str, dict[int, Waiter]] = {}
         self._asked: dict[str, None] = {}
         self._error: Callable[[], BaseException] | None = None
         self.newest = 0
-        """The number of the latest that came."""
+        """The sequence number of the most recent waiter."""
 
     def __bool__(self) -> bool:
         return bool(self._of)
 
     def add(self, run_id: str, future: asyncio.Future[RunEnd | None]) -> Waiter:
-        """Take in a call that waits from now on, and whose run has to be looked at."""
+        """Register a waiter, and queue its run to be read from the store."""
         with self._lock:
             if self._error is not None:
                 raise self._error()
@@ -59,7 +58,7 @@ class Waiters:
         return waiter
 
     def discard(self, waiter: Waiter) -> None:
-        """It waits no longer, whether it was told or not."""
+        """Remove a waiter, whether or not it was notified."""
         with self._lock:
             waiting = self._of.get(waiter.run_id, {})
             waiting.pop(waiter.number, None)
@@ -67,8 +66,8 @@ class Waiters:
                 self._of.pop(waiter.run_id, None)
                 self._asked.pop(waiter.run_id, None)
 
-    def take_asked(self, limit: int) -> list[str]:
-        """Runs that nobody has looked at since somebody asked for them, each once."""
+    def take_unread(self, limit: int) -> list[str]:
+        """Dequeue up to ``limit`` runs that have not been read since they got a new waiter."""
         with self._lock:
             taken = list(self._asked)[:limit] if len(self._asked) > limit else list(self._asked)
             for run_id in taken:
@@ -76,17 +75,16 @@ class Waiters:
         return taken
 
     def ask_again(self, run_ids: Sequence[str]) -> None:
-        """The look at these has failed."""
+        """Queue these runs again after a failed read."""
         with self._lock:
             self._asked.update((run_id, None) for run_id in run_ids if run_id in self._of)
 
     def waited_for(self) -> list[str]:
-        """Every run that somebody waits for."""
         with self._lock:
             return list(self._of)
 
     def committed(self, commands: Sequence[c.Command], outcomes: Sequence[c.Outcome]) -> None:
-        """Tell of the runs that these commands have ended, before anybody learns of what comes after."""
+        """Notify the waiters of runs that these commands ended, before any later commit is reported."""
         ends: dict[str, Answer] = {}
         for command, outcome in zip(commands, outcomes, strict=True):
             if type(outcome) is c.RunMoved and outcome.changed and outcome.state.settled:
@@ -98,7 +96,7 @@ class Waiters:
             self.tell(ends, self.newest)
 
     def tell(self, answers: Mapping[str, Answer], until: int) -> None:
-        """Answer those who wait for these runs, and came no later than the waiter of that number."""
+        """Notify the waiters of these runs whose sequence number is at most ``until``."""
         told: list[tuple[Waiter, Answer]] = []
         with self._lock:
             for run_id, answer in answers.items():
@@ -110,7 +108,7 @@ class Waiters:
         _deliver(told)
 
     def close(self, error: Callable[[], BaseException]) -> None:
-        """Answer everybody with an error, those who come later too."""
+        """Fail all current and future waiters with an error."""
         with self._lock:
             self._error = error
             rest = [waiter for waiting in self._of.values() for waiter in waiting.values()]
@@ -120,12 +118,12 @@ class Waiters:
 
 
 def _deliver(told: Sequence[tuple[Waiter, Answer]]) -> None:
-    """Hand answers over, with one wake-up for each loop that waits."""
+    """Deliver the results, waking each waiting event loop only once."""
     by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Waiter, Answer]]] = {}
     for one in told:
         by_loop.setdefault(one[0].future.get_loop(), []).append(one)
     for loop, answers in by_loop.items():
-        # A loop that was closed while its callers waited has nobody left to answer.
+        # If the event loop has closed, it has no callers left to notify.
         with contextlib.suppress(RuntimeError):
             loop.call_soon_threadsafe(_settle, answers)
 

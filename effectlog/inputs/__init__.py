@@ -1,5 +1,5 @@
-"""One reader for each kind of text that people type or save, shared by commands, variables and the page.
+"""Parses user input for the CLI, environment variables and the web page.
 
-A reader takes the spellings that its message names and raises ConfigurationError with the cause for the rest.
-None of them guesses.
+Each parser accepts the formats that its error message lists. For any other input, the parser raises
+ConfigurationError with the cause instead of guessing.
 """

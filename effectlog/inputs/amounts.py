@@ -1,4 +1,4 @@
-"""Amounts as exports write them: with either decimal mark, groups of digits, a sign and a currency. Pure."""
+"""Parses exported amounts with a decimal point or comma, digit groups, a sign and a currency."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _CURRENCY = re.compile(
 _CODES = {"€": "EUR", "EURO": "EUR", "£": "GBP", "US$": "USD"}
 _NO_CENTS = re.compile(f"(?<=[0-9][.,])[{DASHES}]{{1,2}}")
 _AROUND = re.compile(r"([^0-9]*?)((?:(?<![a-z])[.,])?[0-9](?:[0-9.,'\u2019 \u2009]{0,40}[0-9])?)([^0-9]*)")
-# By what stands around the number. Statements mark a debit with D, or with S for "Soll".
+# Sign patterns, where # is the number. Bank statements mark a debit with D, or S for the German "Soll".
 _POSITIVE = {"#", "+#", "#+", "#C", "#CR", "#H"}
 _NEGATIVE = {"(#)", "#D", "#DB", "#DR", "#S", *(form for dash in DASHES for form in (f"{dash}#", f"#{dash}"))}
 _NUMBERS = {
@@ -30,7 +30,7 @@ _NUMBERS = {
 
 
 def amounts(cell: str) -> dict[str, Decimal]:
-    """The amount in a cell, for each decimal mark with which it is one: ``5.000`` has two values."""
+    """Return the cell's amount for each decimal mark that can parse it: ``5.000`` has two readings."""
     found = _AROUND.fullmatch(_NO_CENTS.sub("00", cell))
     if found is None:
         return {}
@@ -46,6 +46,6 @@ def amounts(cell: str) -> dict[str, Decimal]:
 
 
 def currency(cell: str) -> str | None:
-    """The currency that stands beside an amount: its code, or a symbol that several currencies share."""
+    """Return the currency code next to an amount, or the symbol if several currencies share it."""
     found = [name.upper() for name in _CURRENCY.findall(cell)] if amounts(cell) else []
     return max((_CODES.get(name, name) for name in found), key=len, default=None)

@@ -1,4 +1,4 @@
-"""JSON as people type it into a command or a form. Pure."""
+"""Parses JSON that a person typed on the command line or into a form."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _ADVICE = {
 
 
 def read_json(typed: str, name: str, *, finite: bool, advice: str) -> Any:
-    """The value of a JSON text, whose numbers remember their digits (``codec.digits``).
+    """Parse JSON text. Parsed numbers keep the digits as they were typed.
 
-    ``name`` begins a message, and ``advice`` ends one about broken syntax. Raises ConfigurationError, also
-    for a key that an object has twice, and with ``finite`` for NaN and infinite numbers.
+    Error messages start with ``name``, and syntax errors end with ``advice``. Raises ConfigurationError for
+    invalid JSON, for duplicate keys and, if ``finite`` is set, for NaN and infinity.
     """
 
     def number(text: str) -> float:
         if finite and not math.isfinite(float(text)):
             raise ConfigurationError(
-                f"{name} has {shown(text)}, which is no finite number; give the number that was meant"
+                f"{name} has {shown(text)}, which is not a finite number; give the number that you meant"
             )
         return written(text)
 

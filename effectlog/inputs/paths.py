@@ -1,4 +1,4 @@
-"""Paths from env files and scripts, which may still carry a line end, quotes or an unexpanded variable."""
+"""Checks paths from env files and scripts for stray newlines, quotes and unexpanded variables."""
 
 # ruff: noqa: PTH111, PTH112, PTH113 - pathlib raises for names that no file can have
 
@@ -19,23 +19,23 @@ _STORES = ("*.db", "*.sqlite", "*.sqlite3", "*-owners")
 
 
 def check_store_path(path: str) -> str | None:
-    """Refuse to make a store under a name that looks like an accident; return a warning if the file exists.
+    """Refuse to create a store at a path that looks like a mistake. Return a warning if the file exists.
 
-    Raises ConfigurationError with the cause and the stores that lie beside it.
+    The ConfigurationError gives the cause and lists the stores in the same directory.
     """
     flaw = path_flaw(path)
     if flaw is None:
         return None
     beside = " and ".join(map(repr, _stores_beside(path)))
-    named = re.sub(r"(?is)(password\s*=).*", r"\1…", path)  # A connection string, taken for a path.
+    named = re.sub(r"(?is)(password\s*=).*", r"\1…", path)  # The path may be a connection string.
     problem = f"the store's name {named!r} {flaw}"
     if lexists(path):
         other = f", and not {beside} beside it" if beside else ""
-        return f"{problem}. A file of that very name exists, so it is used{other}"
-    other = f" Beside it lies {beside}." if beside else ""
+        return f"{problem}. A file with exactly that name exists, so it is used{other}"
+    other = f" The same directory has {beside}." if beside else ""
     raise ConfigurationError(
-        f"{problem}, and no file has that very name, so no store was made.{other} Correct the name where it "
-        "is set; if you mean it, create the empty file first"
+        f"{problem}, and no file has exactly that name, so no store was made.{other} Correct the name where "
+        "it is set; if the name is intended, create the empty file first"
     )
 
 
@@ -51,15 +51,15 @@ def open_file(path: str) -> BinaryIO:
 
 
 def path_flaw(path: str) -> str | None:
-    """Why the name looks like an accident, as in ``ends in a comment``; else None."""
+    """Return why the path looks like a mistake, such as ``ends in a comment``, or None."""
     folder, name = os.path.split(path)
-    text = name if isdir(folder) else path  # A folder that exists is meant, whatever its name.
+    text = name if isdir(folder) else path  # Assume that the name of an existing folder is intended.
     if stray := stray_character(text):
         return stray
     if re.search(r"[\r\n]|\\[rn]$", text):
         return "contains a line end"
     if text != text.strip(QUOTES):
-        return "has quotes that no shell took away"
+        return "has quotes that no shell removed"
     if variable := _VARIABLE.search(text):
         return f"has the variable {variable[0]}, which nothing expanded"
     if text.startswith("~/"):
@@ -68,7 +68,7 @@ def path_flaw(path: str) -> str | None:
 
 
 def _stores_beside(path: str) -> list[str]:
-    """Found by name alone: closing a store's file would drop the locks that this process holds on it."""
+    """Find nearby stores by name only: opening and closing a store file would drop this process's locks."""
     meant = expanduser(expandvars(unwrapped(path)))
     if meant != path and isfile(meant):
         return [meant]

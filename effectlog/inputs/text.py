@@ -1,4 +1,4 @@
-"""Ids, keys and names as they arrive from tickets, spreadsheets and files saved on Windows. Pure."""
+"""Cleans up ids, keys and names copied from tickets, spreadsheets and Windows files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _NO_BREAK = "\u00a0\u2007\u2009\u202f"
 _INVISIBLE = "\u00ad\u200b\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2060\u2066\u2067\u2068\u2069\ufeff"
 _WIDE = "\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2008\u200a\u2028\u2029\u205f\u3000"
 BLANKS = f" \t\n\v\f\r\x1a\x85\u200c\u200d{_NO_BREAK}{_INVISIBLE}{_WIDE}"
-"""Characters that can't be seen at either end of a text."""
+"""Characters that are invisible at the start or end of a string."""
 DASHES = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e"
 COMMENT = re.compile(r"\s#(?!\d).*")
@@ -36,12 +36,12 @@ _BOMS = {
 
 
 def visible(text: str) -> str:
-    """The text as a person sees it: trimmed, with plain blanks, and each accent composed with its letter."""
+    """Return the text as a person sees it: trimmed, with plain spaces, and NFC-normalised."""
     return unicodedata.normalize("NFC", text.strip(BLANKS).translate(_VISIBLE))
 
 
 def stray_character(text: str) -> str | None:
-    """Names the character that a person can't see, as in ``ends in a blank (U+0020)``; else None."""
+    """Describe an invisible character in the text, as in ``ends in a blank (U+0020)``, or return None."""
     inside = next((char for char in text if ord(char) in _VISIBLE), "")
     for place, char in (("ends in", text[-1:]), ("begins with", text[:1]), ("contains", inside)):
         if char and char in BLANKS:
@@ -51,22 +51,22 @@ def stray_character(text: str) -> str | None:
 
 
 def unwrapped(text: str) -> str:
-    """The visible text without the quotes and the comment that an env file may have left on it."""
+    """Return the visible text without any quotes or trailing comment left over from an env file."""
     return visible(COMMENT.sub("", text)).strip(QUOTES)
 
 
 def plain_dashes(text: str) -> str:
-    """The text with hyphens in the place of a word processor's dashes."""
+    """Replace typographic dashes with hyphens."""
     return text.translate(_ONE_DASH)
 
 
 def read_id(typed: str) -> str:
-    """An id that effectlog made, or a part of one, in its stored form. ``…`` stands for what was left out."""
+    """Normalise a full or partial effectlog id to its stored form. ``…`` marks an omitted part."""
     text = plain_dashes(unwrapped(typed)).lower()
     whole = _NO_DASHES.fullmatch(text)
     return "-".join(whole.groups()) if whole else re.sub(r" ?(…|\.\.\.) ?", "…", text)
 
 
 def marked_encoding(data: bytes) -> str | None:
-    """The encoding that the byte order mark of a file names, if it has one."""
+    """Return the encoding indicated by the file's byte order mark, if it has one."""
     return next((name for mark, name in _BOMS.items() if data.startswith(mark)), None)

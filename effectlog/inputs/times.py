@@ -1,4 +1,4 @@
-"""Durations and times as people type them, and dates as exports write them. Pure."""
+"""Parses durations and times typed by people, and dates in exported files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _UNITS = {
 _IN_WORDS = "".join(f"(?:(?P<{unit}>{_NUMBER}) ?(?:{words}) ?)?" for unit, words in _UNITS.items())
 _IN_ISO = "P{}{}(?:T{}{}{})?".format(*(f"(?:(?P<{unit}>{_NUMBER}){unit[0]})?" for unit in _UNITS))
 
-# Python's own reader takes any character for the T, and digits behind any part for a fraction of a second.
+# Python's ISO parser accepts any character for the T, and reads any fraction as a fraction of a second.
 _TIME = re.compile(
     r"""(?P<day> \d{4}-\d\d-\d\d | (19|20)\d{6} | \d{4}-?W\d\d(-?\d)? )
     ( [T_ ] (?P<clock> \d?\d:\d\d(:\d\d([.,]\d+)?)? | \d\d(\d\d(\d\d([.,]\d+)?)?)? )
@@ -50,7 +50,7 @@ _CAUSES = {
 
 
 def read_duration(typed: str) -> timedelta:
-    """Numbers with units, the largest first, or an ISO 8601 duration. Raises ConfigurationError."""
+    """Parse numbers with units (largest unit first) or an ISO 8601 duration, or raise ConfigurationError."""
     found = _duration(visible(typed))
     if found is None:
         raise _refusal(typed, "is not a duration", _DURATIONS)
@@ -58,7 +58,7 @@ def read_duration(typed: str) -> timedelta:
 
 
 def minutes_or_months(typed: str) -> str | None:
-    """What to say of an age like ``6m``, which is less than a day and may be meant as months; else None."""
+    """Return a hint if an age like ``6m`` is under a day and may have been meant as months, or else None."""
     found = re.fullmatch(f"({_NUMBER}) ?m", visible(typed))
     if found is None or read_duration(typed) >= timedelta(days=1):
         return None
@@ -70,7 +70,7 @@ def minutes_or_months(typed: str) -> str | None:
 
 
 def in_words(duration: timedelta) -> str:
-    """A duration with its units spelled out: ``1 hour 30 minutes``."""
+    """Format a duration with its units spelled out, such as ``1 hour 30 minutes``."""
     minutes, seconds = divmod(duration.seconds, 60)
     parts = {"day": duration.days, "hour": minutes // 60, "minute": minutes % 60, "second": seconds}
     parts["millisecond"] = duration.microseconds // 1000
@@ -78,12 +78,12 @@ def in_words(duration: timedelta) -> str:
 
 
 def age_in(typed: str) -> timedelta | None:
-    """The duration of a moment such as ``2h`` or ``2h ago``; None for any other text."""
+    """Parse a relative time such as ``2h`` or ``2h ago`` as a duration. Return None for other text."""
     return _duration(visible(typed).removesuffix(" ago"))
 
 
 def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
-    """A time, or a duration before ``now``, and a remark on how it was read. Raises ConfigurationError."""
+    """Parse a time or an age, or raise ConfigurationError. Return the time and a note on how it was read."""
     text = visible(typed)
     with suppress(OverflowError):
         if (age := age_in(text)) is not None:
@@ -92,14 +92,14 @@ def read_moment(typed: str, now: datetime) -> tuple[datetime, str]:
             if time.tzinfo is None:
                 return time.replace(tzinfo=UTC), "a time without an offset is UTC"
             return time.astimezone(UTC), ""
-    raise _refusal(typed, "is neither a duration nor a time", f"{_DURATIONS} (so long ago), or as {_TIMES}")
+    raise _refusal(typed, "is neither a duration nor a time", f"{_DURATIONS} (that long ago), or as {_TIMES}")
 
 
 def read_time_with_offset(typed: str) -> datetime:
-    """A time that names its offset, or UTC. Raises ConfigurationError."""
+    """Parse a time with an explicit offset or UTC suffix, or raise ConfigurationError."""
     time = _time(visible(typed))
     if time is None or time.tzinfo is None:
-        raise _refusal(typed, "is no time with an offset", _TIMES.partition(" ")[2])
+        raise _refusal(typed, "is not a time with an offset", _TIMES.partition(" ")[2])
     return time
 
 
@@ -142,7 +142,7 @@ _MONTHS = (
     "nov",
     "d[eéi][cz]",
 )
-"""How their names begin in English, German, French, Spanish, Italian, Portuguese and Dutch."""
+"""Prefixes of the month names in English, German, French, Spanish, Italian, Portuguese and Dutch."""
 _DATE = re.compile(
     r"""(?: [^\W\d]+ \.?,?[ ] )??
     (?P<date> ([0-9]{1,4}|[^\W\d]+) (?:st|nd|rd|th)? [-./, ]+ (?:de[ ])?
@@ -158,9 +158,9 @@ _RARE_DATES = {
 
 
 def dates(cell: str) -> dict[str, date]:
-    """The date in a cell, for each order of day, month and year in which it is one.
+    """Return the cell's date for each order of day, month and year that can parse it.
 
-    It is a datetime where the cell has a time of day. A date that shows its own order is the same in all.
+    A cell with a time of day gives a datetime. An unambiguous date has the same value for every order.
     """
     for form, usual in _RARE_DATES.items():
         cell = re.sub(form, usual, cell)

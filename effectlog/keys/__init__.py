@@ -1,8 +1,8 @@
-"""How one operation is distinguished from another: bound arguments, keys, fingerprints and ids.
+"""Identifies operations by their bound arguments, keys, fingerprints and ids.
 
-Keys are text for people and for the destination; fingerprints tell apart what a key leaves out. Nothing
-here reads or writes the journal. The invariant: the same call has the same key, fingerprints and
-operation id in every process, for every hash seed, or is refused.
+Keys are text for people and for the destination. Fingerprints distinguish calls by the arguments that a key
+omits. This package never reads or writes the journal. A call is refused unless its key, fingerprints and
+operation id are the same in every process and for every hash seed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Binding a call's arguments to parameter names, exactly as calling the function would.
+"""Binds a call's arguments to parameter names, exactly as calling the function would.
 
-Python itself does it, through a generated function with the same parameters: many times faster than
-``Signature.bind``, and a wrong call raises Python's own ``TypeError`` word for word. The function that is
-bound is never called here.
+Binding calls a generated function with the same parameters, never the original function. This is many times
+faster than ``Signature.bind``, and invalid arguments raise Python's usual ``TypeError``.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ _Parameter = inspect.Parameter
 
 
 class Binder:
-    """Binds a call's arguments to one function's parameters, as calling it would.
+    """Binds a call's arguments to one function's parameters, as calling the function would.
 
-    ``parameters`` are the names in signature order, without the first one where ``skip_first`` says that
-    it is ``self`` or ``cls``; that one's name is then ``first``. ``defaults`` holds the declared defaults.
-    Raises ``ConfigurationError`` for a callable whose signature Python can't tell.
+    ``parameters`` lists the names in signature order. With ``skip_first``, the name of ``self`` or ``cls`` is
+    stored in ``first`` instead. ``defaults`` holds the declared defaults. Raises ``ConfigurationError`` if
+    Python can't determine the signature.
     """
 
     def __init__(self, function: Callable[..., Any], *, skip_first: bool = False) -> None:
@@ -37,15 +36,15 @@ class Binder:
         self._bind = _stand_in(function, signature, self.parameters)
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Parameter name to value, defaults applied; ``*args`` and ``**kwargs`` as tuple and dict.
+        """Map parameter names to values, with defaults. ``*args`` becomes a tuple, ``**kwargs`` a dict.
 
-        ``args`` does not include ``self`` or ``cls``. Raises Python's own ``TypeError`` for a wrong call.
+        ``args`` does not include ``self`` or ``cls``. Invalid arguments raise Python's usual ``TypeError``.
         """
         arguments: dict[str, Any] = self._bind(*self._leading, *args, **kwargs)
         return arguments
 
     def require(self, names: Iterable[str], option: str, owner: str) -> None:
-        """Raise ``ConfigurationError`` for names in ``option`` that no parameter has, as when misspelt."""
+        """Raise ``ConfigurationError`` if ``option`` names a parameter that the function doesn't have."""
         unknown = sorted(set(names) - set(self.parameters))
         if unknown:
             known = ", ".join(self.parameters) or "none"
@@ -57,7 +56,7 @@ class Binder:
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """The parameters that callers see. Raises ``ConfigurationError`` where Python can't tell them."""
+    """Return the function's signature. Raise ``ConfigurationError`` if Python can't determine it."""
     try:
         return inspect.signature(function)
     except (TypeError, ValueError) as error:
@@ -70,7 +69,7 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 def _stand_in(
     function: Callable[..., Any], signature: inspect.Signature, names: tuple[str, ...]
 ) -> Callable[..., dict[str, Any]]:
-    """A function with the same parameters that returns them as a dict."""
+    """Generate a function with the same parameters that returns its arguments as a dict."""
     body = ", ".join(f"{name!r}: {name}" for name in names)
     namespace: dict[str, Any] = {}
     exec(f"def stand_in({_parameter_list(signature)}): return {{{body}}}", namespace)  # noqa: S102 - made of identifiers only

@@ -1,7 +1,7 @@
-"""What makes two calls the same operation: fingerprints of the arguments, operation ids, run ids.
+"""Computes argument fingerprints, operation ids and run ids.
 
-Pure functions of their arguments (run ids aside), equal in every process and for every hash seed: an id
-that differs after a restart would send the same thing twice.
+Fingerprints and operation ids are the same in every process and for every hash seed. An operation id that
+changed after a restart would cause a duplicate effect.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from effectlog.errors import EncodingError
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-# Changing it would give every stored operation a new id, and so a second effect.
+# Changing the namespace would give every stored operation a new id and cause duplicate effects.
 _NAMESPACE = UUID("3c5f0d3e-7d0b-5b8e-9a53-6d1f5b7c2e90").bytes
-# Copied for each id: that takes half of the time of a new one.
+# Copying this hash object for each id is twice as fast as creating a new one.
 _hash = sha1(_NAMESPACE, usedforsecurity=False)
 _VARIANT = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
 
@@ -28,11 +28,10 @@ _VARIANT = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
 def fingerprints(
     arguments: Mapping[str, Any], ignore: frozenset[str], *, owner: str, whole: bool = False
 ) -> dict[str, str]:
-    """One fingerprint a parameter, without the ignored ones; ``owner`` is the function's name in errors.
+    """Return a fingerprint for each argument not in ``ignore``. ``owner`` names the function in errors.
 
-    ``whole``: at full length, for what a person has approved.
-
-    Raises ``EncodingError`` naming function, parameter, type and ``ignore=`` for a value that has none.
+    ``whole`` selects full-length fingerprints, which approvals use. A value that can't be fingerprinted
+    raises ``EncodingError``, which names the function, parameter and type and suggests ``ignore=``.
     """
     prints: dict[str, str] = {}
     for name, value in arguments.items():
@@ -42,15 +41,15 @@ def fingerprints(
             prints[name] = fingerprint(value, root=name, whole=whole)
         except EncodingError as error:
             raise EncodingError(
-                f"{owner}: its argument {name!r} can't be told from another one: {error}."
-                f" If it doesn't belong to the operation, declare ignore=({name!r},)",
+                f"{owner}: its argument {name!r} can't be fingerprinted: {error}. If it doesn't belong to "
+                f"the operation, declare ignore=({name!r},)",
                 **(vars(error) | {"function": owner, "parameter": name}),
             ) from None
     return prints
 
 
 def differing(stored: Mapping[str, str], given: Mapping[str, str], defaults: Mapping[str, str]) -> list[str]:
-    """The parameters whose fingerprints differ; one that a side lacks counts as its default there."""
+    """Return the parameters whose fingerprints differ. A missing parameter counts as having its default."""
     names = dict.fromkeys((*given, *stored))
     return [
         name for name in names if stored.get(name, defaults.get(name)) != given.get(name, defaults.get(name))
@@ -58,7 +57,7 @@ def differing(stored: Mapping[str, str], given: Mapping[str, str], defaults: Map
 
 
 def is_same_function(stored: str, given: str) -> bool:
-    """Whether two stored names may be those of one function, run as a script once and imported once."""
+    """Whether two names may refer to the same function, once run as a script and once imported."""
     for one, other in ((stored, given), (given, stored)):
         if one == other or (one.startswith("__main__.") and other.endswith(one.removeprefix("__main__"))):
             return True
@@ -68,20 +67,20 @@ def is_same_function(stored: str, given: str) -> bool:
 
 
 def operation_id(run_id: str, key: str, generation: int = 0) -> str:
-    """The stable id of one operation, 36 characters, to be sent as the destination's idempotency key.
+    """Return an operation's stable 36-character id, which is sent as the destination's idempotency key.
 
-    It depends on run, key and generation only, so every attempt on every worker sends the same one.
+    The id depends only on the run, key and generation, so it is the same in every attempt and worker.
     """
     name = f"{len(run_id)}:{run_id}{len(key)}:{key}{generation}"
     mixed = _hash.copy()
     mixed.update(name.encode())
     hexa = mixed.hexdigest()
-    # Spelled out, because ``str(uuid5(...))`` says the same in ten times the time.
+    # Formatted by hand, because ``str(uuid5(...))`` gives the same result but is ten times slower.
     return f"{hexa[:8]}-{hexa[8:12]}-5{hexa[13:16]}-{_VARIANT[hexa[16]]}{hexa[17:20]}-{hexa[20:32]}"
 
 
 def new_run_id() -> str:
-    """A new UUIDv7 (RFC 9562), 36 characters; ids sort by their time, to a quarter microsecond."""
+    """Return a new 36-character UUIDv7 (RFC 9562). Ids sort by creation time, to a quarter microsecond."""
     milliseconds, rest = divmod(time.time_ns(), 1_000_000)
     fraction = (rest << 12) // 1_000_000
     random = int.from_bytes(os.urandom(8)) & (2**62 - 1) | 2 << 62

@@ -1,6 +1,6 @@
-"""What a person reads before a request: a template whose values are set off from its own words.
+"""Renders an approval question, keeping argument values separate from the template's text.
 
-The invariant: nothing of a value is cut or unseen without being named, so that what is approved is what goes.
+Every argument that isn't shown in full is listed by name, so that the approver knows what will be sent.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
 MAX_TEXT_LENGTH = 2000
-"""Longest text, in characters. A longer one is refused: nobody would read it, and nothing is ever cut."""
+"""Maximum question length in characters. Longer text would go unread, so it is refused, never truncated."""
 
 
 class Asked(NamedTuple):
-    """What a person is shown of one call."""
+    """The description of one call that is shown to the approver."""
 
     text: tuple[str, ...]
-    """The template's words, a value, words, a value, and so on."""
+    """Alternating pieces of template text and argument values, starting with template text."""
     not_shown: tuple[str, ...]
     """The parameters that the text leaves out, or shows in part or in another form."""
 
 
 class QuestionText(Template):
-    """The text of a question, over the ``parameters`` that are fingerprinted.
+    """The template of an approval question. It can refer to the fingerprinted ``parameters``.
 
-    Raises ``KeyTemplateError`` at once for an empty template, and for one that can never work.
+    The constructor raises ``KeyTemplateError`` if the template is empty or invalid.
     """
 
     noun = "approval text"
@@ -45,11 +45,11 @@ class QuestionText(Template):
         self._parts = tuple(self._parse(template, self._names))
 
     def render(self, arguments: Mapping[str, Any]) -> Asked:
-        """The question about one call. An object is shown with all its fields.
+        """Render the question for one call. An object is shown with all its fields.
 
-        Where that takes too much room, or its class hides a field, it is shown as its class does, and counts
-        as not shown. Raises ``KeyTemplateError`` for a value without a stable text form, and for a text that
-        is too long.
+        If the text gets too long or a class hides a field, the object's own string form is used and the
+        argument is listed as not shown. Raises ``KeyTemplateError`` if a value has no stable text form or the
+        text is still too long.
         """
         bare = {part.root for part in self._parts if isinstance(part, Field) and part.is_bare}
         texts = {name: whole_text(arguments[name]) for name in bare}
@@ -60,8 +60,8 @@ class QuestionText(Template):
             text = self._text(arguments, whole)
         if _length(text) > MAX_TEXT_LENGTH:
             raise self._error(
-                f"its approval text would have {_length(text)} characters, and nobody can check more than "
-                f"{MAX_TEXT_LENGTH}; name what identifies the values, such as {{order.id}}"
+                f"its approval text would have {_length(text)} characters, but a person can't check more "
+                f"than {MAX_TEXT_LENGTH}; use fields that identify the values, such as {{order.id}}"
             )
         return Asked(text, tuple(name for name in self._names if name not in whole))
 

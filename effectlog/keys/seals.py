@@ -1,9 +1,9 @@
-"""Fingerprints as rows keep them: sealed, so that equal values of two runs don't look alike.
+"""Seals (rehashes) stored fingerprints, so that equal values look different in different runs.
 
-The run's id alone is no secret: whoever has the row can still try every small value. With a secret, the rows
-alone are not enough for that. A row names what sealed it under ``""``, which no parameter is called; a row
-without that name is older and has bare fingerprints. The invariant: fingerprints are compared only in the
-row's own form.
+Sealing with only the run id still lets a reader of the database brute-force short values. Adding a secret
+prevents that. A row names its seal under the key ``""``, which can't be a parameter name. Older rows lack
+that key and hold unsealed fingerprints. New fingerprints are always converted to the row's form before they
+are compared.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ _WHOLE = 32
 
 
 class OtherSecretError(ConfigurationError):
-    """A row's fingerprints were sealed with a secret that this log lacks, so nothing can be compared."""
+    """A row's fingerprints can't be compared, because this log lacks the secret that sealed them."""
 
 
 class Seals:
-    """Seals fingerprints with the first of the secrets, or without any; reads what any of them sealed."""
+    """Seals new fingerprints with the first secret, if any. Compares rows sealed with any of the secrets."""
 
     def __init__(self, *secrets: bytes) -> None:
         keyed = [(f"secret {_hash(secret, b'name').hexdigest()[:8]}", _hash(secret)) for secret in secrets]
@@ -37,14 +37,11 @@ class Seals:
         self._name = keyed[0][0] if keyed else _RUN
 
     def seal(self, prints: Mapping[str, str], run_id: str) -> dict[str, str]:
-        """The fingerprints of one call as a new row of this run is to keep them."""
+        """Return a call's fingerprints, sealed for a new row of this run."""
         return self._sealed(self._name, prints, run_id) if prints else {}
 
     def like(self, stored: Mapping[str, str], prints: Mapping[str, str], run_id: str) -> dict[str, str]:
-        """The fingerprints of another call in the form of the stored ones.
-
-        Raises OtherSecretError where it has none.
-        """
+        """Seal ``prints`` the same way as ``stored``. Raise OtherSecretError if that secret is missing."""
         name = stored.get(SEALED_BY)
         if name is None:
             return dict(prints)
@@ -55,9 +52,9 @@ class Seals:
     def whole(
         self, stored: Mapping[str, str] | None, prints: Mapping[str, str], run_id: str
     ) -> dict[str, str]:
-        """Fingerprints at full length, as a question keeps them; in the form of the stored ones, if given.
+        """Seal full-length fingerprints for an approval question, the same way as ``stored`` if given.
 
-        Raises OtherSecretError where it has none.
+        Raises OtherSecretError if the secret that sealed ``stored`` is missing.
         """
         name = self._name if stored is None else stored.get(SEALED_BY, _RUN)
         if name not in self._whole:
@@ -79,23 +76,20 @@ class Seals:
 
 def _other_secret(name: str, run_id: str) -> OtherSecretError:
     return OtherSecretError(
-        f"the arguments of run {run_id} were fingerprinted with another secret ({name}), so it can't be told "
-        "whether these are the same. Open the log with that fingerprint_secret=, or with a tuple of the new "
-        "secret and that one",
+        f"the arguments of run {run_id} were fingerprinted with another secret ({name}), so they can't be "
+        "compared with this call's. Open the log with that fingerprint_secret=, or with a tuple of the new "
+        "secret and the old one",
         run_id=run_id,
     )
 
 
 def shown(prints: Mapping[str, str]) -> dict[str, str]:
-    """What people are shown of a row's fingerprints."""
+    """Return a row's fingerprints for display, without the name of the seal."""
     return {parameter: value for parameter, value in prints.items() if parameter != SEALED_BY}
 
 
 def seals_of(given: Any) -> Seals:
-    """As ``EffectLog(fingerprint_secret=)`` was given: a secret, several, or None.
-
-    Raises ConfigurationError.
-    """
+    """Build seals from ``fingerprint_secret=`` (one secret, several or None), or raise ConfigurationError."""
     return Seals(*_secrets(given))
 
 
@@ -103,12 +97,12 @@ def _secrets(given: Any) -> Iterator[bytes]:
     for secret in given if isinstance(given, tuple | list) else () if given is None else (given,):
         if not isinstance(secret, str | bytes) or not secret:
             raise ConfigurationError(
-                "EffectLog(fingerprint_secret=…): give text or bytes, such as of secrets.token_hex(32), or "
-                f"a tuple of them, not an empty one or a {type(secret).__qualname__}"
+                "EffectLog(fingerprint_secret=…): give text or bytes, such as secrets.token_hex(32), or a "
+                f"tuple of them, not an empty one or a {type(secret).__qualname__}"
             )
         yield secret.encode() if isinstance(secret, str) else secret
 
 
 def _hash(secret: bytes, message: bytes = b"", size: int = _BYTES) -> Any:
-    key = blake2b(secret, digest_size=32).digest()  # Of any length; a key may have 64 bytes at most.
+    key = blake2b(secret, digest_size=32).digest()  # A secret may exceed BLAKE2b's 64-byte key limit.
     return blake2b(message, key=key, digest_size=size)

@@ -1,8 +1,8 @@
-"""From a call to its key: a format template over the parameters, or a callable.
+"""Renders a call's key from a format template or a callable.
 
-The invariant: the same call renders the same text in every process, or the key is refused. ``1`` and
-``"1"`` render alike, as do ``a="x:y", b="z"`` and ``a="x", b="y:z"`` under ``{a}:{b}``; the fingerprints
-of the arguments tell such calls apart, so the second one is a conflict and never a wrong answer.
+A key is refused unless it renders the same in every process. Different calls can get the same key: ``1`` and
+``"1"``, or ``a="x:y", b="z"`` and ``a="x", b="y:z"`` under ``{a}:{b}``. Their argument fingerprints differ,
+so the second call raises a conflict instead of returning the wrong result.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from enum import Enum
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
-from effectlog.error_info import also_of, text_of
+from effectlog.error_info import text_of, with_second_type
 from effectlog.errors import KeyTemplateError
 from effectlog.printable import shown
 from effectlog.validation import is_storable
@@ -34,7 +34,7 @@ _STABLE = frozenset(
     {str, int, bool, float, bytes, type(None), Decimal, UUID, date, datetime, time, timedelta}
 )
 _REORDERED = (list, tuple, dict)
-"""What ``_in_order`` looks into; the text of everything else is what its class makes of it."""
+"""The containers that ``_in_order`` recurses into. Other values are formatted by their own class."""
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]")
 _ADDRESS_IN_TEXT = re.compile(r" at 0x[0-9a-fA-F]{6,}>")
 _ACCESS = re.compile(r"\.(?P<attribute>[^.\[\]]+)|\[(?P<index>[^\]]+)\]")
@@ -42,10 +42,10 @@ _CONVERSIONS: Mapping[str, Callable[[Any], str]] = {"r": repr, "s": str, "a": as
 
 
 class Template:
-    """``str.format`` syntax over a function's parameters, read once at decoration."""
+    """A ``str.format`` template that refers to a function's parameters. Parsed once, at decoration."""
 
     noun = "key"
-    """What it makes, for errors."""
+    """The name that error messages use for the rendered text."""
 
     def __init__(self, function: Callable[..., Any], *, what: str | None = None) -> None:
         self._owner = getattr(function, "__qualname__", repr(function))
@@ -104,11 +104,11 @@ class Template:
 
 
 class KeyTemplate(Template):
-    """How a key is made from a call: ``str.format`` syntax over the parameters, or a callable.
+    """Builds a call's key from a ``str.format`` template or a callable.
 
-    ``parameters`` are the names that fields may begin with. A callable gets the call's own arguments and
-    returns the key. ``what`` names it in errors, by default as the function. Raises ``KeyTemplateError`` at
-    once for a template that can never work.
+    ``parameters`` are the names that template fields may refer to. A callable receives the call's arguments
+    and returns the key. ``what`` is the prefix of error messages, by default the function's name. The
+    constructor raises ``KeyTemplateError`` if the template is invalid.
     """
 
     def __init__(
@@ -125,16 +125,16 @@ class KeyTemplate(Template):
         if isinstance(template, str):
             self._parts = tuple(self._parse(template, tuple(parameters)))
             if all(isinstance(part, str) for part in self._parts):
-                self._check("".join(map(str, self._parts)))  # without fields it is the key itself
+                self._check("".join(map(str, self._parts)))  # A template without fields is the key itself.
         elif not callable(template) or inspect.iscoroutinefunction(template):
             raise self._error("its key is neither a template nor a plain (not async) callable")
         self.fields = frozenset(part.root for part in self._parts if isinstance(part, Field))
 
     def render(self, arguments: Mapping[str, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> str:
-        """The key of one call; a template reads ``arguments``, a callable is called with the others.
+        """Return a call's key. A template reads ``arguments``; a callable gets ``args`` and ``kwargs``.
 
         Raises ``KeyTemplateError`` for a key that is empty, too long, not storable as text, or made from a
-        value without a stable text form. What the callable raises is of its own type as well.
+        value without a stable text form. An error from the callable can also be caught by its original type.
         """
         if self._callable is not None:
             return self._check(self._call(args, kwargs))
@@ -143,7 +143,7 @@ class KeyTemplate(Template):
         )
 
     def _call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
-        assert self._callable is not None  # noqa: S101 - narrows the type; render() has asked
+        assert self._callable is not None  # noqa: S101 - narrows the type; render() has checked
         try:
             key: object = self._callable(*args, **kwargs)
         except Exception as error:
@@ -157,11 +157,11 @@ class KeyTemplate(Template):
         return key
 
     def _raised(self, error: Exception) -> KeyTemplateError:
-        """What the callable raised, with the name of its function: callers may catch it as either."""
+        """Wrap the key callable's error so that it can be caught as KeyTemplateError or as its own type."""
         ours = self._error(f"its key callable raised {type(error).__name__}: {text_of(error)}")
         if isinstance(error, StopIteration | StopAsyncIteration):
-            return ours  # Python makes a RuntimeError of one that leaves a coroutine.
-        return also_of(ours, type(error), named=KeyTemplateError, original=error)
+            return ours  # Python turns a StopIteration that escapes a coroutine into a RuntimeError.
+        return with_second_type(ours, type(error), named=KeyTemplateError, original=error)
 
     def _check(self, key: object) -> str:
         if not isinstance(key, str):
@@ -194,7 +194,7 @@ class _Access:
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One replacement field of a template, read once at decoration."""
+    """One replacement field of a template, parsed once at decoration."""
 
     name: str
     root: str
@@ -218,7 +218,7 @@ def _accesses(text: str) -> Iterator[_Access]:
 
 
 def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:
-    """What makes a value's text differ between processes, if anything does that can be seen."""
+    """Return why the value's text may differ between processes, or None if no reason is detected."""
     cls = type(value)
     if cls in _STABLE or isinstance(value, Enum):
         return None
@@ -237,14 +237,14 @@ def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = Fa
 
 
 def _in_order(value: Any) -> Any:
-    """The value with its dicts in the order of their keys: equal arguments render alike."""
+    """Return the value with its dicts sorted by key, so that equal arguments render the same."""
     if type(value) is dict:
         return {key: _in_order(value[key]) for key in sorted(value, key=repr)}
     return type(value)(map(_in_order, value)) if type(value) in (list, tuple) else value
 
 
 def _parts(value: Any) -> Iterable[Any]:
-    """What the text of a container, or of an object that lists its fields, is made of."""
+    """Return the items of a container, or the field values that appear in an object's ``repr``."""
     cls = type(value)
     if isinstance(value, dict):
         return (*value.keys(), *value.values())

@@ -1,7 +1,7 @@
-"""A value as people read it before they say yes to it: with every field that is stored and compared.
+"""Formats a value for an approver, showing every field that is stored and compared.
 
-What a class leaves out of its objects' text, such as a card's number, may be a secret. It must not get into
-the store by way of a question, so an object that hides anything has no whole text. Pure.
+A field that a class omits from its string form, such as a card number, may be secret. An approval question
+must not leak that field into the store, so ``whole_text`` returns None for such objects.
 """
 
 from __future__ import annotations
@@ -17,25 +17,22 @@ if TYPE_CHECKING:
 
 
 class _HidesError(Exception):
-    """A class leaves a field out of its objects' text."""
+    """A class omits a field from its string form."""
 
 
 def whole_text(value: Any) -> str | None:
-    """The text of a value that can be stored; None where a class hides a part of it.
-
-    Equal values have equal texts.
-    """
+    """Return a storable value's full text, or None if a class hides a field. Equal values give equal text."""
     try:
         return str.__str__(value) if isinstance(value, str) else _text(value, str)
-    except Exception:  # Also of a class that can't print its objects: whoever renders the text says so.
+    except Exception:  # Includes a failing ``__str__``, which the template reports when it renders.
         return None
 
 
 def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:
-    """``shown`` is how Python would print the value: a part of another one by its ``repr``."""
+    """Format a value. ``shown`` is the function Python would print it with: ``repr`` for nested values."""
     cls = type(value)
     if isinstance(value, str):
-        return repr(str.__str__(value))  # Of a text that is the member of an enum, too.
+        return repr(str.__str__(value))  # Also gives the plain string of a string enum member.
     if isinstance(value, Enum):
         return f"{cls.__name__}.{value.name}"
     if is_namedtuple(cls):

@@ -1,6 +1,5 @@
-"""What callers do with runs: make them, wait for them, read them, and decide about them.
+"""Create, await, read and manage runs.
 
-``enqueue`` and ``emit`` make them, ``within`` in the caller's transaction; ``run`` and ``wait`` are the
-handle; ``api`` checks what callers ask, and ``service`` does it; ``run_here`` executes one
-in place.
+``Enqueuer``, ``Emitter`` and ``Within`` create runs. ``Run`` is the handle for one run. ``RunOperations``
+validates a caller's arguments, and ``RunService`` carries out the operation.
 """

@@ -1,6 +1,6 @@
-"""What was done because a run had failed: the effects of its ``on_dead=`` run, and of what that made.
+"""Find the effects that a failed run's ``on_dead=`` handler and its descendants have made.
 
-A retry goes on from what the run has recorded. If the charge was refunded since, the run doesn't know it.
+A retry resumes from the failed run's own journal, so it cannot see that a handler has refunded a charge.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from effectlog.model import EffectState, RunState
 from effectlog.printable import counted
-from effectlog.runs.tree import below, is_alarm
+from effectlog.runs.tree import below, is_on_dead_run
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from effectlog.store.rows import StoredSummary
 
 _NEWEST = 100
-"""Runs among which the one for the failure is looked for: nothing is made after it until somebody retries."""
+"""How many of a run's newest children to search for its handler; a failed run creates no later children."""
 _MADE = 50
-"""Runs that it made which are looked into."""
+"""Maximum number of a handler's descendant runs to inspect."""
 _NAMED = 3
-"""Effects that are named."""
+"""Maximum number of effects named in the warning."""
 
 
 class Aftermath(Struct, frozen=True):
-    """A run that was made for another one's failure, and acted. ``effects``: their keys."""
+    """An ``on_dead=`` run created for a failed run, with the keys of the effects that it made."""
 
     failed: str
     run_id: str
@@ -38,21 +38,21 @@ class Aftermath(Struct, frozen=True):
     effects: tuple[str, ...]
 
     def __str__(self) -> str:
-        """What it did, and what that means for a retry."""
         named, more = self.effects[:_NAMED], len(self.effects) - _NAMED
         did = f"made effect {', '.join(map(repr, named))}" + (f" and {more:,} more" if more > 0 else "")
         did = f"has {did}" if self.effects else f"is {self.state}, and may yet act"
         return (
-            f"run {self.run_id} of {self.task}, which on_dead= made for the failure of run {self.failed}, {did}; a "
-            f"retry goes on from what run {self.failed} has recorded, and knows nothing of that. If it fails "
-            "again, on_dead= makes another run, which does it again unless it enqueues that with a key"
+            f"run {self.run_id} of {self.task}, which on_dead= created for the failure of run "
+            f"{self.failed}, {did}; a retry resumes from the journal of run {self.failed} and does not take "
+            "that into account. If it fails again, on_dead= makes another run, which does it again unless "
+            "it enqueues the work with a key"
         )
 
 
 async def aftermath(log: RunService, run_id: str) -> list[Aftermath]:
-    """The runs that were made for this one's failures, but for those that have ended and did nothing."""
+    """Return the ``on_dead=`` runs of a run, except those that ended without making an effect."""
     made = await log.find(RunFilter(limit=_NEWEST, parent_id=run_id))
-    found = [await _done_by(log, run_id, alarm) for alarm in made if is_alarm(alarm)]
+    found = [await _done_by(log, run_id, alarm) for alarm in made if is_on_dead_run(alarm)]
     return [one for one in found if one.effects or not one.state.ended]
 
 
@@ -67,29 +67,29 @@ async def _done_by(log: RunService, failed: str, alarm: StoredSummary) -> Afterm
 
 
 async def aftermath_of(log: RunService, run_ids: Iterable[str], *, done: bool = False) -> str | None:
-    """What was done for the failures of these runs, or may yet be, as one text; None where nothing was.
+    """Describe what the ``on_dead=`` handlers of these runs did or may still do; return None if nothing.
 
-    ``done``: only what was. A program that tries again at once would be warned of every mere alarm.
+    ``done=True`` omits handlers without effects, which would otherwise warn on every immediate retry.
     """
-    return _told([one for run_id in run_ids for one in await aftermath(log, run_id)], done=done)
+    return _describe([one for run_id in run_ids for one in await aftermath(log, run_id)], done=done)
 
 
 async def aftermath_among(
     log: RunService, query: RunFilter, *, limit: int | None = None, done: bool = False
 ) -> str | None:
-    """The same for the runs that a filter finds."""
+    """Like ``aftermath_of``, for the runs that match a filter."""
     found: list[Aftermath] = []
 
     async def look(run_id: str) -> None:
         found.extend(await aftermath(log, run_id))
 
     await log.each(query, look, limit=limit)
-    return _told(found, done=done)
+    return _describe(found, done=done)
 
 
-def _told(found: list[Aftermath], *, done: bool) -> str | None:
+def _describe(found: list[Aftermath], *, done: bool) -> str | None:
     found = [one for one in found if one.effects or not done]
     others = len({one.failed for one in found}) - 1
     if others < 0:
         return None
-    return f"{found[0]}. The same goes for {counted(others, 'other run')}" if others else str(found[0])
+    return f"{found[0]}. The same applies to {counted(others, 'other run')}" if others else str(found[0])

@@ -1,4 +1,4 @@
-"""``RunOperations``: what callers ask of stored runs, and do with them. Checks arguments; no rules here."""
+"""Validate the arguments of public operations on stored runs, and delegate to ``RunService``."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from effectlog.runs.decisions.resolve import decision
 from effectlog.runs.filters import bulk_filter, known_state, run_filter
 from effectlog.runs.listed_runs import listed_runs
 from effectlog.runs.named import run_id_by_key, unknown_task
-from effectlog.runs.page_cursor import place_from
+from effectlog.runs.page_cursor import decode_cursor
 from effectlog.runs.rate_limits import list_limits
 from effectlog.runs.records import run_summary
 from effectlog.runs.run import Run
@@ -62,19 +62,19 @@ class RunOperations:
 
     @property
     def run_service(self) -> RunService:
-        """What the command line is built on: the same operations, with more to say about each."""
+        """Return the service that the CLI uses, which offers these operations with more detailed results."""
         return self._service
 
     async def get_run(self, run_id: str) -> Run[Any]:
-        """A handle on a stored run. Raises RunNotFound."""
+        """Return a handle for a stored run. Raises RunNotFound."""
         found = await self._service.summary(run_id)
         task = registered().get(found.row.task)
         return Run(self._service, run_id, returns=task.returns if task else None)
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
-        """The run that this key made of this task, by whichever of its names. Raises RunNotFound.
+        """Return the task's run with this idempotency key, also under a task alias. Raises RunNotFound.
 
-        A run that ``emit`` made under the key is found too, unless the task was also enqueued under it.
+        If both ``enqueue`` and ``emit`` created a run with the key, the enqueued run is returned.
         """
         spec = registered().get(task) if isinstance(task, str) else spec_of(task)
         names = (str(task),) if spec is None else spec.names
@@ -120,20 +120,19 @@ class RunOperations:
         values: bool = True,
         **filters: Unpack[RunFilters],
     ) -> list[RunRecord] | list[RunSummary]:
-        """Runs, newest first, ``limit`` at most; ``before`` is the id of the run to go on from.
+        """Return at most ``limit`` runs, newest first. For the next page, pass the last id as ``before``.
 
-        ``filters``, of which a run meets all: ``state=``; ``task=`` (or its stored name);
-        ``idempotency_key=``, ``correlation_id=``, ``parent_id=``; ``error=``, the exception's class or its
-        name; ``message=``, what the error says, but for numbers and ids; ``since=`` and ``until=``, when it
-        was made: a datetime, or a timedelta before now. Each but ``message=`` is answered by an index.
+        A run must match every filter: ``state=``; ``task=`` (a task or its stored name);
+        ``idempotency_key=``, ``correlation_id=``, ``parent_id=``; ``error=`` (an exception class or its
+        name); ``message=`` (the error message, ignoring numbers and ids); ``since=`` and ``until=`` (creation
+        time, as a datetime or a timedelta before now). Every filter except ``message=`` uses an index.
 
-        Arguments, results, attempts and effects are read with the list if all of it takes at most 16 MB.
-        Otherwise they are read on first use, 16 MB of runs at a time, and only the last 16 MB are kept. That
-        read blocks the thread, even one with an event loop. Its values may be newer than the rest of the
-        record; it raises RunNotFound if the run was purged since, and StoreClosed if the log is closed.
+        Arguments, results, attempts and effects are loaded with the list if they total at most 16 MB.
+        Otherwise they are loaded lazily in 16 MB batches, and only the last batch is cached. A lazy load
+        blocks the thread, even if it runs an event loop, and may return values newer than the rest of the
+        record. It raises RunNotFound if the run has been purged, and StoreClosed if the log is closed.
 
-        ``values=False`` reads none of these and returns ``RunSummary`` objects, which suits lists that are read
-        often.
+        ``values=False`` returns lightweight ``RunSummary`` objects instead, which suits frequent polling.
         """
         most = whole(limit, "list_runs(limit")
         query = run_filter("list_runs", filters, before=before, limit=most)
@@ -146,7 +145,7 @@ class RunOperations:
         return runs
 
     async def _warn_of_unknown(self, task: str | None) -> None:
-        """Say of a misspelt task why nothing is found, where an empty list would be taken for an answer."""
+        """Warn about an unknown task name, so that a typo isn't mistaken for a task without runs."""
         if task is not None and (unknown := await unknown_task(self._service, task)) is not None:
             warn_caller(unknown, {})
 
@@ -159,33 +158,34 @@ class RunOperations:
         limit: int = 100,
         after: str | None = None,
     ) -> list[DoubtRecord]:
-        """Effects in doubt over all runs, the first requested first, ``limit`` at most.
+        """Return effects in doubt across all runs, oldest request first.
 
-        Those too that the next attempt answers by itself; ``next_look`` says when. What a live owner is
-        executing is no doubt.
+        The list includes doubts that the next attempt will resolve automatically, at the time in
+        ``next_look``. An effect that a live owner is executing is not in doubt.
 
         Args:
-            destination: only of this contract, or of its name and account, ``"bank/v1/live"``, or the
-                beginning of them.
-            effect: only of this function's stored name, or the end of it.
-            before: only those requested before then: a datetime, or a timedelta before now.
-            limit: how many at most.
-            after: the ``place`` of the doubt to go on from.
+            destination: filter by a contract, or by its name and account (``"bank/v1/live"``) or a prefix.
+            effect: filter by the effect function's stored name, or a suffix of that name.
+            before: list only effects requested before this time (a datetime, or a timedelta before now).
+            limit: the maximum number of results.
+            after: the pagination cursor, which is the ``place`` of the last doubt on the previous page.
         """
         most = whole(limit, "list_doubts(limit")
         wanted = doubt_filter(destination, effect, before)
         found: list[DoubtRecord] = []
-        async with aclosing(doubts(self._service, wanted, after=place_from(after, "list_doubts"))) as listed:
+        async with aclosing(
+            doubts(self._service, wanted, after=decode_cursor(after, "list_doubts"))
+        ) as listed:
             while len(found) < most and (doubt := await anext(listed, None)) is not None:
                 found.append(doubt_record(doubt, self._service))
         return found
 
     async def list_questions(self, *, limit: int = 100, after: str | None = None) -> list[QuestionRecord]:
-        """What people are asked to approve and can answer now, over all runs, the first asked first.
+        """Return at most ``limit`` open approval questions across all runs, oldest first.
 
-        ``limit``: how many at most. ``after``: the ``place`` of the question to go on from.
+        For the next page, pass the last question's ``place`` as ``after``.
         """
-        most, place = whole(limit, "list_questions(limit"), place_from(after, "list_questions")
+        most, place = whole(limit, "list_questions(limit"), decode_cursor(after, "list_questions")
         return (await self._service.open_questions(after=place))[:most]
 
     async def cancel_runs(
@@ -196,11 +196,10 @@ class RunOperations:
         force: bool = False,
         **filters: Unpack[RunFilters],
     ) -> list[str]:
-        """Cancel every run that the filters of ``list_runs`` find, as ``Run.cancel``.
+        """Cancel every run that matches the filters, and return the ids of the runs that had not ended.
 
-        Returns the ids of those that had not ended.
-
-        ``limit``: no more than this many, newest first. Raises ConfigurationError without any filter.
+        See ``list_runs`` for the filters and ``Run.cancel`` for the behaviour. At most ``limit`` runs are
+        cancelled, newest first. Raises ConfigurationError if no filter is given.
         """
         runs = bulk_filter("cancel_runs", filters, before=before)
         most = None if limit is None else whole(limit, "cancel_runs(limit")
@@ -223,10 +222,10 @@ class RunOperations:
         force: bool = False,
         **filters: Unpack[RunFilters],
     ) -> list[str]:
-        """Retry every run that the filters of ``list_runs`` find, as ``Run.retry``; the ids of those retried.
+        """Retry every run that matches the ``list_runs`` filters, and return the retried runs' ids.
 
-        Without ``state`` the failed ones among them. ``limit``: no more than this many, newest first. Raises
-        ConfigurationError without any filter. Warns as ``Run.retry``, once for all of them.
+        ``state`` defaults to failed. At most ``limit`` runs are retried, newest first. Raises
+        ConfigurationError if no filter is given. The warning of ``Run.retry`` is issued once for all runs.
         """
         runs = bulk_filter("retry_runs", filters, before=before, otherwise=RunState.FAILED)
         most = None if limit is None else whole(limit, "retry_runs(limit")
@@ -240,15 +239,15 @@ class RunOperations:
         return done
 
     async def purge(self, older_than: Duration, state: RunState | str | None = None) -> int:
-        """Remove runs that ended at least ``older_than`` ago (a timedelta, or seconds), each whole.
+        """Delete runs that ended at least ``older_than`` ago (a timedelta or seconds), with all their data.
 
-        Runs with an effect in doubt stay, and so do all that have not ended. Returns how many went. Raises
-        ConfigurationError for a senseless age, and for a state in which nothing has ended.
+        Unfinished runs and runs with an effect in doubt are kept. Returns the number of deleted runs. Raises
+        ConfigurationError if the age is invalid or ``state`` is not a final state.
         """
         age = timedelta(seconds=seconds(older_than, "purge(older_than"))
         states = ENDED if state is None else (known_state(state),)
         if not all(candidate.ended for candidate in states):
-            raise ConfigurationError(f"purge(state={state!r}): only ended runs are purged, which it is not")
+            raise ConfigurationError(f"purge(state={state!r}): only ended runs are purged")
         return await self._service.purge(age, states)
 
     async def resolve(
@@ -262,17 +261,18 @@ class RunOperations:
         evidence: str | None = None,
         if_requests: int | None = None,
     ) -> None:
-        """Decide an effect in doubt; a held run goes on at once. Who and why are stored with it.
+        """Record whether an effect in doubt was applied, who decided, and why. A held run resumes at once.
 
-        The effect is named by run and key, or by ``operation_id=`` alone, which a provider's webhook brings
-        back; ``answer`` is ``Applied(value)`` or ``NotApplied()``. A webhook often comes before the response:
-        NotInDoubt then says ``reason="being executed"``, and the provider should say it again later.
+        Identify the effect by run id and key, or by ``operation_id=`` alone, as echoed by a provider's
+        webhook. ``answer`` is ``Applied(value)`` or ``NotApplied()``. A webhook often arrives before the
+        response. That raises NotInDoubt with ``reason="being executed"``; let the provider redeliver later.
 
-        ``if_requests``: the requests that whoever decides has seen; one more since is not what they decided
-        on. Raises ActionRefused then; NotInDoubt where there is nothing to decide, with who decided before;
-        RunNotFound; DecodingError if the value does not fit the effect's declared result; EncodingError if it
-        can't be stored, or takes more than ``max_value_bytes``. Warns where the effect is not declared here,
-        and the value is like none that it has returned. One that its run can't take makes it a doubt again.
+        ``if_requests`` is the request count that the decision is based on; ActionRefused is raised if the
+        count has changed. Raises NotInDoubt, naming any earlier decider, if the effect is not in doubt;
+        RunNotFound; DecodingError if the value doesn't match the effect's return type; and EncodingError if
+        the value can't be stored or exceeds ``max_value_bytes``. Warns if this process doesn't declare the
+        effect and the value's type differs from all earlier results. If the resumed run can't use the value,
+        the effect is in doubt again.
         """
         decided = decision(answer, by, evidence, if_requests)
         await self._service.resolve(
@@ -284,45 +284,44 @@ class RunOperations:
         )
 
     async def list_limits(self) -> list[LimitRecord]:
-        """The limits of destinations, by name: those with a rate, and those that asked for a pause."""
+        """Return the rate limits, sorted by name, of destinations that have a rate or requested a pause."""
         return await list_limits(self._service)
 
     async def list_schedules(self) -> list[ScheduleRecord]:
-        """Every schedule that workers have declared with ``every=``, by task."""
+        """Return every schedule that workers have declared with ``every=``, sorted by task."""
         return await list_schedules(self._service)
 
     async def pause(self, task: Task[..., Any, Any] | str) -> None:
-        """Let a task's schedule make no runs until it is resumed, whatever is deployed; durable on return.
+        """Pause a task's schedule until it is resumed, even across deployments; durable on return.
 
-        ``task``: the task, or its stored name. Raises ConfigurationError if it has no schedule here.
+        ``task`` is a task or its stored name. Raises ConfigurationError if the store has no schedule for it.
         """
         await set_paused(self._service, stored_name(task), paused=True)
 
     async def resume(self, task: Task[..., Any, Any] | str) -> None:
-        """Let a task's schedule go on from now; durable on return. What it missed is not made up for.
+        """Resume a task's schedule, skipping the ticks missed during the pause; durable on return.
 
-        Raises as ``pause``.
+        Raises the same errors as ``pause``.
         """
         await set_paused(self._service, stored_name(task), paused=False)
 
     async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
-        """Approve the effect with this key, as its question shows it; durable on return.
+        """Approve the effect with this key, and return the run's state; durable on return.
 
-        A held run goes on at once. The approval is for those very arguments, and is used up by the first
-        request. The same answer again is accepted. Returns the run's state.
+        A held run resumes immediately. The approval covers only the arguments that the question was asked
+        about, and the first request uses it up. Repeating the same answer is not an error.
 
         Args:
-            run_id: the run.
+            run_id: the run's id.
             key: the effect's key.
-            by: who approves it; stored with the answer.
-            question: the id of the question that was read, as ``list_questions`` and ``effectlog show`` tell
-                it. May be left out while there was one question only.
+            by: the approver's name, which is stored with the answer.
+            question: the id of the question that the approver read, from ``list_questions`` or
+                ``effectlog show``. Optional if only one question has been asked about the effect.
 
         Raises:
-            ActionRefused: it has another answer (``reason`` says whose), has expired, or is not asked now.
+            ActionRefused: the question has a different answer (see ``reason``), has expired, or isn't open.
             RunNotFound: there is no such run.
-            ConfigurationError: without ``by``, or inside an attempt.
-
+            ConfigurationError: ``by`` is empty, or the method was called inside an attempt.
         """
         command = answer_command(run_id, key, approved=True, by=by, question=question, reason=None)
         return await self._service.answer(command)
@@ -330,9 +329,9 @@ class RunOperations:
     async def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
     ) -> RunState:
-        """Reject the effect with this key for good: its call raises EffectRejected, also after a retry.
+        """Reject the effect permanently: calling it raises EffectRejected, even if the run is retried.
 
-        ``reason`` is stored and told. Everything else is as for ``approve``.
+        ``reason`` is stored and reported with the rejection. See ``approve`` for other arguments and errors.
         """
         command = answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
         return await self._service.answer(command)
@@ -340,24 +339,23 @@ class RunOperations:
     async def send(
         self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None = None
     ) -> RunState:
-        """Send a run what it waits for, or will wait for, under this key; durable on return.
+        """Send a signal to a run, even before the run waits for it; durable on return.
 
-        The first value stays: the same again is accepted, another is refused. It is stored as plain JSON
-        values, and becomes what the signal is declared to return where it is waited for. A run that waits for
-        it goes on at once. Returns the run's state.
+        The first value wins: resending it is accepted, and a different value is refused. The value is stored
+        as plain JSON and converted to the signal's declared type when the run receives it. A run that is
+        waiting for the signal resumes immediately. Returns the run's state.
 
         Args:
-            run_id: the run.
-            key: the signal's key, as ``delivered.key("A-42")`` returns it.
+            run_id: the run's id.
+            key: the signal's key, as returned by ``delivered.key("A-42")``.
             value: JSON values, dataclasses or models.
-            by: who sent it; stored with it.
-            evidence: what proves it, such as the id of the webhook's event; stored with it.
+            by: the sender's name, which is stored with the signal.
+            evidence: supporting evidence to store with the signal, such as a webhook's event id.
 
         Raises:
-            SignalConflict: another value was sent before.
-            ActionRefused: the run has succeeded; one that failed or was cancelled keeps it for its retry.
+            SignalConflict: a different value was already sent under this key.
+            ActionRefused: the run has succeeded. (A failed or cancelled run keeps the signal for a retry.)
             RunNotFound: there is no such run.
-            EncodingError: the value has no plain form, or takes more than ``max_value_bytes``.
-
+            EncodingError: the value can't be converted to plain JSON, or exceeds ``max_value_bytes``.
         """
         return await self._service.send(run_id, key, value, by=by, evidence=evidence)

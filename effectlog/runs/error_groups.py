@@ -1,19 +1,19 @@
-"""Which errors are alike: those whose messages differ in numbers and ids alone. Pure."""
+"""Group errors whose messages differ only in numbers and ids."""
 
 from __future__ import annotations
 
 import re
 
-_NAMES_ONE = re.compile(r"(?<![\w.-])[\w.-]*?\d[\w.-]*")
+_WORD_WITH_DIGIT = re.compile(r"(?<![\w.-])[\w.-]*?\d[\w.-]*")
 _LONGEST = 2000
-"""Characters of a message that tell one error from another."""
+"""Number of leading characters of an error message that are compared."""
 
 
 def longest_word(folded_message: str) -> str:
-    """What each message of this form has as it stands, and few others; empty where every word differs."""
+    """Return the longest word without a ``#`` placeholder, for use as a search term; empty if none."""
     return max((word for word in folded_message.split() if "#" not in word), key=len, default="")
 
 
 def folded(message: str) -> str:
-    """The message with ``#`` for each word that has a digit: it names one order, one amount, one address."""
-    return " ".join(_NAMES_ONE.sub("#", message[:_LONGEST]).split())
+    """Replace each word that contains a digit, such as an order id, amount or address, with ``#``."""
+    return " ".join(_WORD_WITH_DIGIT.sub("#", message[:_LONGEST]).split())

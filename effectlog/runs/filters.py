@@ -1,4 +1,4 @@
-"""Which runs callers mean: what they give as filters, checked, as what a store is asked for. Pure."""
+"""Validate a caller's run filters and convert them to a store query."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 
 
 class RunFilters(TypedDict, total=False):
-    """What chooses runs: those that meet all that is given, None being nothing.
+    """Filters that select runs. A run must match every filter that is not None.
 
-    ``state``: a ``RunState``, or its name. ``task``: the task, or its stored name. ``idempotency_key``,
-    ``correlation_id`` and ``parent_id``: exactly this one. ``error``: the exception's class, its path
-    (``"shop.CardDeclined"``) or its bare name. ``message``: errors whose message is this one but for numbers
-    and ids. ``since`` and ``until``: runs made from then on, and before then; a timezone-aware datetime, or a
-    timedelta before now.
+    ``state`` is a ``RunState`` or its name. ``task`` is a task or its stored name. ``idempotency_key``,
+    ``correlation_id`` and ``parent_id`` match exactly. ``error`` is an exception class, its path
+    (``"shop.CardDeclined"``) or its bare name. ``message`` matches the error message, ignoring numbers and
+    ids. ``since`` (inclusive) and ``until`` (exclusive) bound the creation time; each is a timezone-aware
+    datetime or a timedelta before now.
     """
 
     state: RunState | str | None
@@ -40,7 +40,7 @@ class RunFilters(TypedDict, total=False):
 
 
 def known_state(state: RunState | str) -> RunState:
-    """The state of this name. Raises ConfigurationError, with all names, for an unknown one."""
+    """Return the state with this name, or raise a ConfigurationError that lists the valid names."""
     try:
         return RunState(state)
     except ValueError:
@@ -49,10 +49,10 @@ def known_state(state: RunState | str) -> RunState:
 
 
 def run_filter(call: str, filters: RunFilters, *, before: str | None = None, limit: int = 0) -> RunFilter:
-    """The store's filter for those of ``call``, which names the caller's in messages.
+    """Convert a caller's filters to a store filter. ``call`` is the method name for error messages.
 
-    Raises TypeError for a filter that there is not, and ConfigurationError for a value that none can be:
-    for a ``before`` that no run has for an id, too, which would be taken for a place in the list.
+    Raises TypeError for an unknown filter and ConfigurationError for an invalid value. ``before`` must look
+    like a run id, because any other string would silently select an arbitrary position in the list.
     """
     unknown = sorted(set(filters) - set(RunFilters.__annotations__))
     if unknown:
@@ -79,14 +79,14 @@ def run_filter(call: str, filters: RunFilters, *, before: str | None = None, lim
 def bulk_filter(
     call: str, filters: RunFilters, *, before: str | None, otherwise: RunState | None = None
 ) -> RunFilter:
-    """As ``run_filter``, for what is done to all of them: a forgotten filter must not mean every run.
+    """Like ``run_filter``, but require a filter, so that a bulk action can't hit every run by accident.
 
-    ``otherwise``: the state meant where none is given.
+    ``otherwise`` is the default for the ``state`` filter.
     """
     chosen = run_filter(call, filters, before=before)
     if not any(value is not None for value in filters.values()):
         raise ConfigurationError(
-            f"{call}() without a filter would take every run of every task; say which, as in "
+            f"{call}() without a filter would affect every run of every task; add a filter, as in "
             f"{call}(state='pending') or {call}(task=fulfil)"
         )
     if chosen.state is None and otherwise is not None:
@@ -97,7 +97,7 @@ def bulk_filter(
 def _text(call: str, name: str, given: object) -> str | None:
     if given is None or (isinstance(given, str) and is_storable(given)):
         return given
-    raise ConfigurationError(f"{call}({name}={given!r}): give a text, as it was stored")
+    raise ConfigurationError(f"{call}({name}={given!r}): pass a string, exactly as it was stored")
 
 
 def _error(call: str, given: object) -> str | None:
@@ -108,7 +108,7 @@ def _error(call: str, given: object) -> str | None:
 
 
 def moment_of(call: str, name: str, given: object) -> float | None:
-    """A time as callers give it, in seconds since the epoch. Raises ConfigurationError for anything else."""
+    """Convert an aware datetime or a timedelta before now to epoch seconds, or raise ConfigurationError."""
     if given is None:
         return None
     if isinstance(given, timedelta):

@@ -1,7 +1,6 @@
-"""Records and the values in them as JSON, for ``--json``. Leaf module.
+"""Convert records and their values to JSON for ``--json`` output.
 
-Never fails: what JSON can't hold becomes a text that people can read. It is for reading only; nothing is
-ever rebuilt from it.
+Conversion never fails: unsupported values become readable strings. The output is never decoded again.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ if TYPE_CHECKING:
 
 
 def dumps(value: Any) -> str:
-    """The value as indented ASCII JSON, without any control character."""
+    """Return the value as indented ASCII JSON, with control characters escaped."""
     return json.dumps(jsonable(value), indent=2).replace("\x7f", "\\u007f")
 
 
 def dumps_each(values: Iterable[Any]) -> Iterator[str]:
-    """The text that ``dumps`` makes of a list of these values, a value at a time."""
+    """Yield the output of ``dumps(list(values))`` incrementally, one value at a time."""
     before = "[\n"
     for value in values:
         yield before + "  " + dumps(value).replace("\n", "\n  ")
@@ -37,7 +36,7 @@ def dumps_each(values: Iterable[Any]) -> Iterator[str]:
 
 
 def jsonable(value: Any) -> Any:
-    """The value in JSON's own types: a record field by field, a time as ISO 8601 in UTC."""
+    """Convert a value to JSON types. Records become objects, and aware datetimes become ISO 8601 in UTC."""
     match value:
         case None | bool():
             return value
@@ -75,10 +74,10 @@ def _mapping(args: Any) -> dict[str, Any]:
 
 
 def _stored(value: Unreadable) -> Any:
-    """A value of classes that only the user's code knows, as their fields."""
+    """Return the stored fields of a value whose class this process can't load."""
     try:
         return _untagged(json.loads(value.stored))
-    except (ValueError, TypeError, RecursionError):  # Not the built-in codec's form.
+    except (ValueError, TypeError, RecursionError):  # The built-in codec did not write this value.
         return {"unreadable": value.reason, "stored": value.stored}
 
 

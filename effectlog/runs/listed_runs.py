@@ -1,7 +1,7 @@
-"""What ``list_runs`` returns: runs with all that is stored of them, which may be more than fits into memory.
+"""Load the records for ``list_runs`` lazily, because they may not all fit in memory.
 
-Small runs are read whole with the list. Large ones are read a portion at a time, when a program uses one of
-their values, and a list keeps only the last portion. Values are decoded on first use: most programs use few.
+Small runs are loaded with the list. Large runs are loaded in batches when a value is first accessed, and only
+the last batch is cached. Values are decoded on first use, because most programs use only a few.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     Whole = Callable[[], RunRecord]
 
 PORTION = 16 * 2**20
-"""Bytes of stored runs that a list reads and keeps at a time; a run that takes more is read alone."""
+"""Maximum size in bytes of a lazily loaded batch of runs. A larger run is loaded on its own."""
 
 
 class ListedRun(RunRecord):
-    """A run as a list returns it: the fields that a summary lacks are taken from ``_whole()``."""
+    """A run record that loads its non-summary fields from ``_whole()`` on access."""
 
     __slots__ = ("_whole",)
     _whole: Whole
@@ -36,10 +36,10 @@ class ListedRun(RunRecord):
     def __getattr__(self, name: str) -> Any:
         if name in RunRecord.__slots__:
             return getattr(self._whole(), name)
-        return object.__getattribute__(self, name)  # Raises the usual error.
+        return object.__getattribute__(self, name)  # Raises the standard AttributeError.
 
     def __eq__(self, other: object) -> bool:
-        """Listed runs are compared by their summaries: whoever looks for new ones must read no values."""
+        """Compare listed runs by summary, so that polling for new runs doesn't load their values."""
         if not isinstance(other, RunSummary):
             return NotImplemented
         compared = fields(RunRecord if type(other) is RunRecord else RunSummary)
@@ -48,7 +48,7 @@ class ListedRun(RunRecord):
     __hash__ = RunRecord.__hash__
 
     def __repr__(self) -> str:
-        """Without values, because lists are logged. ``pprint`` would pass over a dataclass's own method."""
+        """Omit values, because lists get logged. ``pprint`` would bypass a generated ``__repr__``."""
         return RunSummary.__repr__(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
@@ -56,7 +56,6 @@ class ListedRun(RunRecord):
 
 
 async def listed_runs(service: RunService, query: RunFilter) -> list[RunRecord]:
-    """The runs that the filter finds, as ``RunOperations.list_runs`` returns them."""
     found = await service.find_whole(query, PORTION)
     read = [run for run in found if isinstance(run, StoredRun)]
     whole = _decoders(service, read, await service.gone(run.row for run in read))
@@ -73,7 +72,7 @@ def _listed(run: StoredRun | StoredSummary, whole: Whole) -> ListedRun:
 
 
 def _decoders(service: RunService, runs: Iterable[StoredRun], gone: frozenset[str]) -> dict[str, Whole]:
-    """For each run's id a function that decodes its record on the first call, and keeps it."""
+    """Map each run id to a function that decodes the run's record once and caches it."""
     now = service.engine.store.clock.wall()
     return {
         run.row.id: cache(partial(run_record, run, service.codec, owner_gone=run.row.id in gone, now=now))
@@ -82,7 +81,7 @@ def _decoders(service: RunService, runs: Iterable[StoredRun], gone: frozenset[st
 
 
 class _Portions:
-    """The large runs of a list, read on the thread that uses their values."""
+    """Loads a list's large runs in batches, blocking the thread that accesses their values."""
 
     def __init__(self, service: RunService, runs: Iterable[StoredSummary]) -> None:
         self._service = service
@@ -97,11 +96,11 @@ class _Portions:
             self._portion_of[run.row.id] = portion
 
     def record(self, run_id: str) -> RunRecord:
-        """The run as it was when its portion was read. Raises RunNotFound if it had been purged by then."""
+        """Return the run as of when its batch was loaded. Raises RunNotFound if it was already purged."""
         kept = self._kept
         if run_id not in kept:
-            kept = self._kept = {}  # So that two portions are never in memory together.
-            # The engine reads on its own thread, so this works though it may block the caller's event loop.
+            kept = self._kept = {}  # Free the old batch before loading the next.
+            # The engine reads on its own thread, so blocking the caller's event loop here can't deadlock.
             runs, gone = self._service.engine.call(self._read(self._portion_of[run_id])).result()
             kept = self._kept = _decoders(self._service, runs, gone)
         if run_id not in kept:

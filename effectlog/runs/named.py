@@ -1,6 +1,6 @@
-"""Which run or task is meant by a key, a part of an id, a name. Whoever means none, or several, is told.
+"""Find runs and tasks by key, partial id or name, and report missing or ambiguous matches.
 
-Reads all ids or names of tasks only where what was typed is no whole one.
+All run ids or task names are scanned only if the input is not a complete id or name.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ if TYPE_CHECKING:
 
 RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _SHOWN = 5
-"""Runs or tasks that a message names at most."""
+"""Maximum number of runs or tasks named in a message."""
 _SHORTEST = 4
-"""Characters of an id that name a run. Fewer are more likely an order's number."""
+"""Minimum length of a partial run id. Shorter input is more likely an order number."""
 _CANDIDATES = 10_000
 
 
 async def run_id_of(log: RunService, typed: str) -> str:
-    """The id of the one run whose id begins or ends with what was typed.
+    """Return the id of the only run whose id starts or ends with ``typed``.
 
-    Raises RunNotFound where there is none. Raises ActionRefused, naming the runs, where there are several,
-    where the text is too short, and where it is another run's idempotency key.
+    Raises RunNotFound if no run matches. Raises ActionRefused, listing the candidates, if several runs match,
+    if the input is too short, or if the input is also another run's idempotency key.
     """
     part = read_id(typed)
     if RUN_ID.fullmatch(part):
         return part
     if not part or not is_storable(typed) or not isinstance(log.engine.store, ListsNames):
-        return typed  # The caller looks for it, and reports that it is missing.
+        return typed  # The caller will look up this id and report that it is missing.
     found = await ids_like(log, typed)
     if typed in found:
         return typed
@@ -51,7 +51,7 @@ async def run_id_of(log: RunService, typed: str) -> str:
     as_key = f"; it is the idempotency key of run {_some(keyed)}" if keyed else ""
     if not found:
         why = f"{as_key}: give that id" if keyed else "; it may have been purged"
-        raise RunNotFound(f"no run {typed} is stored here, and no id begins or ends so{why}", run_id=typed)
+        raise RunNotFound(f"no run {typed} is stored here, and no id matches it in part{why}", run_id=typed)
     short = not may_name_a_run(typed)
     if len(found) == 1 and not short and keyed in ([], found):
         return found[0]
@@ -62,38 +62,38 @@ async def run_id_of(log: RunService, typed: str) -> str:
 
 
 def may_name_a_run(typed: str) -> bool:
-    """Whether the text is enough of an id to name a run."""
+    """Whether the text has the form and minimum length of a partial run id."""
     return bool(re.fullmatch(f"[0-9a-f-]{{{_SHORTEST},}}", read_id(typed).replace("…", "")))
 
 
 async def ids_like(log: RunService, typed: str) -> list[str]:
-    """The ids that begin or end with what was typed; with ``…`` in it, those that fit on both its sides."""
+    """Return the run ids that start or end with ``typed``, in which ``…`` acts as a wildcard."""
     store = log.engine.store
     start, gap, end = read_id(typed).partition("…")
     if not isinstance(store, ListsNames) or not (start or end):
         return []
     found = await log.engine.read(store.ids_with(end or start, _CANDIDATES if gap else _SHOWN + 1))
-    if not gap or len(found) == _CANDIDATES:  # Of a cut list, one that fits need not be the only one.
+    if not gap or len(found) == _CANDIDATES:  # Filtering a truncated list could hide an ambiguity.
         return found
     return [run_id for run_id in found if run_id.startswith(start) and run_id.endswith(end)]
 
 
 async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = ()) -> None:
-    """Refuse a typed idempotency key that only looks like the one that was meant.
+    """Raise ConfigurationError if an idempotency key has a stray or look-alike character, and name it.
 
-    A key that a run has is taken as it is. ``scopes``: the tasks or the event whose runs count; by default
-    all. Raises ConfigurationError, naming the character.
+    A key that exactly matches a stored run's key is always accepted. ``scopes`` restricts the search to the
+    runs of some tasks or of an event; by default all runs are searched.
     """
     if not typed or not is_storable(typed) or await _run_with(log, typed, scopes):
         return
     for other in await _keys_like(log, typed):
         if other != typed and (run_id := await _run_with(log, other, scopes)):
             raise _look_alike(typed, other, f"run {run_id} has")
-    _refuse_stray(typed, "no run has that very key")
+    _refuse_stray(typed, "no run has that exact key")
 
 
 async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
-    """As ``check_key``, for a signal: one under a look-alike key would never reach its run."""
+    """Like ``check_key``, for a signal key: a run would never receive a signal sent to a look-alike key."""
     run = await log.stored(run_id)
     keys = [one.key for one in (run.row.waiting, *run.marks) if one and one.kind == MarkKind.SIGNAL]
     if typed in keys:
@@ -101,11 +101,11 @@ async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
     for other in keys:
         if visible(other) == visible(typed):
             raise _look_alike(typed, other, f"a signal of run {run_id} has")
-    _refuse_stray(typed, f"run {run_id} does not wait for that very key")
+    _refuse_stray(typed, f"run {run_id} is not waiting for that exact key")
 
 
 async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[StoredSummary]:
-    """The runs whose idempotency keys look like this text, at most ``limit`` for each spelling."""
+    """Return runs whose idempotency key looks like ``typed``, at most ``limit`` per spelling."""
     filters = [RunFilter(idempotency_key=key, limit=limit) for key in await _keys_like(log, typed)]
     return [run for one in filters for run in await log.find(one)]
 
@@ -122,7 +122,7 @@ async def _keys_like(log: RunService, typed: str) -> list[str]:
 
 async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | None:
     for run in await log.find(RunFilter(idempotency_key=key, limit=_CANDIDATES)):
-        with suppress(RunNotFound):  # Purged meanwhile.
+        with suppress(RunNotFound):  # The run was purged after the search.
             if not scopes or (await log.stored(run.row.id)).scope in scopes:
                 return run.row.id
     return None
@@ -144,15 +144,15 @@ def _refuse_stray(typed: str, fact: str) -> None:
 
 
 async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
-    """The id of the run that an idempotency key made of a task, which has these names.
+    """Return the id of a task's run with this idempotency key. ``tasks`` lists the task's names.
 
-    What ``emit`` made under the key, which counts there for the event, comes after it. Raises RunNotFound.
+    An enqueued run takes precedence over a run that ``emit`` created with the same key. Raises RunNotFound.
     """
     found = [
         run.row.id for task in tasks for run in await log.find(RunFilter(task=task, idempotency_key=key))
     ]
     if not found:
-        why = await unknown_task(log, tasks[0]) or "it may have been purged, or it was never made"
+        why = await unknown_task(log, tasks[0]) or "the run may have been purged, or was never created"
         raise RunNotFound(
             f"no run of {tasks[0]} has the idempotency key {key!r}; {why}",
             task=tasks[0],
@@ -166,7 +166,7 @@ async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
 
 
 async def unknown_task(log: RunService, name: str) -> str | None:
-    """What to say of a task's name that no run has, and no worker and no code here; None where one does."""
+    """Return a warning if no run, worker or local declaration has this task name; otherwise None."""
     store = log.engine.store
     if not is_storable(name) or await log.find(RunFilter(task=name, limit=1)):
         return None
@@ -177,12 +177,12 @@ async def unknown_task(log: RunService, name: str) -> str | None:
     if isinstance(store, ListsNames):
         known |= set(await log.engine.read(store.task_names()))
     near = _near(name, known)
-    advice = f"did you mean {_some(near)}?" if near else f"known are {_some(sorted(known)) or 'none'}"
+    advice = f"did you mean {_some(near)}?" if near else f"known tasks: {_some(sorted(known)) or 'none'}"
     return f"no run and no worker knows a task {name!r}; {advice}"
 
 
 def _near(name: str, known: Iterable[str]) -> list[str]:
-    """Those of the same last part, as it is called in its module, and those that are written alike."""
+    """Return the known task names that have the same unqualified name or a similar spelling."""
     last = {task: task.rpartition(".")[2] for task in known}
     same = [task for task in last if last[task] == name.rpartition(".")[2]]
     alike = difflib.get_close_matches(name, last, n=_SHOWN)

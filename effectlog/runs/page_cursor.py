@@ -1,4 +1,4 @@
-"""Where an entry stands in a list over all runs, as text that callers give back to go on from there."""
+"""Encode and decode the pagination cursors for lists of doubts and questions."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ if TYPE_CHECKING:
     from effectlog.store.rows import Place
 
 
-def place_text(place: Place) -> str:
-    """A place as callers are given it."""
+def encode_cursor(place: Place) -> str:
     since, run_id, key = place
     return f"{since!r} {run_id} {key}"
 
 
-def place_from(text: str | None, action: str) -> Place | None:
-    """The place that a caller gives back to ``action``. Raises ConfigurationError for anything else."""
+def decode_cursor(text: str | None, action: str) -> Place | None:
+    """Parse a cursor that a caller passed to ``action``. Raises ConfigurationError if it is invalid."""
     if text is None:
         return None
     with suppress(ValueError, AttributeError):

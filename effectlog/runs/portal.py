@@ -1,6 +1,6 @@
-"""The loop behind ``log.sync``: code without a loop hands it coroutines, and waits for what they return.
+"""Run coroutines on a background event loop for ``log.sync``.
 
-It has a thread of its own, so that user coroutines never run on the engine's loop.
+The loop has its own thread, so that user coroutines never run on the engine's loop.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.attempt.in_flight import running_loop
 from effectlog.engine.green_threads import refuse_green_threads
-from effectlog.engine.pending_futures import Owed
+from effectlog.engine.pending_futures import PendingFutures
 from effectlog.errors import ConfigurationError, StoreClosed
 
 if TYPE_CHECKING:
@@ -26,29 +26,29 @@ T = TypeVar("T")
 
 logger = logging.getLogger("effectlog")
 
-_LET_GO = 5.0
-"""Seconds that what was interrupted gets to release what it holds."""
+_CANCEL_GRACE = 5.0
+"""Seconds that an interrupted coroutine is given to release its resources."""
 
 
 class Portal:
-    """A loop on a daemon thread that sync code hands coroutines to."""
+    """An event loop on a daemon thread that runs coroutines for synchronous callers."""
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
-        self._owed = Owed()
+        self._owed = PendingFutures()
         self._closing = threading.Event()
         self._lock = threading.Lock()
         self._pid = os.getpid()
-        self._forgotten: weakref.finalize[..., Any] | None = None
+        self._finalizer: weakref.finalize[..., Any] | None = None
 
     def call(self, coroutine: Coroutine[Any, Any, T], twin: str) -> T:
-        """Run the coroutine and return its result; ``twin`` is what a coroutine should use instead."""
+        """Run the coroutine and return its result. ``twin`` names the async API to suggest in errors."""
         if running_loop() is not None:
             coroutine.close()
             raise ConfigurationError(
                 "log.sync was used from a coroutine, where it would block the event loop; use 'await "
-                f"{twin}' there, and declare a function that a coroutine calls with 'async def' for it"
+                f"{twin}' instead. If the call is in a helper function, declare the helper with 'async def'"
             )
         over = threading.Event()
         try:
@@ -56,10 +56,10 @@ class Portal:
         except BaseException:
             coroutine.close()
             raise
-        told = _told(coroutine, over)
+        told = _run_and_set_done(coroutine, over)
         try:
             future = self._owed.add(asyncio.run_coroutine_threadsafe(told, loop))
-        except RuntimeError:  # Its thread has just closed it.
+        except RuntimeError:  # The background thread has just closed the loop.
             told.close()
             coroutine.close()
             raise _lost() from None
@@ -67,20 +67,19 @@ class Portal:
             return future.result()
         except BaseException:
             if not over.is_set() and not future.done():
-                # Ctrl-C while waiting: what runs on the portal is cancelled, and gets to release what it
-                # holds.
+                # On Ctrl-C, cancel the coroutine and give it time to release its resources.
                 future.cancel()
-                over.wait(_LET_GO)
+                over.wait(_CANCEL_GRACE)
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:
-        self._leave_the_parents_behind()
+        self._reset_after_fork()
         with self._lock:
             if self._loop is None:
                 refuse_green_threads()
-                # In no context, because a loop keeps that in which it was made: an attempt's, perhaps.
+                # Use an empty context, or the loop would keep the caller's, which may refer to an attempt.
                 self._loop = Context().run(asyncio.new_event_loop)
-                self._closing, self._owed = threading.Event(), Owed()
+                self._closing, self._owed = threading.Event(), PendingFutures()
                 self._thread = threading.Thread(
                     target=_serve,
                     args=(self._loop, self._closing, self._owed),
@@ -88,20 +87,19 @@ class Portal:
                     daemon=True,
                 )
                 self._thread.start()
-                self._forgotten = weakref.finalize(self, _stop, self._loop, self._closing)
-                self._forgotten.atexit = False  # It is a daemon's.
+                self._finalizer = weakref.finalize(self, _stop, self._loop, self._closing)
+                self._finalizer.atexit = False  # A daemon thread needs no cleanup at exit.
             return self._loop
 
-    def _leave_the_parents_behind(self) -> None:
-        """In a forked child the loop has no thread, and the lock may be held for ever: begin anew."""
+    def _reset_after_fork(self) -> None:
+        """Reset after a fork: in the child, the loop has no thread and the lock may never be released."""
         if os.getpid() != self._pid:
             self._lock = threading.Lock()
             self._loop = self._thread = None
             self._pid = os.getpid()
 
     def close(self) -> None:
-        """End the loop and its thread."""
-        self._leave_the_parents_behind()
+        self._reset_after_fork()
         with self._lock:
             loop, thread = self._loop, self._thread
             self._loop = self._thread = None
@@ -110,16 +108,16 @@ class Portal:
         last = loop.shutdown_asyncgens()
         try:
             self._owed.add(asyncio.run_coroutine_threadsafe(last, loop)).result()
-        except (StoreClosed, RuntimeError):  # Its thread has ended before.
+        except (StoreClosed, RuntimeError):  # The background thread has already exited.
             last.close()
-        if self._forgotten is not None:
-            self._forgotten.detach()
+        if self._finalizer is not None:
+            self._finalizer.detach()
         _stop(loop, self._closing)
         thread.join()
 
 
 def refuse_in_coroutine(written: str) -> None:
-    """Raise ConfigurationError for a blocking ``with`` where an event loop runs."""
+    """Raise ConfigurationError if a blocking ``with`` statement is used on a running event loop."""
     if running_loop() is not None:
         raise ConfigurationError(
             f"{written!r} was used in a coroutine, where it would block the event loop; use 'async "
@@ -129,16 +127,15 @@ def refuse_in_coroutine(written: str) -> None:
 
 def _stop(loop: asyncio.AbstractEventLoop, closing: threading.Event) -> None:
     closing.set()
-    with contextlib.suppress(RuntimeError):  # Its thread has closed it.
+    with contextlib.suppress(RuntimeError):  # The loop is already closed.
         loop.call_soon_threadsafe(loop.stop)
 
 
-def _serve(loop: asyncio.AbstractEventLoop, closing: threading.Event, owed: Owed) -> None:
-    """Run the loop until the portal is closed: user code must not end it while others wait for it."""
+def _serve(loop: asyncio.AbstractEventLoop, closing: threading.Event, owed: PendingFutures) -> None:
+    """Run the loop until the portal closes, even if user code stops it, because other callers need it."""
     try:
         while not closing.is_set():
-            # An exit that user code asks for is what its task ended with; asyncio lets it leave the loop as
-            # well.
+            # asyncio stores these exceptions on the user's task, but also raises them from run_forever().
             with contextlib.suppress(KeyboardInterrupt, SystemExit):
                 loop.run_forever()
     except BaseException as error:
@@ -150,12 +147,12 @@ def _serve(loop: asyncio.AbstractEventLoop, closing: threading.Event, owed: Owed
 
 def _lost() -> StoreClosed:
     return StoreClosed(
-        "the thread behind log.sync has ended, and with it what ran there: close the log and open it "
-        "again; what was not answered may be stored or not"
+        "the thread behind log.sync has ended, which aborted its calls; close the log and open it again. "
+        "Calls that had not returned may or may not have been stored"
     )
 
 
-async def _told(coroutine: Coroutine[Any, Any, T], over: threading.Event) -> T:
+async def _run_and_set_done(coroutine: Coroutine[Any, Any, T], over: threading.Event) -> T:
     try:
         return await coroutine
     finally:

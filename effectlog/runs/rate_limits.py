@@ -1,4 +1,4 @@
-"""The limits of destinations as callers read them."""
+"""Convert the stored rate limits of destinations to public records."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 async def list_limits(log: RunService) -> list[LimitRecord]:
     store = log.engine.store
     rows = await log.engine.read(store.limits())
-    # Stored by the clock that leases are in: the server's wall clock where several machines share it.
+    # Rate limits use the same clock as leases: the server's wall clock if several machines share the store.
     now = store.clock.wall()
     ahead = {
         row.name: now - (store.clock.monotonic() if row.clock == store.clock.identity else now)
@@ -26,7 +26,7 @@ async def list_limits(log: RunService) -> list[LimitRecord]:
 
 
 def _record(row: LimitRow, now: float, to_wall: float) -> LimitRecord:
-    """One limit; ``to_wall`` turns its times into times of the wall clock."""
+    """Build a rate limit's record. ``to_wall`` is the offset from the row's clock to the wall clock."""
     paused_until, last_place = row.paused_until + to_wall, max(row.places) + to_wall
     return LimitRecord(
         name=row.name,

@@ -1,4 +1,4 @@
-"""Stored rows as the records that people and programs read; reading never fails on a value."""
+"""Convert stored rows to public records, without failing on undecodable values."""
 
 from __future__ import annotations
 
@@ -29,27 +29,26 @@ if TYPE_CHECKING:
     from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 
 
-_TOLD_ELSEWHERE = QUESTION_KINDS | {MarkKind.DOUBT}
-"""Marks that are no times, facts or signals of the run's own."""
+_OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
+"""Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Unreadable:
-    """Stands in a record for a value that this process can't rebuild; ``stored`` is its stored text."""
+    """A placeholder for a value that this process can't decode. ``stored`` is the raw stored text."""
 
     reason: str
     stored: str
 
 
 def run_summary(run: StoredRun | StoredSummary) -> RunSummary:
-    """One run without its values and its history."""
     return RunSummary(**_head(run))
 
 
 def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) -> RunRecord:
-    """One run as a record. ``owner_gone``: whoever executes it, by the row, is known not to any more.
+    """Build a run's record. ``owner_gone`` means that the run's stored owner no longer executes it.
 
-    ``now``: the wall clock, by which a question expires.
+    ``now`` is the wall-clock time used to decide whether a question has expired.
     """
     args = _value(run.args, codec)
     return RunRecord(
@@ -57,14 +56,14 @@ def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) ->
         args=args if isinstance(args, dict) else {"unreadable": args},
         attempts=tuple(_attempt(attempt) for attempt in run.attempts),
         effects=tuple(effect_record(run.row, effect, codec, owner_gone=owner_gone) for effect in run.effects),
-        marks=tuple(_mark(mark, codec) for mark in run.marks if mark.kind not in _TOLD_ELSEWHERE),
+        marks=tuple(_mark(mark, codec) for mark in run.marks if mark.kind not in _OMITTED_MARK_KINDS),
         questions=tuple(question_records(run.marks, now=now, ended=run.row.state.ended)),
         result=_value(run.result, codec),
     )
 
 
 def doubts(run: StoredSummary, *, owner_gone: bool) -> list[str]:
-    """The keys of its effects in doubt; ``owner_gone`` as in ``run_record``."""
+    """Return the keys of the run's effects in doubt. See ``run_record`` for ``owner_gone``."""
     return [effect.key for effect in run.unsettled if owner_gone or not executing_now(run.row, effect)]
 
 
@@ -87,12 +86,12 @@ def _head(run: StoredRun | StoredSummary) -> dict[str, Any]:
 
 
 def _waiting(row: WaitRow, due_at: float, awaited: tuple[str, ...]) -> Waiting:
-    until = due_at if row.kind is MarkKind.RATE else row.until  # Its place in a queue may have been moved.
+    until = due_at if row.kind is MarkKind.RATE else row.until  # A rate limit slot can be rescheduled.
     return Waiting(row.kind, row.key, utc(row.since), None if until is None else utc(until), awaited)
 
 
 def _mark(row: MarkRow, codec: Codec) -> MarkRecord:
-    # A timer's value is its end, which no codec has written.
+    # A timer's value is its end time, which is stored without the codec.
     value = utc(row.end) if row.kind is MarkKind.TIMER else _value(row.value, codec)
     if row.kind is MarkKind.RESULT and row.evidence is not None:
         return MarkRecord(row.kind, row.key, row.run_end.error, utc(row.at), None, str(row.run_end.state))
@@ -111,12 +110,11 @@ def _attempt(row: AttemptRow) -> AttemptRecord:
 
 
 def is_in_doubt(run: RunRow, effect: EffectRow, *, owner_gone: bool) -> bool:
-    """An earlier request has no outcome, and nobody is executing it; ``owner_gone`` as in ``run_record``."""
+    """Whether the effect has a request with no outcome that no live owner is executing."""
     return effect.unsettled and (owner_gone or not executing_now(run, effect))
 
 
 def effect_record(run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: bool) -> EffectRecord:
-    """One effect of a run as a record; ``owner_gone`` as in ``run_record``."""
     return EffectRecord(
         key=effect.key,
         name=effect.name,

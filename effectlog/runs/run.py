@@ -1,4 +1,4 @@
-"""``Run``: a handle on one stored run, wherever it is executed."""
+"""Provide ``Run``, the handle for a stored run that any process may be executing."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import re
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from effectlog.codec import declared, misfit
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.spec import EndsCall
 from effectlog.decorators.waits import attempt_to_wait_in
 from effectlog.error_info import type_name
@@ -18,11 +18,11 @@ from effectlog.runs.aftermath import aftermath_of
 from effectlog.runs.named import RUN_ID
 from effectlog.runs.send import not_found
 from effectlog.runs.tree import cancel_tree
-from effectlog.runs.unserved import told_if_unserved
+from effectlog.runs.unserved import warn_if_unserved
 from effectlog.store.rules.runs import doubts_that_hold
 from effectlog.store.store_flag import store_flag
 from effectlog.user_warnings import users_line, warn_caller
-from effectlog.validation import wait_limit
+from effectlog.validation import timeout_seconds
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -37,23 +37,23 @@ R_co = TypeVar("R_co", covariant=True)
 
 
 _ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
-"""How the messages of RunFailed and RunCancelled begin."""
+"""Matches the start of a RunFailed or RunCancelled message."""
 _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
 
 
 def ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
-    """The wait for these runs inside an attempt. Raises ConfigurationError inside an effect."""
+    """Build the call by which an attempt waits for these runs. Raises ConfigurationError in an effect."""
     attempt_to_wait_in(what)
     if timeout is not None:
         raise ConfigurationError(
-            f"{what} takes no timeout= inside an attempt, where its time would begin anew at each waking; wait "
-            "for a signal with within(...), which the other run sends"
+            f"{what} takes no timeout= inside an attempt, because the timeout would restart whenever the "
+            "run resumes; have the other run send a signal, and wait for the signal with within(...)"
         )
     return EndsCall(what, tuple(run.id for run in runs), is_async)
 
 
 def failed_runs(error: ErrorInfo | None) -> list[str]:
-    """The run with whose end another one has ended, and the one with which that had ended, and so on."""
+    """Return the ids of the failed or cancelled runs that caused this error, direct cause first."""
     found: list[str] = []
     kind, message = ("", "") if error is None else (error.type, error.message)
     while kind in _ENDED_WITH_ANOTHER and (told := _ENDED.match(message)) is not None:
@@ -63,7 +63,7 @@ def failed_runs(error: ErrorInfo | None) -> list[str]:
 
 
 class Run(Generic[R_co]):
-    """One durable call of a task. ``created`` is false where an idempotency key found an existing run."""
+    """One durable call of a task. ``created`` is false if an idempotency key matched an existing run."""
 
     __slots__ = ("_log", "_returns", "created", "id")
 
@@ -87,32 +87,32 @@ class Run(Generic[R_co]):
     async def result(self, timeout: Duration | None = None) -> R_co:
         """Wait until the run has ended and return its result.
 
-        Warns once a task, after 5 seconds, where no live worker knows the run's task. Raises RunFailed,
-        RunCancelled or RunHeld for the other ends, TimeoutError after ``timeout`` seconds (the run goes on),
-        and DecodingError for a result that is not what the task is declared to return (``record()`` has it
-        all the same).
+        Warns after 5 seconds, once per task, if no live worker has registered the task. Raises RunFailed,
+        RunCancelled or RunHeld if the run reaches that state. Raises TimeoutError after ``timeout`` seconds,
+        without stopping the run. Raises DecodingError if the result doesn't match the task's return type;
+        ``record()`` still returns the stored value.
 
-        Inside an attempt the waiting run holds nothing: its body is executed anew once this run has ended. It
-        waits on while this run is held, takes no ``timeout``, and an error that leaves its body ends it,
-        since another attempt would read the same. Raises ConfigurationError inside an effect, beside the body
-        (in a gather or a thread), and for a run that the waiting one was made by.
+        Inside an attempt, the calling run is parked, and its body is executed again once the awaited run has
+        ended. The caller keeps waiting while the awaited run is held, and can't pass ``timeout``. An uncaught
+        error from ``result()`` fails the calling run, because another attempt would get the same error.
+        Raises ConfigurationError in an effect, a gather or a thread, or if a run awaits its creator.
         """
-        if (attempt := here_attempt()) is not None:
+        if (attempt := attempt_or_none()) is not None:
             (end,) = await attempt.call_effect(ends_call("result()", [self], is_async=True, timeout=timeout))
             result: R_co = self._outcome(end)
             return result
-        limit = wait_limit(timeout, "result(timeout")
+        limit = timeout_seconds(timeout, "result(timeout")
         try:
-            with told_if_unserved(self._log, self.id, users_line()):
+            with warn_if_unserved(self._log, self.id, users_line()):
                 async with asyncio.timeout(limit):
                     end = await self._end()
         except TimeoutError:
-            raise TimeoutError(f"run {self.id} has not ended within {limit:g} s; it goes on") from None
+            raise TimeoutError(f"run {self.id} has not ended within {limit:g} s; it continues") from None
         outcome: R_co = self._outcome(end)
         return outcome
 
     async def _end(self) -> RunEnd:
-        """Wait until the run has ended. Raises RunHeld, where nobody decided in between; RunNotFound."""
+        """Wait until the run has ended. Raises RunHeld if it is still held when re-read, or RunNotFound."""
         while True:
             end = await self._log.engine.end_of(self.id)
             if end is None:
@@ -122,7 +122,7 @@ class Run(Generic[R_co]):
             run = await self._log.stored(self.id)
             if run.row.state is RunState.HELD:
                 held = await self._held(run)
-                if run.row.error is not None:  # Why nobody but a person can decide.
+                if run.row.error is not None:  # The error explains why a person must decide.
                     held.add_note(run.row.error.message)
                 raise held
 
@@ -140,10 +140,10 @@ class Run(Generic[R_co]):
             )
         if asked:
             why.append(
-                f"effect {', '.join(asked)} waits for an approval; {show} shows what is asked and the commands "
-                "that answer it"
+                f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
+                "commands that answer it"
             )
-        told = "; ".join(why) or f"see {show}"  # An answer, or the question's end, has just come.
+        told = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
         return RunHeld(f"run {self.id} is held: {told}", run_id=self.id, effect_keys=[*doubts, *asked])
 
     def _value(self, end: RunEnd) -> Any:
@@ -152,8 +152,9 @@ class Run(Generic[R_co]):
         if (found := misfit(value, returns)) is not None:
             raise DecodingError(
                 f"the result of run {self.id} is {found}, and its task is declared to return "
-                f"{declared(returns)}: an earlier version of it returned that, it was called with other types "
-                "than declared, or the declaration is wrong. 'record()' returns what is stored, whatever it is",
+                f"{declared(returns)}: an earlier version of the task returned the value, the arguments had "
+                "the wrong types, or the annotation is wrong. 'record()' returns the stored value without "
+                "this check",
                 path="",
                 type_name=found,
             )
@@ -166,12 +167,12 @@ class Run(Generic[R_co]):
             raise RunCancelled(f"run {self.id} was cancelled", run_id=self.id)
         error = end.error
         kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
-        # Another round alone does not help where a value can't be stored: its message says what does.
+        # After an EncodingError, a retry helps only once the user has followed the error's advice.
         then = "once that is done, " if kind.endswith(".EncodingError") else ""
         store = store_flag(self._log.engine.store.name)
         retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
         if kind.endswith(".EffectRejected"):
-            retry = ""  # That is final, and the message says what is left.
+            retry = ""  # A rejection is final, and its message already says what to do.
         failed = RunFailed(
             f"run {self.id} failed with {kind}: {message}{retry}",
             run_id=self.id,
@@ -179,38 +180,37 @@ class Run(Generic[R_co]):
             message=message,
             traceback=traceback,
         )
-        if traceback:  # Python prints notes below the message, where who reads it looks for their own line.
+        if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
         raise failed
 
     async def record(self) -> RunRecord:
-        """Everything stored about the run. Raises RunNotFound if it was purged."""
+        """Return everything stored about the run. Raises RunNotFound if the run was purged."""
         return await self._log.record(self.id)
 
     async def cancel(self, force: bool = False, children: bool = False) -> RunState:
-        """Cancel the run, and return the state it is in then.
+        """Cancel the run, and return its resulting state. Raises RunNotFound.
 
-        ``cancelled``: done. ``running``: its owner is asked to, learns it with its next effect or heartbeat
-        at the latest, and ``result()`` shows which won; ``force`` fences the owner out and
-        cancels at once. Any other state: the run had ended before. Raises RunNotFound.
+        ``cancelled`` means that the cancellation is complete. ``running`` means that the owner will see the
+        cancellation by its next effect or heartbeat; ``result()`` shows whether the run finished first. Any
+        other state means that the run had already ended. ``force`` fences the owner out and cancels at once.
 
-        ``children``: also all that it made, and what those made, one after the other and from here down; not
-        the runs of ``on_dead=``.
+        ``children=True`` also cancels all descendant runs except ``on_dead=`` runs, from the top down.
         """
         if children:
             return (await cancel_tree(self._log, self.id, force=force))[self.id].state
         return (await self._log.cancel(self.id, force=force)).state
 
     async def send(self, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
-        """Send the run a signal; as ``EffectLog.send``."""
+        """Send a signal to the run; see ``EffectLog.send``."""
         return await self._log.send(self.id, key, value, by=by, evidence=evidence)
 
     async def retry(self, force: bool = False) -> None:
-        """Give a failed or cancelled run another round of attempts; completed effects stay replayed.
+        """Give a failed or cancelled run another round of attempts. Completed effects are replayed.
 
-        Raises ActionRefused, with the reason, in any other state and while a live owner works on it;
-        ``force`` fences that owner out first. Warns where a run of ``on_dead=`` has made effects since the
-        failure, such as a refund: a retry knows nothing of them.
+        Raises ActionRefused if the run is in any other state or a live owner is executing it. ``force``
+        fences a live owner out first. Warns if an ``on_dead=`` run has made effects since the failure, such
+        as a refund, because the retried run can't see those effects.
         """
         if (since := await aftermath_of(self._log, [self.id], done=True)) is not None:
             warn_caller(since, {})

@@ -1,4 +1,4 @@
-"""Schedules as callers read, pause and resume them."""
+"""List, pause and resume schedules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 
 def stored_name(task: Any) -> str:
-    """The stored name of a task that is given itself or by that name."""
     return check_name("a task's name", task) if isinstance(task, str) else spec_of(task).name
 
 
@@ -27,22 +26,21 @@ async def list_schedules(log: RunService) -> list[ScheduleRecord]:
 
 
 async def set_paused(log: RunService, task: str, *, paused: bool) -> None:
-    """Pause or resume; raises ConfigurationError for a task without a schedule on this store."""
+    """Pause or resume a task's schedule. Raises ConfigurationError if the store has no such schedule."""
     rows = await log.engine.read(log.engine.store.schedules())
     for row in rows:
         if task in (row.task, *row.aliases):
-            next_tick(row.expression, row.timezone, log.engine.store.clock.wall())  # Can it be read here?
+            next_tick(row.expression, row.timezone, log.engine.store.clock.wall())  # Raises if invalid.
     (outcome,) = await log.engine.commit(c.PauseSchedule(task, paused))
     if isinstance(outcome, c.Refused):
         known = ", ".join(row.task for row in rows) or "none"
         raise ConfigurationError(
-            f"task {task} has no schedule on this store; those that have one are: {known}. A worker that "
-            "declares the task with every= stores it"
+            f"task {task} has no schedule on this store; scheduled tasks: {known}. To store the schedule, "
+            "start a worker that declares the task with every="
         )
 
 
 def schedule_record(row: ScheduleRow) -> ScheduleRecord:
-    """One schedule as people and programs read it."""
     return ScheduleRecord(
         task=row.task,
         expression=row.expression,

@@ -1,4 +1,4 @@
-"""Sending a signal to a run: the command, and what its outcome means to whoever sends."""
+"""Build the command that sends a signal to a run, and interpret its outcome."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ if TYPE_CHECKING:
 def signal_command(
     runtime: Runtime, run_id: str, key: str, value: Any, by: str, evidence: str | None
 ) -> c.Mark:
-    """The command that sends a value under this key. Raises ConfigurationError and EncodingError."""
+    """Build the command that sends a signal. Raises ConfigurationError or EncodingError."""
     if not isinstance(run_id, str):
         raise ConfigurationError(f"a run's id is a text, not {run_id!r}")
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
         raise ConfigurationError(f"send needs the signal's key, a text of 1 to {MAX_KEY_LENGTH} characters")
     if not isinstance(by, str) or not by.strip() or not is_storable(by):
-        raise ConfigurationError("send needs by=: who sent it is stored with the value")
+        raise ConfigurationError("send needs by=: the sender's name is stored with the value")
     if evidence is not None and (not isinstance(evidence, str) or not is_storable(evidence)):
-        raise ConfigurationError("send(evidence=): what proves it is a text")
+        raise ConfigurationError("send(evidence=): the evidence must be a string")
     data = runtime.stored(plain(value, f"the value of signal {key!r}"), "the sent value takes", path="value")
     return c.Mark(run_id, MarkKind.SIGNAL, key, value=data, by=by, evidence=evidence)
 
 
 def state_after(runtime: Runtime, command: c.Mark, outcome: c.Outcome) -> RunState:
-    """The run's state once the signal is stored. Raises as ``RunOperations.send``."""
+    """Return the run's state if the signal was stored, or raise an error of ``RunOperations.send``."""
     if isinstance(outcome, c.MarkStored):
         return outcome.state
     run_id, key = command.run_id, command.key
@@ -42,21 +42,20 @@ def state_after(runtime: Runtime, command: c.Mark, outcome: c.Outcome) -> RunSta
     if outcome.mark is not None:
         stored = runtime.codec.decode(outcome.mark.value or b"null")
         raise SignalConflict(
-            f"signal {key!r} of run {run_id} was sent before, by {outcome.mark.by}, with another value, "
-            "which stands: the first answer counts",
+            f"signal {key!r} of run {run_id} was already sent by {outcome.mark.by} with another value; the "
+            "first value is kept",
             run_id=run_id,
             key=key,
             stored=stored,
             by=outcome.mark.by,
         )
-    reason = f"it is {outcome.state}, and nothing waits in it any more"
-    raise ActionRefused(f"run {run_id} takes no signal {key!r}: {reason}", run_id=run_id, reason=reason)
+    reason = f"its state is {outcome.state}, so it no longer waits for signals"
+    raise ActionRefused(f"run {run_id} can't accept signal {key!r}: {reason}", run_id=run_id, reason=reason)
 
 
 def not_found(run_id: str) -> RunNotFound:
-    """The error for an id that no stored run has."""
     return RunNotFound(
-        f"no run {run_id} is stored here; it may have been purged, and one made by log.within(...) is there "
-        "once its transaction has committed",
+        f"no run {run_id} is stored here; it may have been purged. A run created by log.within(...) is "
+        "visible only once its transaction has committed",
         run_id=run_id,
     )

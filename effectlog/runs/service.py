@@ -1,4 +1,4 @@
-"""Read, cancel, retry, resolve and purge stored runs: what ``RunOperations``, ``Run`` and the CLI do."""
+"""Read, cancel, retry, resolve and purge stored runs."""
 
 from __future__ import annotations
 
@@ -43,25 +43,25 @@ F = TypeVar("F", bound="StoredRun | StoredSummary")
 
 
 class RunService:
-    """Operations on stored runs, for the log, its handles and the command line."""
+    """Operations on stored runs, shared by ``EffectLog``, ``Run`` and the CLI."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self.engine = runtime.engine
         self.codec = runtime.codec
         self.seals = runtime.seals
-        self.told_unserved: set[str] = set()
-        """The tasks of which it was said that no live worker knows them."""
+        self.warned_unserved: set[str] = set()
+        """Tasks for which the "no live worker" warning has already been issued."""
         self.next_look = 0.0
-        """Monotonic time from which on the next run may be looked at for that."""
+        """The earliest monotonic time for the next check of whether a run's task has a live worker."""
         self.lease = runtime.lease
 
     async def stored(self, run_id: str) -> StoredRun:
-        """A run whole, with all its values. Raises RunNotFound."""
+        """Return a run with all its values. Raises RunNotFound."""
         return await self._existing(run_id, self.engine.store.get)
 
     async def summary(self, run_id: str) -> StoredSummary:
-        """A run as a list shows it; reads no values. Raises RunNotFound."""
+        """Return a run's summary without loading its values. Raises RunNotFound."""
         return await self._existing(run_id, self.engine.store.summary)
 
     async def _existing(self, run_id: str, read: Callable[[str], Coroutine[Any, Any, S | None]]) -> S:
@@ -75,17 +75,16 @@ class RunService:
         return run
 
     async def record(self, run_id: str) -> RunRecord:
-        """Everything stored about a run. Raises RunNotFound."""
         return await self.record_of(await self.stored(run_id))
 
     async def record_of(self, run: StoredRun) -> RunRecord:
-        """The record of a run that was read; its effects are in doubt where its owner is known to be gone."""
+        """Build a run's record. Unfinished effects count as in doubt if the run has lost its owner."""
         gone = await self.gone([run.row])
         now = self.engine.store.clock.wall()
         return run_record(run, self.codec, owner_gone=run.row.id in gone, now=now)
 
     async def open_questions(self, *, after: Place | None = None) -> list[QuestionRecord]:
-        """What people are asked over all runs and can answer now, in the order of asking."""
+        """Return the open approval questions across all runs, oldest first."""
         store = self.engine.store
         if not isinstance(store, ListsQuestions):
             return []
@@ -95,18 +94,18 @@ class RunService:
         return [question for question in asked if question.open]
 
     async def find(self, query: RunFilter) -> list[StoredSummary]:
-        """Runs for a list; reads no values."""
+        """Return summaries of the matching runs without loading their values."""
         return await self._matching(query, self.engine.store.find)
 
     async def find_whole(self, query: RunFilter, most: int) -> Sequence[StoredRun | StoredSummary]:
-        """As ``find``; the runs of a page are whole if they take at most this many bytes together."""
+        """Like ``find``, but include the runs' values if a page of runs totals at most ``most`` bytes."""
         store = self.engine.store
         if not isinstance(store, ListsWholeRuns):
             return await self.find(query)
         return await self._matching(query, partial(store.find_whole, most=most))
 
     async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
-        """These runs whole, without those that are not stored; on the engine's loop."""
+        """Return these runs with their values, skipping unknown ids. Call this on the engine's loop."""
         store = self.engine.store
         if isinstance(store, ListsWholeRuns):
             return await store.get_many(run_ids)
@@ -115,7 +114,7 @@ class RunService:
     async def _matching(
         self, query: RunFilter, find: Callable[[RunFilter], Awaitable[Sequence[F]]]
     ) -> list[F]:
-        """What ``find`` returns, without errors that only have a word in common with the filter's message."""
+        """Call ``find``, then apply the full message filter, since the store matches only one word of it."""
 
         async def read(query: RunFilter) -> Sequence[F]:
             return await self.engine.read(self.engine.outage.heard(find, query))
@@ -134,7 +133,7 @@ class RunService:
         return found[: query.limit]
 
     async def held_among(self, run_ids: Iterable[str]) -> dict[str, list[str]]:
-        """Those of these runs that are held, each with its effects in doubt; for whoever waits for them."""
+        """Map the id of each held run among ``run_ids`` to the keys of its effects in doubt."""
         wanted = sorted(set(run_ids))
         states = await self.engine.read(self.engine.store.states(wanted)) if wanted else {}
         held = [run_id for run_id, state in states.items() if state is RunState.HELD]
@@ -142,18 +141,18 @@ class RunService:
         return {run.row.id: [effect.key for effect in run.unsettled] for run in found}
 
     async def gone(self, runs: Iterable[RunRow]) -> frozenset[str]:
-        """The ids of the running runs among these that nobody owns any more; reads only if one is running."""
+        """Return the ids of running runs that have lost their owner; skip the query if none is running."""
         if not any(run.state is RunState.RUNNING for run in runs):
             return frozenset()
         return frozenset(row.id for row in await self.engine.read(self.lapsed()))
 
     async def lapsed(self) -> list[RunRow]:
-        """The running runs that nobody owns any more; on the engine's loop."""
+        """Return the running runs that have lost their owner. Call this on the engine's loop."""
         store = self.engine.store
         return await store.lapsed(await dead_owners(store, await store.owners()))
 
     async def dead(self) -> frozenset[str]:
-        """The owners known to be gone, of all that own runs."""
+        """Return the owners that still have claims on runs but are known to be dead."""
 
         async def ask() -> frozenset[str]:
             return await dead_owners(self.engine.store, await self.engine.store.owners())
@@ -161,9 +160,9 @@ class RunService:
         return await self.engine.read(ask())
 
     async def cancel(self, run_id: str, *, force: bool = False) -> c.RunMoved:
-        """Cancel a run, or ask its live owner to; durable on return, with the state that it is in then.
+        """Cancel a run, or request that its live owner cancel it. The returned state is committed.
 
-        ``force`` fences a live owner out. Attempts in this process hear of it at once. Raises RunNotFound.
+        ``force`` fences a live owner out. Attempts in this process are notified at once. Raises RunNotFound.
         """
         here = lease_renewal.attempts_at(run_id)
         outcome = await self._move(c.CancelRun(run_id, force))
@@ -180,7 +179,7 @@ class RunService:
 
         ``force`` fences a live owner out first. Raises RunNotFound, and ActionRefused with the reason.
         """
-        # Those of now: what claims the run once it is pending again must not be stopped.
+        # List the attempts first, so that an attempt that starts after the retry is not stopped.
         here = lease_renewal.attempts_at(run_id)
         outcome = await self._move(c.RetryRun(run_id, force))
         if isinstance(outcome, c.RunMoved):
@@ -198,7 +197,7 @@ class RunService:
         raise ActionRefused(f"run {run_id} is not retried: {reason}", run_id=run_id, reason=reason)
 
     async def _move(self, command: c.CancelRun | c.RetryRun) -> c.Outcome:
-        """Apply a command; where somebody owns the run, again with the knowledge of which owners are dead."""
+        """Apply a command. If the run has an owner, apply the command again with the set of dead owners."""
         (outcome,) = await self.engine.commit(command)
         owned = isinstance(outcome, c.Refused | c.RunMoved) and outcome.state is RunState.RUNNING
         if owned and (dead := await self.dead()):
@@ -208,11 +207,9 @@ class RunService:
     async def each(
         self, query: RunFilter, action: Callable[[str], Awaitable[object]], *, limit: int | None = None
     ) -> tuple[list[str], dict[str, str]]:
-        """Apply an action to every run that the filter finds, at most ``limit`` of them.
+        """Apply an action to at most ``limit`` matching runs, and return the same as ``side_by_side``.
 
-        Returns the ids of those done, and for each of the others why not.
-
-        A page at a time, side by side, so that their commands share transactions.
+        The runs of each page are processed concurrently, so that their commands share transactions.
         """
         done: list[str] = []
         refused: dict[str, str] = {}
@@ -240,11 +237,9 @@ class RunService:
         operation_id: str | None = None,
         look: Callable[[StoredRun, EffectRow | None], Awaitable[None]] | None = None,
     ) -> None:
-        """Settle an effect in doubt by a person's answer; durable on return, and a held run goes on.
+        """Durably record a person's decision on an effect in doubt; see ``RunOperations.resolve``.
 
-        ``look`` sees first what the answer is about. Where it raises, nothing is stored.
-        The effect is named by run and key, or by its operation id. Errors are those of
-        ``RunOperations.resolve``.
+        The ``look`` callback receives the run and the effect first. If it raises, nothing is stored.
         """
         store, read = self.engine.store, self.engine.read
         run_id, key = await named_effect(store, read, run_id, effect_key, operation_id)
@@ -257,14 +252,14 @@ class RunService:
             check_settled(stored, key, outcome)
 
     async def answer(self, command: c.AnswerQuestion) -> RunState:
-        """Answer a question; durable on return. Errors as of ``RunOperations.approve``."""
+        """Durably record the answer to a question; see ``RunOperations.approve`` for errors."""
         run = await self._traced(command.run_id)
         with telemetry.deciding(command, run) as decider:
             (outcome,) = await self.engine.commit(replace(command, trace=decider.trace))
             return state_after_answer(command, outcome)
 
     async def _traced(self, run_id: str) -> StoredRun | None:
-        """The run, for the links of the decision's span; None without a tracer provider."""
+        """Load the run so that a decision's span can link to it. Return None if tracing is off."""
         if not telemetry.traces():
             return None
         with contextlib.suppress(EffectLogError):
@@ -272,7 +267,7 @@ class RunService:
         return None
 
     async def send(self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None) -> RunState:
-        """Send a run a signal; durable on return. Arguments and errors as of ``RunOperations.send``."""
+        """Durably send a signal to a run; see ``RunOperations.send`` for arguments and errors."""
         command = signal_command(self._runtime, run_id, key, value, by, evidence)
         if not is_storable(run_id):
             raise not_found(run_id)
@@ -286,9 +281,9 @@ class RunService:
         states: tuple[RunState, ...],
         progress: Callable[[int], object] | None = None,
     ) -> int:
-        """Remove ended runs in batches that leave room for others' writes between them.
+        """Delete ended runs in batches, so that other writers aren't blocked, and return the count.
 
-        ``progress`` is called after each batch with the number removed so far. Returns that of all.
+        ``progress`` is called after each batch with the number of runs deleted so far.
         """
         total = 0
         async for count in purge(self.engine, older_than.total_seconds(), states):
@@ -301,9 +296,9 @@ class RunService:
 async def side_by_side(
     run_ids: Iterable[str], action: Callable[[str], Awaitable[object]]
 ) -> tuple[list[str], dict[str, str]]:
-    """Apply an action to these runs at a time, so that their commands share transactions.
+    """Apply an action to the runs concurrently, so that their commands share transactions.
 
-    Returns the ids of those done, and for each run that refused why.
+    Returns the ids for which the action succeeded, and a dict of refusal messages by run id.
     """
     ids = list(run_ids)
     done: list[str] = []

@@ -1,4 +1,4 @@
-"""A run, what made it and all that it made: finding them, and cancelling them together."""
+"""Find a run's ancestors and descendants, and cancel a tree of runs."""
 
 from __future__ import annotations
 
@@ -19,19 +19,19 @@ _PAGE = 500
 
 
 async def above(log: RunService, run: StoredSummary, most: int) -> list[StoredSummary]:
-    """What made a run, what made that, and so on, the first of them first: as many as are still stored."""
+    """Return up to ``most`` of a run's nearest ancestors that are still stored, oldest first."""
     found: list[StoredSummary] = []
     while run.parent_id is not None and len(found) < most:
         try:
             run = await log.summary(run.parent_id)
-        except RunNotFound:  # It was purged.
+        except RunNotFound:  # The parent was purged.
             break
         found.insert(0, run)
     return found
 
 
 async def below(log: RunService, run_id: str, most: float = math.inf) -> list[tuple[int, StoredSummary]]:
-    """All that a run made, directly or not, each with its depth and right after what made it."""
+    """Return a run's descendants in depth-first order, each with its depth."""
     found: list[tuple[int, StoredSummary]] = []
     todo = [(1, child) for child in await _made_by(log, run_id, most)]
     while todo and len(found) < most:
@@ -42,7 +42,7 @@ async def below(log: RunService, run_id: str, most: float = math.inf) -> list[tu
 
 
 async def _made_by(log: RunService, run_id: str, most: float) -> list[StoredSummary]:
-    """What this run made itself, the newest first."""
+    """Return a run's direct children, newest first."""
     found: list[StoredSummary] = []
     page = await log.find(RunFilter(limit=_PAGE, parent_id=run_id))
     while page and len(found) < most:
@@ -57,15 +57,15 @@ async def _made_by(log: RunService, run_id: str, most: float) -> list[StoredSumm
 
 
 async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str, c.RunMoved]:
-    """Cancel a run and all that it made, as ``RunService.cancel``; returns what became of each.
+    """Cancel a run and its descendants from the top down, and return each run's outcome.
 
-    From the root down, and again until nothing new is found, because one that is only asked to may make more
-    before it hears of it. It is no single step: what is refused or lost halfway leaves the rest cancelled.
-    The runs of ``on_dead=`` go on, because they are the alarm.
+    The search repeats until it finds no new runs, because a run may create children before it sees its
+    cancellation. The operation is not atomic: after an error, the runs cancelled so far stay cancelled.
+    ``on_dead=`` runs are not cancelled, because they report failures.
     """
     moved = {run_id: await log.cancel(run_id, force=force)}
     while True:
-        found = [run for _, run in await below(log, run_id) if not is_alarm(run)]
+        found = [run for _, run in await below(log, run_id) if not is_on_dead_run(run)]
         new = [run.row.id for run in found if run.row.id not in moved]
         if not new:
             return moved
@@ -78,10 +78,10 @@ async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str,
 async def _cancelled(log: RunService, run_id: str, *, force: bool) -> c.RunMoved:
     try:
         return await log.cancel(run_id, force=force)
-    except RunNotFound:  # It was purged since it was found.
+    except RunNotFound:  # The run was purged after the search.
         return c.RunMoved(RunState.SUCCEEDED, changed=False)
 
 
-def is_alarm(run: StoredSummary) -> bool:
-    """Whether it was made for a dead letter."""
+def is_on_dead_run(run: StoredSummary) -> bool:
+    """Whether ``on_dead=`` created this run to handle its parent's failure."""
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")

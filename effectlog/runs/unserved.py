@@ -1,4 +1,4 @@
-"""Says once that a run is waited for which nobody is there to execute."""
+"""Warn once when a caller waits for a run that no live worker can execute."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ if TYPE_CHECKING:
     from effectlog.runs.service import RunService
 
 AFTER = 5.0
-"""Seconds that a due run is waited for before somebody looks whether a live worker knows its task."""
+"""Seconds to wait for a due run before checking whether a live worker has registered its task."""
 
 _BETWEEN = 0.02
-"""Seconds between two such looks, or ten thousand that wait would all read the store at a time."""
+"""Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
 
 _line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
 
 
 @contextlib.contextmanager
 def waiting_at(line: tuple[str, int]) -> Iterator[None]:
-    """A line of the user's waits inside, wherever the waiting is done."""
+    """Attribute "no live worker" warnings in this context to the given line of user code."""
     token = _line.set(line)
     try:
         yield
@@ -38,8 +38,8 @@ def waiting_at(line: tuple[str, int]) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def told_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
-    """Beside the wait inside: look after a while, and warn at the user's line."""
+def warn_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
+    """If the block lasts ``AFTER`` seconds, check for a live worker, and warn at ``line`` if none exists."""
     looking: list[asyncio.Task[None]] = []
     line = _line.get() or line
     loop = asyncio.get_running_loop()
@@ -62,24 +62,24 @@ def told_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Ite
     finally:
         timer.cancel()
         if has_turn and not looking:
-            log.next_look -= _BETWEEN  # Whoever comes later need not wait for a look that nobody takes.
+            log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
         for task in looking:
             task.cancel()
 
 
 async def _look(log: RunService, run_id: str, line: tuple[str, int]) -> None:
-    with contextlib.suppress(EffectLogError):  # Whoever waits hears of it.
+    with contextlib.suppress(EffectLogError):  # The waiting caller sees store errors itself.
         row = (await log.summary(run_id)).row
         while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
             await asyncio.sleep(due_in + AFTER)
             row = (await log.summary(run_id)).row
-        if row.state is not RunState.PENDING or row.task in log.told_unserved:
+        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
             return
         names = await log.engine.read(served_tasks(log))
         if row.task in names:
             return
-        log.told_unserved.add(row.task)
-        others = f"; those that are alive know {', '.join(sorted(names))}" if names else ""
+        log.warned_unserved.add(row.task)
+        others = f"; the live workers know {', '.join(sorted(names))}" if names else ""
         warn(
             f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
             "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
@@ -91,7 +91,7 @@ async def _look(log: RunService, run_id: str, line: tuple[str, int]) -> None:
 
 
 async def served_tasks(log: RunService) -> frozenset[str]:
-    """The tasks that live workers know; on the engine's loop."""
+    """Return the tasks that live workers have registered. Call this on the engine's loop."""
     store = log.engine.store
     rows = await store.workers()
     dead = await store.liveness.dead(frozenset(row.owner for row in rows))

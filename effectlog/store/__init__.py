@@ -1,9 +1,8 @@
-"""Where runs are kept.
+"""Stores runs and their journals in SQLite or PostgreSQL.
 
-A store applies batches of commands in one transaction each; beside that it only reads.
+A store writes only by applying batches of commands, each batch in one transaction.
 
-``protocol`` says what a store must offer, ``commands`` and ``rows`` are what goes in and comes out. What a
-command does, and when it is refused, stands once in ``rules``; ``sqlite`` and ``postgres`` load rows, let the
-rules decide, and write back. ``resolve`` turns a path or URL into a store, ``probe`` checks at open that it
-enforces ownership.
+``Store`` is the interface. The ``rules`` package defines the result of each command and when it is refused.
+Each dialect loads rows, calls the rules and writes the changes back. ``resolve_store`` turns a path or URL
+into a store, and ``prove`` checks at open that the store enforces run ownership.
 """

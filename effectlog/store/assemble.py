@@ -1,6 +1,6 @@
-"""Puts runs together from the rows they are kept in: for their claimer, and for whoever asks.
+"""Assembles runs from their database rows, for claims and for reads.
 
-What can't be read of a run is left out and noted as its damage, so that no other run suffers from it.
+An unreadable part of a run is skipped and noted in the run's ``damage``, so other runs are unaffected.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def claimed_runs(
     effects: Iterable[Sequence[Any]],
     marks: Iterable[Sequence[Any]],
 ) -> list[StoredRun]:
-    """Return runs that were just claimed: rows and first attempts are known, the rest was read."""
+    """Assemble newly claimed runs from known run rows and first attempts, plus the rows just read."""
     args = {payload[0]: payload for payload in payloads}
     found = {run.id: _stored_run(run.copy(), args[run.id]) for run in runs}
     _add_history(found, attempts, effects, marks)
@@ -56,7 +56,7 @@ def whole_runs(
     effects: Iterable[Sequence[Any]],
     marks: Iterable[Sequence[Any]],
 ) -> list[StoredRun]:
-    """Runs as their rows make them up, in the order of the ids; what can't be read is left out and noted."""
+    """Assemble complete runs in ``run_ids`` order. Unreadable parts are skipped and noted as damage."""
     by_id = {row[0]: row for row in rows}
     found = {p[0]: _stored_from(by_id[p[0]], p) for p in payloads if p[0] in by_id}
     _add_history(found, attempts, effects, marks)
@@ -66,7 +66,7 @@ def whole_runs(
 def summaries(
     run_ids: Iterable[str], rows: Iterable[Sequence[Any]], unsettled: Iterable[Sequence[Any]]
 ) -> list[StoredSummary]:
-    """Runs as lists show them, in the order of the ids; what can't be read is left out and noted."""
+    """Assemble run summaries in ``run_ids`` order. Unreadable parts are skipped and noted as damage."""
     found = {row[0]: _summary_from(row) for row in rows}
     for row in unsettled:
         if row[0] in found:
@@ -75,19 +75,19 @@ def summaries(
 
 
 def with_sizes(runs: list[StoredSummary], sizes: Mapping[str, int]) -> list[StoredSummary]:
-    """Note in each how many bytes it takes whole."""
+    """Set each summary's ``size`` to the number of bytes in the complete run."""
     for run in runs:
         run.size = sizes[run.row.id]
     return runs
 
 
 def waiting_for_others(runs: Iterable[StoredRun | StoredSummary]) -> list[str]:
-    """The ids of those that wait for other runs: most lists have none, and nothing is read for them."""
+    """Return the ids of runs that await other runs. Usually there are none, which saves a query."""
     return [run.row.id for run in runs if run.row.waiting and run.row.waiting.kind is MarkKind.RESULT]
 
 
 def note_awaited(runs: Iterable[StoredRun | StoredSummary], waits: Iterable[Sequence[str]]) -> None:
-    """Note in each which runs it waits for, from rows of (run id, awaited run) in the order of the ids."""
+    """Set each run's ``awaited`` from (run id, awaited run id) rows that are sorted by run id."""
     awaited = {run_id: tuple(row[1] for row in rows) for run_id, rows in groupby(waits, itemgetter(0))}
     for run in runs:
         run.awaited = awaited.get(run.row.id, ())
@@ -115,7 +115,7 @@ def _summary_from(row: Sequence[Any]) -> StoredSummary:
 
 
 def stored_doubts(runs: Iterable[Sequence[Any]], effects: Iterable[Sequence[Any]]) -> list[StoredDoubt]:
-    """Effects beside the rows of their runs, in the effects' order; what can't be read is left out."""
+    """Pair each effect with its run's row, keeping the effects' order and skipping unreadable rows."""
     found = {run.id: run for run in readable(run_from, runs)}
     return [
         StoredDoubt(found[effect.run_id], effect)
@@ -125,7 +125,7 @@ def stored_doubts(runs: Iterable[Sequence[Any]], effects: Iterable[Sequence[Any]
 
 
 def with_marks(payloads: Iterable[Sequence[Any]]) -> list[str]:
-    """The ids of those runs that have marks: most have none, and are asked for none."""
+    """Return the ids of runs that have marks. Most runs have none, so their marks aren't queried."""
     return [payload[0] for payload in payloads if payload[11]]
 
 
@@ -163,9 +163,9 @@ def _stored_from(row: Sequence[Any], payload: Sequence[Any]) -> StoredRun:
 
 
 def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
-    """A run's row for whoever looks at it, and what of it can't be read.
+    """Return a run's row for display, and a description of any unreadable part.
 
-    A run in an unknown state is shown as failed: it needs a person, and a list must neither lack it nor fail.
+    An unknown state is shown as failed: the run needs an operator, so a listing must not omit it or raise.
     """
     try:
         run = run_from(row)
@@ -174,7 +174,7 @@ def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
         return run_from((*row[:2], state, *row[3:17], None, *row[18:])), str(error)
     if row[5] is None or row[5] in OUTCOMES:
         return run, None
-    return run, f"the row of run {row[0]} is damaged in the store: {row[5]!r} is no outcome of an attempt"
+    return run, f"the row of run {row[0]} is damaged in the store: {row[5]!r} is not an attempt outcome"
 
 
 def _stored_run(row: RunRow, payload: Sequence[Any]) -> StoredRun:

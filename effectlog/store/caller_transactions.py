@@ -1,6 +1,6 @@
-"""What the stores share about transactions that belong to somebody else.
+"""Helps the stores write inside a transaction that the caller owns.
 
-Nothing here begins, commits or rolls back. No driver is imported: a connection is told by what it can do.
+These helpers never begin, commit or roll back. They recognize connections by duck typing, without imports.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ T = TypeVar("T")
 
 
 async def driver_connection(transaction: Any) -> Any:
-    """The driver's connection under one of SQLAlchemy or Django, or under a session; others as they are.
+    """Unwrap a SQLAlchemy or Django connection, or a session, to its driver connection; pass others through.
 
-    Raises ConfigurationError for a cursor, and for Django's connection where it is in no transaction.
+    Raises ConfigurationError for a cursor, and for a Django connection that is not in a transaction.
     """
     if hasattr(transaction, "fetchone"):
         raise ConfigurationError(
-            f"log.within(...) was given {_described(transaction)}, and a transaction belongs to a connection; "
-            "pass the connection that the cursor is of"
+            f"log.within(...) was given {_described(transaction)}, but a transaction belongs to a "
+            "connection; pass the cursor's connection instead"
         )
     if hasattr(transaction, "get_raw_connection"):
-        # SQLAlchemy begins on the server with the first statement only.
+        # SQLAlchemy doesn't begin the transaction on the server until the first statement.
         await transaction.exec_driver_sql("SELECT 1")
         return (await transaction.get_raw_connection()).driver_connection
     if hasattr(transaction, "exec_driver_sql"):
@@ -39,8 +39,8 @@ async def driver_connection(transaction: Any) -> Any:
         return _under_django(transaction)
     if hasattr(transaction, "driver_connection"):  # SQLAlchemy's ``engine.raw_connection()``.
         return transaction.driver_connection
-    # A session's method. Drivers' cursors and transactions have an attribute of that name, and connections of
-    # sqlite3 can be called as well; the transaction of a session has the method and wants to know of what.
+    # Match only a session's ``connection()``. Driver cursors and transactions have a ``connection`` attribute
+    # (callable in sqlite3), and the method of a session's transaction requires an argument.
     if inspect.ismethod(of_session := getattr(transaction, "connection", None)) and not hasattr(
         transaction, "session"
     ):
@@ -50,31 +50,29 @@ async def driver_connection(transaction: Any) -> Any:
 
 
 def _under_django(connection: Any) -> Any:
-    """The driver's connection under ``django.db.connection``, or under one of ``connections``."""
     try:
-        with connection.cursor():  # Connects, and refuses coroutines and other threads than its own.
+        with connection.cursor():  # Connects, and raises in a coroutine or on the wrong thread.
             pass
     except Exception as error:
-        raise ConfigurationError(f"Django does not lend its connection here: {error}") from error
+        raise ConfigurationError(f"Django's connection can't be used here: {error}") from error
     if connection.get_autocommit():
         raise ConfigurationError(
-            "Django's connection is in no transaction, so there is nothing to be stored together with: use "
-            "log.within(connection) inside 'with transaction.atomic():', and log.enqueue where that is over, as "
-            "in on_commit"
+            "Django's connection is in no transaction for effectlog to join: use log.within(connection) "
+            "inside 'with transaction.atomic():', or log.enqueue outside a transaction, for example in "
+            "on_commit"
         )
     if connection.in_atomic_block and connection.get_rollback():
         raise ConfigurationError(
-            "Django is going to roll this transaction back, because an error left an inner atomic() and was "
-            "caught outside of it; leave the outer one, and try again"
+            "Django is going to roll this transaction back, because an error was raised in an inner "
+            "atomic() and caught outside it; exit the outer atomic() and try again"
         )
     return connection.connection
 
 
 def no_connection(given: Any, drivers: str) -> ConfigurationError:
-    """The error for anything that is no connection of these drivers."""
     return ConfigurationError(
         f"log.within(...) was given {_described(given)}, and takes a connection of {drivers}, SQLAlchemy or "
-        "Django, or a session, in whose transaction it can store"
+        "Django, or a session, with a transaction for effectlog to join"
     )
 
 
@@ -95,13 +93,10 @@ def _has_to_be_awaited() -> ConfigurationError:
 
 
 def no_transaction() -> ConfigurationError:
-    return ConfigurationError(
-        "the connection is in no transaction, so there is nothing to be stored together with; begin one first"
-    )
+    return ConfigurationError("the connection is in no transaction for effectlog to join; begin one first")
 
 
 def check_commands(commands: Sequence[c.Command]) -> None:
-    """Raise ConfigurationError for what can't be part of somebody else's transaction."""
     for command in commands:
         sent = isinstance(command, c.AnswerQuestion) or (
             isinstance(command, c.Mark | c.SettleEffect) and command.fence is None
@@ -111,9 +106,9 @@ def check_commands(commands: Sequence[c.Command]) -> None:
 
 
 def is_stale(outcome: c.Outcome) -> bool:
-    """The attempt no longer owns its run, so the caller's writes must not be committed with it either.
+    """Whether the attempt has lost its run, in which case the caller's writes must not be committed.
 
-    An outcome that only evidence makes of it would settle the effect; but here it can still be undone.
+    A late outcome counts too: it would normally settle the effect, but here the effect can be rolled back.
     """
     if not isinstance(outcome, c.EffectStored):
         return isinstance(outcome, c.Refused)
@@ -121,11 +116,11 @@ def is_stale(outcome: c.Outcome) -> bool:
 
 
 def without_waiting(coroutine: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine over a blocking driver, which never waits for a loop."""
+    """Run a coroutine without an event loop. It must use a blocking driver and never suspend."""
     try:
         coroutine.send(None)
     except StopIteration as done:
         result: T = done.value
         return result
     coroutine.close()
-    raise _has_to_be_awaited()  # Only below a layer that hides it, such as SQLAlchemy's ``run_sync``.
+    raise _has_to_be_awaited()  # A layer such as SQLAlchemy's ``run_sync`` hid an async driver.

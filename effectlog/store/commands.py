@@ -1,7 +1,7 @@
-"""Everything that can be asked of a store, as frozen values, with what comes back.
+"""Defines the commands that a store applies, as immutable values.
 
-Leaf module. A store applies a batch of commands in one transaction. A command whose condition
-does not hold comes back ``Refused`` and changes nothing; the other runs of the batch go on.
+A store applies a batch of commands in one transaction. If a command's precondition fails, the store returns
+``Refused`` for that command and changes nothing for it. Other runs in the batch are unaffected.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
     from effectlog.store.rows import NewRun, Question, RequestClock
 
-# What stands in modules of its own is offered here as well.
+# Re-exported names.
 __all__ = [
     "Claimed",
     "CountLookUp",
@@ -71,7 +71,7 @@ __all__ = [
 
 
 class Fence(Struct, frozen=True):
-    """Names one attempt of one run; what it asks counts only while that attempt owns the run."""
+    """Identifies an attempt of a run. Its commands are valid only while the attempt owns the run."""
 
     run_id: str
     attempt: int
@@ -81,21 +81,21 @@ class Fence(Struct, frozen=True):
 
 
 class Chain(Struct, eq=False):
-    """The writes of one attempt, which depend on each other in the order they were handed in.
+    """The writes of one attempt, which must be applied in the order they were submitted.
 
-    While one waits to be tried again, those after it wait behind it; once an outcome could not be
-    recorded (``broken``: why not), none after it is.
+    While a write waits to be retried, later writes queue behind it. Once an outcome can't be recorded,
+    ``broken`` holds the error and no later write is recorded.
     """
 
     broken: BaseException | None = None
 
 
 class CreateRuns(Struct, frozen=True):
-    """Create runs that share one idempotency key, or return those that already have it.
+    """Create runs that share an idempotency key, or return the runs that already have the key.
 
-    ``older_scopes``: where else the key is looked for, because the task had other names once. With ``fence``
-    (enqueue inside an attempt) a fenced-out attempt creates nothing. ``fingerprints`` are stored with the
-    key; ``compared`` are those of the call itself, for whoever is told of an earlier one.
+    The key is also looked up in ``older_scopes``, which belong to the task's former names. With ``fence`` (an
+    enqueue inside an attempt), an attempt that lost its run creates nothing. ``fingerprints`` are stored with
+    the key. ``compared`` holds this call's fingerprints, for comparison with an earlier call's.
     """
 
     runs: tuple[NewRun, ...]
@@ -108,7 +108,7 @@ class CreateRuns(Struct, frozen=True):
 
 
 class TaskLimit(Struct, frozen=True):
-    """A task that a claimer can execute, under all its stored names."""
+    """A task that the claiming worker can execute: all its stored names, and its concurrency limits."""
 
     names: tuple[str, ...]
     concurrency: int | None = None
@@ -116,9 +116,9 @@ class TaskLimit(Struct, frozen=True):
 
 
 class Claim(Struct, frozen=True):
-    """Take up to ``limit`` due runs (or ``run_id``, if due) for ``lease`` seconds, within the tasks' limits.
+    """Lease up to ``limit`` due runs (or only ``run_id``) for ``lease`` seconds, within concurrency limits.
 
-    Runs that crashed ``SUSPECT_CRASHES`` times are claimed one at most, and only with ``suspects``.
+    A claim takes at most one run that has crashed ``SUSPECT_CRASHES`` times, and only if ``suspects`` is set.
     """
 
     owner: str
@@ -134,7 +134,7 @@ SUSPECT_CRASHES = 2
 
 
 class Renew(Struct, frozen=True):
-    """Extend the leases of these attempts by ``lease`` seconds from the store's now."""
+    """Set these attempts' leases to expire ``lease`` seconds after the store's current time."""
 
     owner: str
     lease: float
@@ -142,19 +142,18 @@ class Renew(Struct, frozen=True):
 
 
 class Guard(StrEnum):
-    """Who may end an attempt: its live owner, anyone once it lapsed, or a person by force."""
+    """The condition for ending an attempt: the caller owns the run, or the ownership has lapsed."""
 
     OWNER = "owner"
     LAPSED = "lapsed"
 
 
 class Wait(Struct, frozen=True):
-    """What a run is parked for: this mark, or the timer with the key ``deadline``, if there is one.
+    """The event that a run is parked for: a mark, or the expiry of the optional timer keyed ``deadline``.
 
-    With the kind ``result``, ``runs`` are those whose ends it waits for.
-    For a rate ``key`` names the limit; the run goes on after ``delay`` seconds, from this ``lane`` of its
-    queue.
-    For a doubt ``key`` is its effect's, and the run goes on after ``delay`` seconds at the latest.
+    For the kind ``result``, ``runs`` lists the awaited runs. For a rate wait, ``key`` names the rate limit,
+    ``lane`` is the run's lane in the queue, and the run resumes after ``delay`` seconds. For an effect in
+    doubt, ``key`` is the effect key, and the run resumes within ``delay`` seconds.
     """
 
     kind: MarkKind
@@ -166,11 +165,11 @@ class Wait(Struct, frozen=True):
 
 
 class EndAttempt(Struct, frozen=True):
-    """End an attempt and move its run on.
+    """End an attempt and move its run to the next state.
 
-    The store turns ``succeeded`` and ``failed`` into ``held`` while an effect whose policy is not to resend
-    is in doubt, and ``pending``, ``held`` and ``failed`` into ``cancelled`` where that was asked for.
-    ``on_dead`` is created in the same transaction if the run ends ``failed``.
+    The store replaces ``succeeded`` and ``failed`` with ``held`` if an effect is in doubt and its policy is
+    not to resend. If cancellation was requested, every state but ``succeeded`` becomes ``cancelled``. If the
+    run ends ``failed``, the ``on_dead`` run is created in the same transaction.
     """
 
     fence: Fence
@@ -185,20 +184,20 @@ class EndAttempt(Struct, frozen=True):
     """Effects in doubt that must not be sent again without a decision, whatever their policy."""
     on_dead: NewRun | None = None
     asks: tuple[str, ...] = ()
-    """With the state ``held``: the effects about which a person was asked in this attempt."""
+    """For the state ``held``: the keys of the effects for which this attempt asked for approval."""
     wait: Wait | None = None
-    """With the state ``waiting``: what for."""
+    """For the state ``waiting``: the event that the run waits for."""
     got_on: bool = False
-    """With ``wait``: the attempt has recorded something new, so earlier errors and crashes are forgotten."""
+    """Whether the attempt made progress before ``wait``. If so, error and crash counts are reset."""
     side_by_side: bool = False
-    """The body calls effects side by side, so another attempt may get on although one needs a decision."""
+    """Whether the body calls effects concurrently, so a retry may progress while one needs a decision."""
 
 
 class Mark(Struct, frozen=True):
-    """Record a mark: with a fence as its owner, without one from outside, which wakes who waits for it.
+    """Record a mark. Without ``fence`` the mark is external, and wakes the run if the run waits for it.
 
-    A timer ends ``delay`` seconds from the store's now, or at its value; ``over`` is recorded once the timer
-    of the same key has ended, unless ``signal`` came before.
+    A timer expires ``delay`` seconds after the store's current time, or at the time in ``value``. An ``over``
+    mark is recorded once the timer with the same key has expired, unless ``signal`` arrived first.
     """
 
     run_id: str
@@ -215,9 +214,9 @@ class Mark(Struct, frozen=True):
 
 
 class Wake(Struct, frozen=True):
-    """Let a run go on if it waits for other runs and all of them have ended.
+    """Resume a run that awaits other runs, if all of them have ended.
 
-    ``in_ring``: they wait for it as well, so it goes on to be told that.
+    With ``in_ring``, the runs await each other in a cycle, and this run is resumed to receive an error.
     """
 
     run_id: str
@@ -225,20 +224,20 @@ class Wake(Struct, frozen=True):
 
 
 class MarkReleasing(Struct, frozen=True):
-    """Say that an attempt is being given back, though something of it still runs."""
+    """Record that an attempt is being released, although some of its code is still running."""
 
     fence: Fence
 
 
 class NoteTrace(Struct, frozen=True):
-    """Keep the context of an attempt's span, for the links of those that come after it."""
+    """Store an attempt's span context, so that later attempts can link to the span."""
 
     fence: Fence
     trace: str
 
 
 class StartEffect(Struct, frozen=True):
-    """Record that a request is about to be made. ``seen`` is the row version the caller decided on."""
+    """Record that a request is about to be sent. ``seen`` is the row version that the caller last read."""
 
     fence: Fence
     key: str
@@ -251,13 +250,13 @@ class StartEffect(Struct, frozen=True):
     clock: RequestClock
     destination: str | None = None
     question: Question | None = None
-    """What a person must have approved; None where the caller's code asks for nothing and knows of none."""
+    """The question that a person must have approved. None if the caller neither needs nor knows of one."""
     limit: Limit | None = None
-    """What the request counts for."""
+    """The rate limit that the request counts against."""
 
 
 class Ask(Struct, frozen=True):
-    """Ask a person about a request that is about to be made, unless that has been approved."""
+    """Ask a person to approve a request before it is sent, unless it is already approved."""
 
     fence: Fence
     key: str
@@ -265,7 +264,7 @@ class Ask(Struct, frozen=True):
 
 
 class AnswerQuestion(Struct, frozen=True):
-    """Answer what was asked about the effect ``key``: the question with that id, or else the only one."""
+    """Answer a question about the effect ``key``. The id ``question`` is optional if only one was asked."""
 
     run_id: str
     key: str
@@ -278,22 +277,22 @@ class AnswerQuestion(Struct, frozen=True):
 
 
 class RequestOutcome(StrEnum):
-    """What became of one request."""
+    """The outcome of one request."""
 
     COMPLETED = "completed"
     NOT_APPLIED = "not_applied"
     NOT_MADE = "not_made"
-    """The function was never called, so it counts as no request."""
+    """The effect's function was never called, so no request is counted."""
     FINAL = "final"
     UNKNOWN = "unknown"
 
 
 class FinishEffect(Struct, frozen=True):
-    """Record what became of the request that this attempt made.
+    """Record the outcome of the request that this attempt sent.
 
-    ``new_operation``: the contract says that after this definite failure the next request needs a new id.
-    ``result_error``: why there is no result; beside one, how it differs from what was declared then.
-    ``hold``: an unknown outcome after which nothing may be sent again without a decision.
+    ``new_operation``: the contract requires a new operation id after this definite failure.
+    ``result_error``: why there is no result or, if there is a result, how it differs from its declared type.
+    ``hold``: the outcome is unknown, and the effect must not be resent without a decision.
     """
 
     fence: Fence
@@ -307,7 +306,7 @@ class FinishEffect(Struct, frozen=True):
 
 
 class SettleEffect(Struct, frozen=True):
-    """Answer an effect in doubt: by a person or program (no fence), or a look-up (fence and ``seen``)."""
+    """Resolve an effect in doubt. A look-up passes ``fence`` and ``seen``; an operator passes no fence."""
 
     run_id: str
     key: str
@@ -320,13 +319,13 @@ class SettleEffect(Struct, frozen=True):
     seen: int | None = None
     dead_owners: frozenset[str] = frozenset()
     beside: bool = False
-    """In a transaction of somebody else's, which must not keep the row of a run that is being executed."""
+    """Whether the command is in a caller's transaction, which must not lock the row of a running run."""
     trace: str | None = None
     """The decision's span as ``traceparent``."""
 
 
 class LookAgain(Struct, frozen=True):
-    """Have a doubt looked up anew by the next attempt, with a new budget. ``seen``: the row's version."""
+    """Have the next attempt repeat an effect's look-up with a new budget. ``seen`` is the row version."""
 
     run_id: str
     key: str
@@ -334,7 +333,7 @@ class LookAgain(Struct, frozen=True):
 
 
 class ReopenEffect(Struct, frozen=True):
-    """Take back a person's answer that the effect's code can't take. ``seen``: the row's version."""
+    """Revoke a person's resolution whose value the effect's code can't use. ``seen`` is the row version."""
 
     fence: Fence
     key: str
@@ -343,7 +342,7 @@ class ReopenEffect(Struct, frozen=True):
 
 
 class CancelRun(Struct, frozen=True):
-    """Cancel now if nobody executes the run (or by force), else ask its owner to."""
+    """Cancel a run. If a worker is executing it, only request cancellation, unless ``force`` is set."""
 
     run_id: str
     force: bool = False
@@ -359,20 +358,20 @@ class RetryRun(Struct, frozen=True):
 
 
 class Tick(Struct, frozen=True):
-    """Make the runs of a schedule's ticks, and move it on to ``next_at``: both, or neither."""
+    """Atomically create the runs for a schedule's ticks and advance the schedule to ``next_at``."""
 
     task: str
     seen: tuple[float, str, str]
-    """What the caller decided on: the next time, the expression and the time zone."""
+    """The schedule as the caller read it: the next tick time, the expression and the time zone."""
     runs: tuple[CreateRuns, ...]
     last_at: float
     next_at: float
 
 
 class Purge(Struct, frozen=True):
-    """Remove up to ``limit`` ended runs that finished at least ``older_than`` seconds ago, each whole.
+    """Delete up to ``limit`` runs that ended at least ``older_than`` seconds ago, with all their records.
 
-    With ``run_ids``, only those of them. A run with an effect in doubt is never removed.
+    ``run_ids`` restricts the purge to those runs. A run with an effect in doubt is never deleted.
     """
 
     older_than: float

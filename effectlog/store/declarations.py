@@ -1,7 +1,4 @@
-"""What workers say of themselves and of their tasks, as commands; ``commands`` offers them as well.
-
-Leaf module.
-"""
+"""Defines the commands that register workers, subscriptions and schedules."""
 
 from __future__ import annotations
 
@@ -9,23 +6,23 @@ from msgspec import Struct
 
 
 class Subscription(Struct, frozen=True):
-    """A task that runs for each emit of an event, with what an emitter needs to make its run."""
+    """Subscribes a task to an event, with the details that an emitter needs to create the task's run."""
 
     event: str
     task: str
     parameter: str
     concurrency_key: str | None = None
     aliases: tuple[str, ...] = ()
-    """The task's names of before.
+    """The task's former names.
 
-    Code of then may still open and subscribe under one: an emit makes no run for it.
+    Older code may still subscribe under a former name, but an emit creates no run for that subscription.
     """
 
 
 class Subscribe(Struct, frozen=True):
-    """Replace what these tasks (by every name they have or had) are subscribed to; others' stay.
+    """Replace the subscriptions of these tasks, under current and former names. Other tasks keep theirs.
 
-    A renamed task would otherwise be run twice for each event, under either name.
+    Former names are included so that a renamed task doesn't run twice for each event.
     """
 
     tasks: tuple[str, ...]
@@ -33,22 +30,22 @@ class Subscribe(Struct, frozen=True):
 
 
 class Schedule(Struct, frozen=True):
-    """When a task is run by itself: ``expression`` is five fields of cron, or ``every N s``."""
+    """A task's schedule. ``expression`` is a five-field cron expression or ``every N s``."""
 
     task: str
     expression: str
     timezone: str = "UTC"
     missed: str = "last"
-    """What becomes of ticks that are found late: one run of the ``last``, ``all`` or ``none``."""
+    """Which missed ticks get a run: only the ``last``, ``all`` or ``none``."""
     overlap: str = "queue"
-    """``queue`` or ``skip`` a tick while the run of an earlier one has not ended."""
+    """Whether to ``queue`` or ``skip`` a tick while an earlier tick's run has not ended."""
     aliases: tuple[str, ...] = ()
 
 
 class PutSchedules(Struct, frozen=True):
-    """Replace the schedules of these tasks, by every name they have or had; others' stay.
+    """Replace the schedules of these tasks, under current and former names. Other tasks keep theirs.
 
-    A schedule that changed goes on from now, and from the last tick at least.
+    A changed schedule continues from the current time or from its last tick, whichever is later.
     """
 
     tasks: tuple[str, ...]
@@ -56,14 +53,14 @@ class PutSchedules(Struct, frozen=True):
 
 
 class PauseSchedule(Struct, frozen=True):
-    """Let a task's schedule make no runs, or go on from now; ``task`` is any of its names."""
+    """Pause a task's schedule, or resume it from the current time. ``task`` may be a former name."""
 
     task: str
     paused: bool
 
 
 class ReportWorker(Struct, frozen=True):
-    """Say that a worker is alive, what it can execute, and when it last claimed."""
+    """Record that a worker is alive, which tasks it can execute, and when it last tried to claim."""
 
     owner: str
     worker: str
@@ -75,6 +72,6 @@ class ReportWorker(Struct, frozen=True):
 
 
 class RemoveWorker(Struct, frozen=True):
-    """Say that an owner is gone on purpose."""
+    """Remove the record of a worker that has stopped."""
 
     owner: str

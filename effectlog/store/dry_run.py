@@ -1,7 +1,6 @@
-"""Commands in a transaction that is rolled back at the end: what the check at open is made on.
+"""Applies commands in a transaction that is rolled back, for the store check at open.
 
-The invariant: nothing of a dry run is ever visible to anybody, also where its process is killed in the
-middle.
+No other connection ever sees a dry run's writes, even if the process is killed partway through.
 """
 
 from __future__ import annotations
@@ -19,33 +18,29 @@ T = TypeVar("T")
 
 
 class DryRunTarget(Protocol):
-    """As much of a store as a dry run needs."""
+    """The subset of ``Store`` that a dry run needs."""
 
     @property
-    def clock(self) -> Clock:
-        """As ``Store.clock``."""
-        ...
+    def clock(self) -> Clock: ...
 
     async def apply(self, commands: Sequence[Command]) -> list[Outcome]:
-        """As ``Store.apply``, but for being durable."""
+        """Apply commands like ``Store.apply``, but without committing them."""
         ...
 
-    async def get(self, run_id: str) -> StoredRun | None:
-        """As ``Store.get``."""
-        ...
+    async def get(self, run_id: str) -> StoredRun | None: ...
 
 
 @runtime_checkable
 class SupportsDryRun(Protocol):
-    """A store that can show what it does without leaving a trace."""
+    """A store that can apply commands and then roll them back."""
 
     async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
-        """Run ``use`` on this store in one transaction, and roll back all that it did."""
+        """Run ``use`` on this store in one transaction, then roll the transaction back."""
         ...
 
 
 class DryRunStore:
-    """The store of one dry run, made of two functions."""
+    """A ``DryRunTarget`` built from an apply function and a load function."""
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Puts the query of a list together from the conditions in a dialect's ``statements.sql`` that are asked for.
+"""Builds the query that lists runs from the conditions in a dialect's ``statements.sql``.
 
-The invariant: the first of the given filters names an index that has the list's order, so that a list reads
-the runs that it returns, and those among them that the other filters leave out.
+The most selective filter chooses an index that is already in list order. The query therefore scans only runs
+that match this filter, and stops once enough of them match the other filters too.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ _FIRST = (
     "task",
     "state",
 )
-"""The filters that have an index of their own: the fewer runs it finds as a rule, the earlier."""
+"""The filters that have their own index, from the typically most selective to the least."""
 
 Place = tuple[float, int]
-"""Where a run stands in a list: when it was made, and its number, which orders those of one moment."""
+"""A run's position in a list: its creation time, and a sequence number that breaks ties."""
 
 
 def find_runs(
     sql: Mapping[str, str], query: RunFilter, before: Place | None, parameter: Callable[[int], str]
 ) -> tuple[str, list[Any]]:
-    """The statement for this filter, and its values in order; ``parameter`` spells the n-th of them."""
+    """Return the SQL and parameter values for this filter. ``parameter`` formats the nth placeholder."""
     values: list[Any] = []
     conditions = []
     for name, *wanted in _conditions(query, before):
@@ -50,13 +50,13 @@ def find_runs(
 def count_runs(
     sql: Mapping[str, str], query: RunFilter, parameter: Callable[[int], str]
 ) -> tuple[str, list[Any]]:
-    """The statement that counts what the filter finds, as far as its limit, and its values in order."""
+    """Return the SQL and parameter values that count the matching runs, up to the filter's limit."""
     found, values = find_runs(sql, query, None, parameter)
     return sql["count_found_runs"].replace("{found}", found.rstrip().rstrip(";")), values
 
 
 def _conditions(query: RunFilter, before: Place | None) -> Iterator[tuple[Any, ...]]:
-    """Each condition's name, and the values that it needs."""
+    """Yield each condition's name followed by its parameter values."""
     for name in ("parent_id", "idempotency_key", "correlation_id", "task", "message", "since", "until"):
         value = getattr(query, name)
         if value is not None:

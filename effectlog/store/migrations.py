@@ -1,7 +1,7 @@
-"""Finds the migrations of a dialect that a store lacks.
+"""Finds the migrations that a store has not applied yet.
 
-A store has a row for each of its migrations, and lacks those whose names aren't there. One that a build
-doesn't know keeps it out only if the number beside the name is positive: then what it is for has been used.
+A store records each applied migration by name and number. A build refuses a store with an unknown migration
+only if that migration's number is positive, which means that its feature has been used.
 """
 
 from __future__ import annotations
@@ -18,28 +18,28 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
 _FILE = re.compile(r"^(\d{4})_[a-z]+(_[a-z]+)*\.sql$")
-_COUNTED_ON = 100
-"""What a store adds to the number of a file, so that the builds of the folder ``early`` refuse it."""
+_NUMBER_OFFSET = 100
+"""The offset added to a migration file's number, so that the earliest builds refuse the store."""
 _OPEN_TO_ALL = 111
-"""The highest number with which the build 6eef58e opens a store. A later one is negative until it is used."""
+"""The highest migration number that build 6eef58e accepts. Later ones are stored as negative until used."""
 
 
 class Migration(NamedTuple):
     number: int
-    """In the store."""
+    """The number as recorded in the store."""
     name: str
     script: str
 
 
 @cache
 def migrations(dialect: str) -> tuple[Migration, ...]:
-    """What makes a new store, in order."""
-    return _read(dialect, "migrations", _COUNTED_ON)
+    """Return the migrations that create a new store, in order."""
+    return _read(dialect, "migrations", _NUMBER_OFFSET)
 
 
 @cache
 def early_migrations(dialect: str) -> tuple[Migration, ...]:
-    """What the earliest builds added to their own 0001, which today's creates at once."""
+    """Return the earliest builds' follow-up migrations, whose changes the current 0001 already includes."""
     return _read(dialect, "migrations/early", 0)
 
 
@@ -55,33 +55,32 @@ def _read(dialect: str, folder: str, counted_on: int) -> tuple[Migration, ...]:
 
 
 def missing_migrations(dialect: str, applied: Mapping[int, str], store: str) -> list[Migration]:
-    """Return what a store lacks, in order; ``applied`` has the name of each migration by its number.
+    """Return the unapplied migrations in order. ``applied`` maps applied migrations' numbers to names.
 
-    Raises StoreRefused where the store holds what this build can't read.
+    Raises StoreRefused if the store holds data that this build can't read.
     """
     known = migrations(dialect)
     if 1 in applied:
         known = (*early_migrations(dialect), *known)
-    # By the number as well as by the name, so that a store with a damaged name opens.
+    # Match by number as well as by name, so that a store with a damaged migration name still opens.
     numbers, names = {m.number for m in known}, {m.name for m in known}
     unreadable = sorted(n for at, n in applied.items() if at > 0 and at not in numbers and n not in names)
     if unreadable:
         raise StoreRefused(
-            f"{store} holds what only a newer effectlog can read ({', '.join(unreadable)}); upgrade effectlog "
-            "here"
+            f"{store} holds data that only a newer effectlog can read ({', '.join(unreadable)}); upgrade "
+            "effectlog here"
         )
     return [m for m in known if m.number not in applied and m.name not in applied.values()]
 
 
 def is_early(applied: Mapping[int, str]) -> bool:
-    """Whether a store is as one of the earliest builds left it."""
-    return 0 < max(applied, default=0) < _COUNTED_ON
+    """Whether the store still has the schema of one of the earliest builds."""
+    return 0 < max(applied, default=0) < _NUMBER_OFFSET
 
 
 def in_use(store: str) -> StoreRefused:
-    """The refusal to bring an early store up to date under a process of the build that made it."""
     return StoreRefused(
-        f"{store} is still used by a worker of the early effectlog that made it. They can't share it: a run "
-        "that waits for one of that worker's would never go on, and requests under way could be sent again. "
-        "Stop its workers first, then open the store here"
+        f"{store} is still used by a worker of the early effectlog that made it. The versions can't share a "
+        "store: a run that awaits one of that worker's runs would never resume, and requests in flight "
+        "could be sent again. Stop its workers first, then open the store here"
     )

@@ -1,7 +1,4 @@
-"""What comes back of each command, as frozen values; ``commands`` offers them under its own name too.
-
-Leaf module.
-"""
+"""Defines the outcomes that a store returns for commands, as immutable values."""
 
 from __future__ import annotations
 
@@ -28,25 +25,25 @@ class Refusal(StrEnum):
     WRONG_STATE = "wrong state"
     CANCELLING = "cancelling"
     CONFLICT = "conflict"
-    """Another value is stored; it stands in ``mark``."""
+    """A different value is already stored, and is returned in ``mark``."""
     EARLY = "early"
     """The deadline has not passed yet."""
     UNAPPROVED = "unapproved"
-    """A person has to be asked first, or has not approved just this."""
+    """The request needs an approval, and no person has approved this exact request."""
     REJECTED = "rejected"
-    """A person said no, or nobody answered in time; the answer stands in ``mark``."""
+    """A person rejected the request, or the question expired. The answer is returned in ``mark``."""
     NOT_ASKED = "not asked"
-    """There is no such question, or it counts no more."""
+    """The question doesn't exist or is no longer valid."""
     LATE = "late"
     """The question has expired."""
     LATER = "later"
-    """The destination takes no request now; when to ask again stands in ``turn``."""
+    """The destination's rate limit allows no request now. ``turn`` gives the retry delay."""
     BUSY = "busy"
-    """Somebody else's open transaction is in the way; nothing changed, and trying again can help."""
+    """Another open transaction holds a lock. Nothing changed, and a retry may succeed."""
 
 
 class Refused(Struct, frozen=True):
-    """The command's condition did not hold; ``effect`` and ``state`` are what the store has instead."""
+    """The command's precondition failed. ``effect`` and ``state`` are the currently stored values."""
 
     reason: Refusal
     state: RunState | None = None
@@ -56,11 +53,11 @@ class Refused(Struct, frozen=True):
 
 
 class Done(Struct, frozen=True):
-    """The command was applied and has nothing more to say."""
+    """The command was applied and returns no data."""
 
 
 class Created(Struct, frozen=True):
-    """The runs that have the key now; ``fingerprints`` are the stored ones."""
+    """The runs that now have the idempotency key, and the argument fingerprints stored with the key."""
 
     run_ids: tuple[str, ...]
     created: bool
@@ -68,16 +65,16 @@ class Created(Struct, frozen=True):
 
 
 class Claimed(Struct, frozen=True):
-    """The runs that the claimer owns now, with payloads and journals. ``now`` is the store's wall clock."""
+    """The newly claimed runs, with payloads and journals. ``now`` is the store's wall-clock time."""
 
     runs: tuple[StoredRun, ...]
     now: float
 
 
 class Renewed(Struct, frozen=True):
-    """The run ids that are not owned any more, and those asked to cancel.
+    """The ids of runs that the owner has lost, and of runs whose cancellation was requested.
 
-    ``blocked``: those neither renewed nor lost, because somebody else's open transaction is in the way.
+    Runs in ``blocked`` were neither renewed nor lost, because another open transaction has locked them.
     """
 
     lost: frozenset[str]
@@ -93,7 +90,7 @@ class EffectStored(Struct, frozen=True):
 
 
 class MarkStored(Struct, frozen=True):
-    """The mark as it is stored, the state that its run is in now, and the store's wall clock."""
+    """The stored mark, the current state of its run, and the store's wall-clock time."""
 
     mark: MarkRow
     state: RunState
@@ -101,21 +98,21 @@ class MarkStored(Struct, frozen=True):
 
 
 class RunMoved(Struct, frozen=True):
-    """The state the run is in now; ``changed`` is false where somebody else had ended it before."""
+    """The run's current state. ``changed`` is false if the run was left as it was, e.g. already ended."""
 
     state: RunState
     changed: bool = True
 
 
 class Ticked(Struct, frozen=True):
-    """The runs that a tick made: none where the run of an earlier one, which is named, is not over."""
+    """The runs that a tick created. If it was skipped, ``skipped_for`` is the unfinished earlier run."""
 
     run_ids: tuple[str, ...]
     skipped_for: str | None = None
 
 
 class Purged(Struct, frozen=True):
-    """How many runs were removed; fewer than the limit means that none is left."""
+    """The number of runs deleted. A count below the limit means that no eligible run is left."""
 
     count: int
 

@@ -1,6 +1,6 @@
-"""What a PostgreSQL URL says: the address that people may see, and the options that are effectlog's own.
+"""Parses a PostgreSQL URL into a DSN, a displayable address and effectlog's own options.
 
-Pure. The invariant: no password ever leaves this module except inside ``dsn``.
+Parsing does no I/O. Passwords never appear in the displayable address or in error messages.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _SCHEMA_NAME = re.compile(r"^[a-z_][a-z0-9_]{0,47}$")
 
 @dataclass(frozen=True, slots=True)
 class PostgresUrl:
-    """A parsed URL; ``pooled`` is None where the store has to find out by itself."""
+    """A parsed URL. ``pooled`` is None if the store has to detect a connection pooler itself."""
 
     dsn: str = field(repr=False)
     name: str
@@ -30,7 +30,7 @@ class PostgresUrl:
     secrets: tuple[str, ...] = field(repr=False)
 
     def hide(self, text: str) -> str:
-        """The text without this URL's passwords."""
+        """Return the text with this URL's passwords redacted."""
         for secret in self.secrets:
             text = text.replace(secret, "***")
         return text.replace(self.dsn, self.name)
@@ -39,9 +39,9 @@ class PostgresUrl:
 def parse_url(url: str) -> PostgresUrl:
     """Parse a ``postgresql://`` URL.
 
-    ``?pooler=transaction`` says that a transaction pooler stands in between, ``?pooler=none`` that none
-    does; without it the store looks. Everything else is the driver's (libpq's names). Raises
-    ConfigurationError for another scheme or a malformed URL, without repeating it.
+    ``?pooler=transaction`` declares a transaction pooler, and ``?pooler=none`` declares that there is none.
+    By default the store detects a pooler. Other options use libpq's names and go to the driver. Raises
+    ConfigurationError, without quoting the URL, for another scheme or a malformed URL.
     """
     try:
         parts = urlsplit(_with_ipv6_in_query(url))
@@ -55,7 +55,7 @@ def parse_url(url: str) -> PostgresUrl:
     secrets = [value for key, value in options if key in _SECRETS]
     secrets += [password, unquote(password)] if password else []
     hosts = parts.netloc.rpartition("@")[2] or dict(options).get("host", "")
-    # What is cut at the wrong place may be a password, and would be shown as an address.
+    # If the URL was split at the wrong character, part of a password could be displayed as the address.
     misplaced = "@" in parts.path or parts.fragment or any("@" in key for key, _ in options)
     if misplaced or not all(_HOST.match(host) for host in parts.netloc.rpartition("@")[2].split(",")):
         raise _malformed()
@@ -70,9 +70,9 @@ def parse_url(url: str) -> PostgresUrl:
 
 
 def _with_ipv6_in_query(url: str) -> str:
-    """Move a list of hosts with an IPv6 address into the query.
+    """Move a host list that contains an IPv6 address into the query string.
 
-    urllib takes such an address for the only host, and refuses others beside it; asyncpg splits URLs with it.
+    asyncpg parses URLs with urllib, which accepts an IPv6 address only if it is the sole host.
     """
     found = _BEFORE_HOSTS_AFTER.fullmatch(url)
     if found is None:
@@ -99,7 +99,7 @@ def _pooled(option: str | None) -> bool | None:
 
 
 def checked_schema(schema: str) -> str:
-    """The schema's name, if it needs no quoting; raises ConfigurationError otherwise."""
+    """Return the schema name, or raise ConfigurationError if it would need quoting."""
     if not _SCHEMA_NAME.match(schema):
         raise ConfigurationError(
             f"the PostgreSQL schema {schema!r} must be lower-case letters, digits and underscores, "

@@ -1,8 +1,8 @@
-"""The check at open: a store proves on a scratch run that it enforces ownership, or it is refused.
+"""Checks at open, on a scratch run, that a store enforces run ownership.
 
-An adapter can store everything and still let two workers execute one run; nobody notices until an
-effect has happened twice. The whole list of guarantees is in ``effectlog.testing.conformance``;
-this is the part that must never be missing, quick enough to be tried at open.
+An adapter can store all data correctly and still let two workers execute one run. That bug goes unnoticed
+until an effect happens twice. ``effectlog.testing.conformance`` tests every guarantee. The probe tests only
+the essential ones, so it is fast enough to run at open.
 """
 
 from __future__ import annotations
@@ -28,22 +28,21 @@ _BUILT_IN = ("effectlog.store.sqlite.store", "effectlog.store.postgres.store")
 _LEASE = 60.0
 
 _MEANING = {
-    "owner and lease are stored": "nobody could tell that a run is being executed, and by whom",
+    "owner and lease are stored": "workers could not see that a run is being executed, or by whom",
     "a live lease is respected": "two workers would execute one run at the same time",
-    "a stale fence is refused": "a worker that has lost its run could go on sending and overwrite the result",
+    "a stale fence is refused": "a worker that has lost its run could keep sending and overwrite the result",
 }
 
 
 async def prove(store: Store) -> None:
-    """Check that an open store enforces ownership; leaves nothing behind.
+    """Check that an open store enforces run ownership, and remove the test data afterwards.
 
-    A built-in store is checked once for each schema that it has been given, in a transaction that is rolled
-    back. Anybody else's is checked at each open, because nothing says that its code is still the one that
-    passed, and by a few commits that are cleared away: a process that is killed in between leaves a scratch
-    run there.
+    A built-in store is checked once per schema version, in a transaction that is rolled back. A third-party
+    store is checked at every open, because its code may have changed. That check commits a scratch run and
+    then deletes it, so a process killed in between leaves the run behind.
 
-    Raises StoreRefused, naming the missing guarantee and what it means, or StoreError where the
-    store could not be read or written at all.
+    Raises StoreRefused with the missing guarantee and its consequence. Raises StoreError if the store can't
+    be read or written at all.
     """
     marked = store if isinstance(store, RemembersProof) and type(store).__module__ in _BUILT_IN else None
     if marked is not None and await marked.mark() == _MARK:
@@ -87,7 +86,7 @@ class _Probe:
         self._first = c.Fence(name, 1)
 
     async def missing(self) -> _MissingError | None:
-        """Try the three guarantees; returns the first one that is missing."""
+        """Test the three guarantees, and return an error for the first one that fails."""
         try:
             await self.owner_is_stored()
             await self.live_lease_is_respected()
@@ -118,14 +117,14 @@ class _Probe:
             ]
         )
         for outcome in (by_task, by_id):
-            _require(not self._got_it(outcome), guarantee, "a second claimer got a run that another one has")
-        _require(isinstance(ended, c.Refused), guarantee, "somebody else could end a live attempt")
+            _require(not self._got_it(outcome), guarantee, "a second worker claimed an already owned run")
+        _require(isinstance(ended, c.Refused), guarantee, "a non-owner could end a live attempt")
 
     async def stale_fence_is_refused(self) -> None:
         guarantee = "a stale fence is refused"
         give_back = c.EndAttempt(self._first, AttemptOutcome.RELEASED, RunState.PENDING)
         _, claimed = await self._store.apply([give_back, self._claim(self._owners[1], run_id=self._run.id)])
-        _require(self._got_it(claimed), guarantee, "a run that was given back could not be claimed again")
+        _require(self._got_it(claimed), guarantee, "a released run could not be claimed again")
         started, ended, renewed = await self._store.apply(
             [
                 self._start(),
@@ -142,7 +141,7 @@ class _Probe:
         _require(kept, guarantee, f"after that the run was read back as {row.state}, attempt {row.attempt}")
 
     async def clean(self) -> None:
-        # What was found about the store matters more than a scratch run that it can't remove.
+        # A failure to delete the scratch run must not hide the probe's result.
         with contextlib.suppress(EffectLogError):
             purge = c.Purge(0.0, (RunState.SUCCEEDED, RunState.CANCELLED), 1, run_ids=(self._run.id,))
             await self._store.apply([c.CancelRun(self._run.id, force=True), purge])

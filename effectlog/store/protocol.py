@@ -1,7 +1,7 @@
-"""What effectlog asks of a store: apply a batch of commands in one transaction, and a few reads.
+"""Defines the store interface: transactional batches of commands, and a few reads.
 
-A store keeps rows and holds a transaction; the rules stand in ``effectlog.store.rules``. On return of
-``apply`` everything it reports is durable. Every method raises ``StoreError`` and nothing else.
+A store provides rows and transactions, and ``effectlog.store.rules`` decides each command. Every outcome is
+durable by the time ``apply`` returns. Methods raise only ``StoreError``.
 """
 
 from __future__ import annotations
@@ -34,14 +34,13 @@ if TYPE_CHECKING:
 
 
 class RunFilter(Struct, frozen=True):
-    """Which runs to list, newest first: by ``created_at``, and those of one moment as they were made.
+    """Selects the runs to list, newest first by ``created_at``, with ties broken by creation order.
 
-    A run is listed if it meets all that is given. ``error`` is the type of its error: its whole path, or what
-    follows the last dot of it. ``since`` is the first ``created_at``, ``until`` the first one too late.
-    ``message`` is a part of its error's message: callers of a store look at the whole themselves, so one that
-    leaves this out is slower and no less right.
-    ``before`` is the id of a run to go on from; where that run is gone, those go on whose ids are less than
-    its own: ids sort by time.
+    A run must match every field that is set. ``error`` is the error's type, as a dotted path or a bare class
+    name. ``since`` (inclusive) and ``until`` (exclusive) bound ``created_at``. ``message`` is a substring of
+    the error message. Callers check ``message`` again, so a store that ignores it is slower but correct.
+    ``before`` is the id of the last run on the previous page. If that run was deleted, the list continues
+    with smaller ids, because ids sort by time.
     """
 
     state: RunState | None = None
@@ -58,7 +57,7 @@ class RunFilter(Struct, frozen=True):
 
 
 class FailureRow(Struct, frozen=True):
-    """A dead letter and what it died of: as little as a summary of many of them needs."""
+    """A dead letter and its error, with only the fields needed to summarize many failures."""
 
     id: str
     task: str
@@ -69,9 +68,9 @@ class FailureRow(Struct, frozen=True):
 
 
 class Due(Struct, frozen=True):
-    """Whether runs are due now, and in how many seconds the next one becomes due that is not yet.
+    """Whether any run is due now, and the seconds until the next future run becomes due.
 
-    ``to_wake``: runs that wait for others of which one has ended, of any task, ``TO_WAKE`` at most.
+    ``to_wake`` lists up to ``TO_WAKE`` waiting runs, of any task, for which an awaited run has ended.
     """
 
     now: bool
@@ -80,11 +79,11 @@ class Due(Struct, frozen=True):
 
 
 TO_WAKE = 100
-"""Runs that one look at what is due names at most."""
+"""The maximum number of runs in ``Due.to_wake``."""
 
 
 class WorkerRow(Struct, frozen=True):
-    """A worker as it last reported itself. ``tasks``: what ``reported_tasks`` made."""
+    """A worker's latest status report. Pass the result of ``reported_tasks`` as ``tasks``."""
 
     owner: str
     worker: str
@@ -95,7 +94,7 @@ class WorkerRow(Struct, frozen=True):
     claimed_at: float | None
     tasks: tuple[str, ...] = ()
     limits: dict[str, int] = {}
-    """``concurrency=`` of those tasks that have one."""
+    """The ``concurrency=`` value of each task that sets one."""
 
     def __post_init__(self) -> None:
         limited = [found for task in self.tasks if (found := _LIMITED.fullmatch(task)) is not None]
@@ -109,41 +108,41 @@ _LIMITED = re.compile(r"(.+) \(concurrency=(\d{1,9})\)", re.DOTALL)
 
 
 def reported_tasks(limits: Mapping[str, int | None]) -> tuple[str, ...]:
-    """What a worker reports as its tasks: their names, and a text for each that has a limit.
+    """Return a worker's task names, plus an extra entry that encodes each concurrency limit.
 
-    An earlier build takes such a text for the name of a task of which there is no run.
+    Earlier builds read an extra entry as the name of a task that has no runs.
     """
     limited = [f"{name} (concurrency={limit})" for name, limit in limits.items() if limit is not None]
     return tuple(sorted([*limits, *limited]))
 
 
 class Liveness(Protocol):
-    """Knows whether an owner's process is gone, where the operating system or the server can tell."""
+    """Detects that an owner's process has died, if the operating system or database server can confirm it."""
 
     async def hold(self, owner: str) -> None:
-        """Begin to be alive as ``owner``; on return every other process can see it."""
+        """Register ``owner`` as alive. Every other process can see the registration on return."""
 
     async def drop(self, owner: str) -> None:
-        """Stop being alive as ``owner``."""
+        """Remove the registration that shows ``owner`` as alive."""
 
     async def dead(self, owners: frozenset[str], *, rebooted: bool = False) -> frozenset[str]:
-        """Those of ``owners`` that are certainly gone. Doubt counts as alive: the lease decides.
+        """Return the owners that are certainly dead. Any other owner keeps its runs until its leases expire.
 
-        ``rebooted`` says that these owners' leases are in a clock that no longer runs, so that
-        no sign of life is enough.
+        ``rebooted`` means that these owners' leases use a clock that no longer runs. In that case, a missing
+        sign of life is enough to prove an owner dead.
         """
         ...
 
     async def forget(self, owner: str) -> None:
-        """Clear away what an owner known to be dead left behind."""
+        """Remove the liveness records of an owner that is known to be dead."""
 
 
 class Store(Protocol):
-    """A transactional applier of commands."""
+    """A database backend that applies batches of commands in transactions."""
 
     @property
     def name(self) -> str:
-        """The store's address as people may see it, without a password."""
+        """The store's address for display, without a password."""
         ...
 
     @property
@@ -153,19 +152,19 @@ class Store(Protocol):
 
     @property
     def liveness(self) -> Liveness:
-        """Who of the owners is gone."""
+        """The detector for owners whose process has died."""
         ...
 
     async def open(self) -> None:
-        """Connect, check and migrate; raises ``StoreRefused`` with the reason and the advice."""
+        """Connect, check and migrate. Raises ``StoreRefused`` with the reason and a suggested fix."""
 
     async def close(self) -> None:
-        """Release every resource; what was applied stays durable."""
+        """Release every resource. Applied commands stay durable."""
 
     async def apply(self, commands: Sequence[Command]) -> list[Outcome]:
         """Apply all commands in order in one transaction and return their outcomes in that order.
 
-        A command whose run is kept by somebody else's open transaction comes back ``Refusal.BUSY``.
+        A command is refused with ``Refusal.BUSY`` if another open transaction has locked its run.
         """
         ...
 
@@ -173,28 +172,28 @@ class Store(Protocol):
         """Return when another process may have changed something, or after a poll interval."""
 
     async def get(self, run_id: str) -> StoredRun | None:
-        """Read one run whole."""
+        """Read one run, including its payloads and history."""
         ...
 
     async def summary(self, run_id: str) -> StoredSummary | None:
-        """Read one run as a list shows it."""
+        """Read one run's summary, without its payloads."""
         ...
 
     async def find(self, query: RunFilter) -> list[StoredSummary]:
-        """List runs, newest first. Reads no stored value: a page of runs may hold gigabytes.
+        """List runs, newest first. Payloads are not read, because a page of them could take gigabytes.
 
-        It must not take longer for the runs that a filter leaves out: each needs an index of its own.
+        Runs that a filter excludes must not slow the query down, so each filter needs its own index.
         """
         ...
 
     async def states(self, run_ids: Sequence[str]) -> dict[str, RunState]:
-        """The states of these runs; unknown ids are left out."""
+        """Return the states of these runs, omitting unknown ids."""
         ...
 
     async def ends(self, run_ids: Sequence[str]) -> dict[str, RunEnd | None]:
-        """How these runs ended or that they are held, and None for unknown ones; the others are left out.
+        """Return the outcome of each ended or held run, and None for unknown ids. Omit all other runs.
 
-        What it returns is as durable as a write: whoever learns of it acts on it.
+        The returned outcomes must already be durable, because callers act on them.
         """
         ...
 
@@ -203,40 +202,40 @@ class Store(Protocol):
         ...
 
     async def owners(self) -> dict[str, str]:
-        """Every owner of a running run, with the identity of the clock its lease is in."""
+        """Map the owner of each running run to the identity of its lease clock."""
         ...
 
     async def lapsed(self, dead_owners: frozenset[str]) -> list[RunRow]:
-        """The running runs that nobody owns any more."""
+        """Return the running runs whose lease has expired or whose owner is dead."""
         ...
 
     async def subscriptions(self, event: str) -> list[Subscription]:
-        """The tasks subscribed to an event."""
+        """Return the subscriptions to an event."""
         ...
 
     async def schedules(self) -> list[ScheduleRow]:
-        """Every task's schedule, with the state of its last run."""
+        """Return every task's schedule, with the state of its last run."""
         ...
 
     async def limits(self) -> list[LimitRow]:
-        """The limits of destinations that requests were counted for, or that asked for a pause, by name."""
+        """Return the rate limits that have counted a request or were paused, sorted by name."""
         ...
 
     async def workers(self) -> list[WorkerRow]:
-        """The workers that have reported themselves and not left."""
+        """Return the workers that have registered and have not been removed."""
         ...
 
     async def health(self) -> dict[str, object]:
-        """Facts for ``doctor``: counts by state, pending runs by task, sizes, oldest doubt."""
+        """Return data for ``doctor``: runs by state, pending runs by task, sizes, oldest effect in doubt."""
         ...
 
 
 @runtime_checkable
 class Concurrent(Protocol):
-    """A store that takes several transactions at a time: a heartbeat need not wait for other writes."""
+    """A store that supports concurrent transactions, so a heartbeat need not wait for other writes."""
 
     async def renew(self, command: Renew) -> Outcome:
-        """Apply one renewal beside whatever else is being applied."""
+        """Apply one lease renewal concurrently with any other writes."""
         ...
 
 
@@ -244,17 +243,17 @@ Apply: TypeAlias = "Callable[[Sequence[Command]], list[Outcome]]"
 
 
 class Threaded(Protocol):
-    """A store that applies batches on its own thread, where others may do so without a loop between."""
+    """A store that applies batches on its own thread, which callers can use without an event loop."""
 
     def hand_over(self, work: Callable[[Apply], None]) -> None:
-        """Call ``work`` on that thread, after what was handed over before, with a blocking ``apply``."""
+        """Queue ``work`` to run in order on the store's thread. ``work`` receives a blocking ``apply``."""
         ...
 
 
 def threaded(store: Store) -> Threaded | None:
-    """The store as one with a thread, if it is.
+    """Return the store as ``Threaded``, or None if it has no thread of its own.
 
-    Where ``apply`` was overridden or wrapped, that is to be called.
+    Also returns None if ``apply`` was overridden or wrapped, so that the override is not bypassed.
     """
     applies = next((cls for cls in type(store).__mro__ if "apply" in vars(cls)), object)
     return cast("Threaded", store) if "hand_over" in vars(applies) else None
@@ -262,93 +261,93 @@ def threaded(store: Store) -> Threaded | None:
 
 @runtime_checkable
 class ListsNames(Protocol):
-    """A store that knows what its runs are called, for people who know only a part of it."""
+    """A store that can list run ids and task names, to complete a user's partial input."""
 
     async def ids_with(self, part: str, limit: int) -> list[str]:
-        """The ids that begin or end with this text, ``limit`` of them at most. May read all ids."""
+        """Return up to ``limit`` run ids that begin or end with ``part``. May scan all ids."""
         ...
 
     async def task_names(self) -> list[str]:
-        """Every task of which a run is stored, each once."""
+        """Return the distinct task names of the stored runs."""
         ...
 
 
 @runtime_checkable
 class ListsKeys(Protocol):
-    """A store that finds idempotency keys which differ from a typed one in blanks alone."""
+    """A store that finds idempotency keys that differ from a user's input only in whitespace."""
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
-        """The keys that differ from ``key`` in nothing but the characters of ``blanks``.
+        """Return the keys that differ from ``key`` only in characters listed in ``blanks``.
 
-        May return others too, and may read all keys.
+        The store may return additional keys, and may scan all keys.
         """
         ...
 
 
 @runtime_checkable
 class ListsWholeRuns(Protocol):
-    """A store that reads many runs whole in one read, and knows before how many bytes that takes.
+    """A store that can read many complete runs at once, and can measure their size beforehand.
 
-    Without it ``get`` reads each run when a program looks at the values of a listed one.
+    With other stores, each listed run is fetched by ``get`` when a program accesses the run's values.
     """
 
     async def find_whole(self, query: RunFilter, most: int) -> list[StoredRun] | list[StoredSummary]:
-        """As ``find``, but the runs are whole if they take at most this many bytes together.
+        """List runs like ``find``, but return complete runs if they total at most ``most`` bytes.
 
-        If they take more, none of their values is read, and each summary has its ``size``.
+        Larger results are returned as summaries with ``size`` set, and no payloads are read.
         """
         ...
 
     async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
-        """Read these runs whole, in this order; unknown ids are left out."""
+        """Read these runs completely, in the given order, omitting unknown ids."""
         ...
 
 
 @runtime_checkable
 class ListsDoubts(Protocol):
-    """A store that finds the effects without a known outcome beside any number of runs."""
+    """A store that finds effects with an unknown outcome efficiently, however many runs it holds."""
 
     async def unsettled(
         self, limit: int, *, after: Place | None = None, operation_id: str | None = None
     ) -> list[StoredDoubt]:
-        """Those after this place, the first requested first; with ``operation_id`` only those that have it.
+        """Return unsettled effects after ``after``, oldest first, optionally filtered by ``operation_id``.
 
-        What of them can't be read is left out, so only an empty page is known to be the last.
+        Unreadable rows are skipped, so only an empty page marks the end of the list.
         """
         ...
 
 
 @runtime_checkable
 class ListsOutcomes(Protocol):
-    """A store that finds what became of effects, for whoever compares that with the destination's word."""
+    """A store that lists effect outcomes, for reconciliation with a destination's records."""
 
     async def outcomes(
         self, limit: int, since: float, until: float, *, after: tuple[str, str] = ("", "")
     ) -> list[EffectRow]:
-        """Effects that failed, have had several operation ids, or were completed in this time.
+        """Return effects that failed, had several operation ids, or completed within the time range.
 
-        Those after this (run id, key), in an order of the store's own. May read all effects. What can't be
-        read is left out, so only an empty page is known to be the last.
+        The page starts after the (run id, key) in ``after``, in an order that the store chooses. The store
+        may scan all effects. Unreadable rows are skipped, so only an empty page marks the end of the list.
         """
         ...
 
 
 @runtime_checkable
 class CountsDeadLetters(Protocol):
-    """A store that counts its dead letters, without which ``doctor`` can't warn of them."""
+    """A store that counts its dead letters, so that ``doctor`` can warn about them."""
 
     async def dead_letters(self, since: float) -> dict[str, int]:
-        """How many runs of which task have failed since that wall time, and still are failed."""
+        """Count, per task, the runs that failed since the wall-clock time ``since`` and are still failed."""
         ...
 
 
 class Backlog(Struct, frozen=True):
-    """What is left to do in a store, and to decide. Ages are in seconds, by the store's clock.
+    """A store's outstanding work and decisions. Ages are in seconds, by the store's clock.
 
-    ``states``: how many runs are in each state that is no end. ``due``: how long ago the oldest run of a task
-    that waits for a worker was due; 0 where none is. ``dead_letters``: how many runs of a task have failed
-    and still are failed. ``doubts``: how many effects in doubt no attempt is going to answer; None where the
-    store doesn't say.
+    ``states``: the number of runs in each non-terminal state. ``due``: per task, how long the oldest due run
+    has waited for a worker, or 0 if no run is due. ``dead_letters``: the number of failed runs per task.
+    ``doubts``: the number of effects in doubt that no attempt will resolve, or None if the store doesn't
+    report it.
     """
 
     states: dict[str, int]
@@ -360,73 +359,73 @@ class Backlog(Struct, frozen=True):
 
 @runtime_checkable
 class TellsBacklog(Protocol):
-    """A store that tells its backlog beside any number of runs that have ended, for metrics."""
+    """A store that reports its backlog for metrics efficiently, however many ended runs it holds."""
 
     async def backlog(self) -> Backlog:
-        """Counts and ages as of now."""
+        """Return the backlog's current counts and ages."""
         ...
 
     async def parked(self) -> dict[str, int]:
-        """How many runs wait for what kind of thing. May read every waiting run."""
+        """Count the waiting runs by kind of wait. May scan every waiting run."""
         ...
 
 
 @runtime_checkable
 class SumsUpRuns(Protocol):
-    """A store that can say how many runs there are, and what failed, without reading each run."""
+    """A store that can count runs and list failures without loading each run."""
 
     async def count(self, query: RunFilter) -> int:
-        """How many runs the filter finds; it stops counting at the filter's limit. ``before`` is left out."""
+        """Count the matching runs, up to the filter's limit. The filter's ``before`` is ignored."""
         ...
 
     async def failures(self, limit: int) -> list[FailureRow]:
-        """The runs that are ``failed``, those made last first, ``limit`` at most."""
+        """Return up to ``limit`` failed runs, most recently created first."""
         ...
 
 
 @runtime_checkable
 class ListsQuestions(Protocol):
-    """A store that finds what people are asked, over all its runs."""
+    """A store that lists approval questions across all its runs."""
 
     async def questions(self) -> list[MarkRow]:
-        """The questions that nobody has answered, of runs that have not ended, in the order of asking.
+        """Return the unanswered questions of runs that have not ended, oldest first.
 
-        Those that have expired are among them: ``questions.is_open`` of the rules tells.
+        Expired questions are included. Use the rules' ``is_open`` to filter them out.
         """
         ...
 
 
 @runtime_checkable
 class TellsNextExpiry(Protocol):
-    """A store that can tell when the next lease ends, so that a takeover need not wait for the next look."""
+    """A store that reports when the next lease expires, so a takeover need not wait for the next poll."""
 
     async def next_lapse(self) -> float | None:
-        """Seconds until the next lease of a running run ends; None where none is to end."""
+        """Return the seconds until the next lease expires, or None if no lease is due to expire."""
         ...
 
 
 @runtime_checkable
 class TellsWhoWrites(Protocol):
-    """A store with one write lock, which knows whether a transaction of its callers' keeps it."""
+    """A store with a single write lock that knows whether a caller's transaction holds the lock."""
 
     def open_in_this_process(self) -> object:
-        """Something that stays equal while one such transaction is open; None where none is known."""
+        """Return a token that identifies the caller's open transaction, or None if none is known."""
         ...
 
 
 @runtime_checkable
 class JoinsTransactions(Protocol):
-    """A store that can apply commands inside a transaction that somebody else began on its database."""
+    """A store that can apply commands inside a transaction that the caller began on its database."""
 
     async def apply_within(self, transaction: Any, commands: Sequence[Command]) -> list[Outcome]:
-        """Apply them; stored if the transaction commits, gone if not.
+        """Apply commands in the caller's transaction, so that they are stored only if it commits.
 
-        Where one is refused or late, none is.
+        If any command is refused or has a late outcome, none of the commands is stored.
         """
         ...
 
     def apply_within_sync(self, transaction: Any, commands: Sequence[Command]) -> list[Outcome]:
-        """As ``apply_within``, on a connection of a blocking driver."""
+        """Apply commands like ``apply_within``, but on a blocking driver's connection."""
         ...
 
 
@@ -435,7 +434,7 @@ class AwaitedTransactions(JoinsTransactions, Protocol):
     """A store that opens transactions for async effects, each with ``connection`` and ``await commit()``."""
 
     def transaction(self) -> AbstractAsyncContextManager[Any]:
-        """A transaction that is rolled back unless it is committed."""
+        """Open a transaction that is rolled back unless the caller commits it."""
         ...
 
 
@@ -444,7 +443,7 @@ class BlockingTransactions(JoinsTransactions, Protocol):
     """A store that opens transactions for sync effects, each with ``connection`` and ``commit()``."""
 
     def transaction_sync(self) -> AbstractContextManager[Any]:
-        """A transaction that is rolled back unless it is committed."""
+        """Open a transaction that is rolled back unless the caller commits it."""
         ...
 
 
@@ -453,33 +452,33 @@ class BacksUp(Protocol):
     """A store that can copy itself into a file while it is in use."""
 
     async def backup(self, path: str | PathLike[str]) -> None:
-        """Copy what is stored at one moment into a new file; durable on return."""
+        """Copy a consistent snapshot of the store into a new file, which is durable on return."""
         ...
 
 
 @runtime_checkable
 class OpensForReading(Protocol):
-    """A store that can be opened with fewer rights where nothing is going to be written."""
+    """A store that can be opened with fewer privileges if the caller only reads."""
 
     def for_reading(self) -> None:
-        """Say so, before ``open``."""
+        """Declare that the caller will only read. Call this before ``open``."""
         ...
 
 
 @runtime_checkable
 class TellsMigrations(Protocol):
-    """A store that knows what its ``open`` has added to the schema: the names of migrations, in order."""
+    """A store that lists the names of the migrations that its ``open`` applied, in order."""
 
     migrated: tuple[str, ...]
 
 
 @runtime_checkable
 class RemembersProof(Protocol):
-    """A store that remembers, with its schema, that it passed the check at open."""
+    """A store that records that its current schema version passed the ownership check at open."""
 
     async def mark(self) -> str | None:
-        """The mark that was set since the newest migration."""
+        """Return the marker stored by ``set_mark``, or None if none was set since the last migration."""
         ...
 
     async def set_mark(self, mark: str) -> None:
-        """Keep a mark with the newest migration."""
+        """Store a marker with the newest migration's record."""

@@ -1,7 +1,4 @@
-"""What is asked of the limit of a destination, and what it answers; ``commands`` offers them as well.
-
-Leaf module.
-"""
+"""Defines the commands and values for a destination's rate limit."""
 
 from __future__ import annotations
 
@@ -9,11 +6,11 @@ from msgspec import Struct
 
 
 class Limit(Struct, frozen=True):
-    """The limit that a request counts for, as the process declares it that asks.
+    """The rate limit that a request counts against, as declared by the sending process.
 
-    Without a rate ``interval`` is 0, and the request waits only where the destination asked for a pause.
-    ``since`` is when the process opened the store: of two rates that of the newer one holds. ``lane`` is
-    where the caller had its place in the queue, once the time of that has come.
+    If no rate is set, ``interval`` is 0 and the request waits only if the destination requested a pause.
+    ``since`` is when the process opened the store: if rates conflict, the newer process's rate wins. ``lane``
+    is the queue lane of the caller's slot, and is set once the slot's time has arrived.
     """
 
     name: str
@@ -24,33 +21,33 @@ class Limit(Struct, frozen=True):
 
 
 class Turn(Struct, frozen=True):
-    """A place in the queue of a limit: ask again after this many seconds."""
+    """A slot in a rate limit's queue. The caller should retry after ``delay`` seconds."""
 
     delay: float
     lane: int
 
 
 class CountLookUp(Struct, frozen=True):
-    """Count a look-up that is about to be made; it is a request like others, and goes before new ones."""
+    """Count an upcoming look-up against the rate limit. Look-ups have priority over new requests."""
 
     limit: Limit
 
 
 class SlowDownAll(Struct, frozen=True):
-    """Let no request of this limit begin for so many seconds, whoever makes it."""
+    """Pause all requests under this rate limit, in every process, for ``seconds``."""
 
     name: str
     seconds: float
 
 
 class DealPlaces(Struct, frozen=True):
-    """Hand out the places of the parked runs anew where the limit stands idle while they wait."""
+    """Reassign the slots of parked runs if the rate limit is idle while they wait."""
 
     name: str
 
 
 class ForgetLimit(Struct, frozen=True):
-    """Remove a limit that no request was counted for in so many seconds, and that nobody waits for."""
+    """Delete a rate limit that has had no requests and no waiting callers for ``unused_for`` seconds."""
 
     name: str
     unused_for: float

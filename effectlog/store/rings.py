@@ -1,4 +1,4 @@
-"""Finds runs that wait for each other in a ring: none of them would ever go on."""
+"""Finds runs that await each other in a cycle and would therefore never resume."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ if TYPE_CHECKING:
     from effectlog.store.protocol import Store
 
 _MOST = 200
-"""Waiting runs that are looked at: a ring is short, and a tree of runs may be large."""
+"""The maximum number of waiting runs to inspect. Cycles are short, but a tree of runs may be large."""
 
 
 async def ring_of(store: Store, run_id: str, awaited: Iterable[str]) -> list[str]:
-    """The runs by which this one would wait for itself, in order, if it waits for ``awaited``; else none."""
+    """Return, in order, the other runs in the cycle that awaiting ``awaited`` would create, if any."""
     came_by: dict[str, str | None] = dict.fromkeys(awaited)
     level, looked = list(came_by), 0
     while level:
@@ -36,7 +36,7 @@ async def ring_of(store: Store, run_id: str, awaited: Iterable[str]) -> list[str
 
 
 def _way(came_by: dict[str, str | None], last: str) -> list[str]:
-    """From the first awaited run to this one."""
+    """Return the path of run ids from the first awaited run to ``last``."""
     found: list[str] = []
     at: str | None = last
     while at is not None:

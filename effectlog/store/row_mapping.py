@@ -1,6 +1,6 @@
-"""How rows become tuples of plain column values and back; the same for every dialect.
+"""Converts row objects to tuples of column values and back, for every dialect.
 
-A stored value that no version of effectlog can have written is a StoreError that names its run.
+A stored value that no effectlog version could have written raises a StoreError that names the run.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ T = TypeVar("T")
 
 
 def _reading(what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Sequence[Any]], T]]:
-    """Say of which run a row is that can't be read; the id is the first column of each."""
+    """Turn a row's decoding errors into a StoreError that names the run id in the first column."""
 
     def decorate(read: Callable[[Sequence[Any]], T]) -> Callable[[Sequence[Any]], T]:
         @wraps(read)
@@ -72,7 +72,7 @@ def _reading(what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Se
 
 
 def readable(read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) -> Iterator[T]:
-    """Those rows that can be read, for decisions about many runs that must not fail for one of them."""
+    """Yield only the readable rows, so that one damaged row doesn't fail an operation on many runs."""
     for row in rows:
         with suppress(StoreError):
             yield read(row)
@@ -80,7 +80,7 @@ def readable(read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) 
 
 @_reading("the end")
 def end_from(row: Sequence[Any]) -> RunEnd | None:
-    """How a run ended; None where it has no row."""
+    """Return how a run ended, or None if the run doesn't exist."""
     return None if row[1] is None else RunEnd(RunState(row[1]), row[2], _error_from(row[3:6]))
 
 
@@ -178,7 +178,7 @@ def trace_update(traced: tuple[str, int, str]) -> Columns:
 @_reading("an effect")
 def effect_from(row: Sequence[Any]) -> EffectRow:
     effect = _effect_from(row)
-    # What the database's own rules forbid: decided by such a row, a request could be made twice, or never.
+    # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
     consistent = (
         effect.version > 0
         and effect.generation >= 0
@@ -229,7 +229,7 @@ def _effect_from(row: Sequence[Any]) -> EffectRow:
 
 
 def _request_columns(effect: EffectRow) -> Columns:
-    """What a request sets; the columns stand in this order in every statement."""
+    """Return the columns that starting a request sets, in the order that every statement uses."""
     clock = effect.first_request
     return (
         effect.run_id,
@@ -251,12 +251,12 @@ def _request_columns(effect: EffectRow) -> Columns:
 
 
 def effect_insert(effect: EffectRow) -> Columns:
-    """What there is of an effect whose first request is about to be made."""
+    """Return the columns to insert before an effect's first request."""
     return (*_request_columns(effect), effect.destination)
 
 
 def effect_completion(effect: EffectRow) -> Columns:
-    """What changes when a request returns in time."""
+    """Return the columns that change when a request completes in time."""
     return (
         effect.version,
         _text(effect.executing),
@@ -288,7 +288,7 @@ def _request_clock(wall: float | None, boot: float | None, boot_id: str | None) 
     if wall is None and boot is None and boot_id is None:
         return None
     if wall is None or boot is None or boot_id is None:
-        raise ValueError("a part of the time of its first request is missing")
+        raise ValueError("the timestamp of its first request is incomplete")
     return RequestClock(wall, boot, boot_id)
 
 
@@ -296,7 +296,7 @@ def _request_clock(wall: float | None, boot: float | None, boot_id: str | None) 
 def mark_from(row: Sequence[Any]) -> MarkRow:
     mark = MarkRow(row[0], MarkKind(row[1]), row[2], row[3], row[4], row[5], row[6])
     if mark.kind is MarkKind.TIMER and not math.isfinite(mark.end):
-        raise ValueError("the end of its timer is no time")
+        raise ValueError("the end of its timer is not a valid time")
     if mark.kind is MarkKind.QUESTION:
         question_of(mark)
     if mark.kind is MarkKind.ANSWER:
@@ -309,7 +309,6 @@ def mark_columns(mark: MarkRow) -> Columns:
 
 
 def mark_ids(wanted: Iterable[MarkId]) -> list[tuple[str, str, str]]:
-    """What names these marks, as columns."""
     return list(map(mark_id_columns, wanted))
 
 
@@ -319,7 +318,7 @@ def mark_id_columns(identity: MarkId) -> tuple[str, str, str]:
 
 
 def key_from(row: Sequence[Any]) -> KeyRow:
-    """An idempotency key's runs and fingerprints; ``row`` begins with scope and key."""
+    """Decode an idempotency key's run ids and fingerprints. ``row`` begins with the scope and key."""
     try:
         _fingerprints(row[3])
         return KeyRow(_keys(row[2]), row[3])
@@ -349,7 +348,7 @@ def schedule_columns(s: ScheduleRow) -> Columns:
 
 
 def schedule_from(row: Sequence[Any]) -> ScheduleRow:
-    """A schedule with the state of its last run, which stands behind its own columns."""
+    """Decode a schedule. The final column holds the state of the schedule's last run."""
     *columns, paused, aliases, state = row
     last_state = RunState(state) if state in STATES else None
     values: tuple[Any, ...] = (*columns, bool(paused), names_from(aliases), last_state)
@@ -367,9 +366,9 @@ def limit_from(row: Sequence[Any]) -> LimitRow:
 
 
 def names_from(text: str) -> tuple[str, ...]:
-    """The tasks that a worker or a subscriber reported.
+    """Decode the task names that a worker or a subscriber reported.
 
-    Empty where that is damaged, as the next report replaces it.
+    A damaged value yields no names instead of an error, because the next report overwrites it.
     """
     try:
         return _keys(text)

@@ -1,7 +1,7 @@
-"""The rows a store keeps, as mutable values: what the rules read and change inside a transaction.
+"""Defines the row objects that the rules read and change inside a transaction.
 
-Leaf module. Times ending in ``_at`` are seconds since the epoch by the store's wall clock; ``lease_expires``
-is in the store's lease clock, whose identity stands in ``lease_clock``.
+Fields ending in ``_at`` are seconds since the epoch by the store's wall clock. ``lease_expires`` uses the
+store's lease clock, which ``lease_clock`` identifies.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Po
 
 
 class RunRow(Struct):
-    """The changing part of a run: its state, its owner, its counters. Payloads stay in the store."""
+    """The mutable part of a run: its state, owner and counters. Payloads are not loaded."""
 
     id: str
     task: str
@@ -35,28 +35,28 @@ class RunRow(Struct):
     finished_at: float | None = None
     error: ErrorInfo | None = None
     result: bytes | None = None
-    """Only written, never loaded with the row: None leaves what the store holds."""
+    """The result is written but never loaded with the row. None leaves the stored result unchanged."""
     waiting: WaitRow | None = None
-    """What a waiting run waits for."""
+    """The event that the run waits for, while its state is ``waiting``."""
     waits_since: float | None = None
-    """When a pending run's wait until ``due_at`` began; None where somebody asked for that very time."""
+    """When a pending run began to wait for ``due_at``. None if the caller chose the due time."""
     asked: bool = False
-    """Whether a person was ever asked about an effect of it. Told by its marks, and never written."""
+    """Whether the run ever asked for an approval. Derived from the run's marks and never written."""
     waited: WaitRow | None = None
-    """The rate that it waited for until this claim; never written."""
+    """The rate wait that the current claim ended. Never written to the store."""
 
     def copy(self) -> RunRow:
         return copy(self)
 
     @property
     def waits_for_doubt(self) -> bool:
-        """It is parked until a doubt is asked about again, or is answered by somebody else."""
+        """Whether the run is parked until an effect in doubt is looked up again or resolved externally."""
         return self.waiting is not None and self.waiting.kind is MarkKind.DOUBT
 
     def due_in(self, now: float) -> float:
-        """Seconds until the run is due, 0 once it is.
+        """Return the seconds until the run is due, or 0 if it is due already.
 
-        A clock that shows less than when the wait began was set back since, and says nothing about the wait.
+        If ``now`` is before the wait began, the clock was set back and is unreliable, so the run is due.
         """
         since = self.waits_since
         if self.waiting is not None and self.waiting.kind in (MarkKind.RATE, MarkKind.DOUBT):
@@ -67,7 +67,7 @@ class RunRow(Struct):
 
 
 class RunEnd(Struct, frozen=True):
-    """How a run ended, or that it is held: what is told to whoever waits for it."""
+    """The outcome reported to callers that wait for a run: how the run ended, or that it is held."""
 
     state: RunState
     result: bytes | None = None
@@ -78,10 +78,10 @@ _run_end = json.Decoder(RunEnd).decode
 
 
 class WaitRow(Struct, frozen=True):
-    """What a waiting run waits for: a mark of this kind and key, since when, and until when at most.
+    """A run's current wait: the awaited mark's kind and key, the start time and the latest end time.
 
-    ``deadline``: the key of the timer after which a wait for a signal ends. ``lane``: where in the queue of a
-    limit it has its place; that place is the run's ``due_at``, which may be moved.
+    ``deadline`` is the key of the timer that limits a signal wait. ``lane`` is the run's lane in a rate
+    limit's queue. The time of the run's slot is its ``due_at``, which the store may move.
     """
 
     kind: MarkKind
@@ -93,7 +93,7 @@ class WaitRow(Struct, frozen=True):
 
 
 class MarkRow(Struct, frozen=True):
-    """A mark as it is stored; it never changes. ``at`` is the store's time. A timer's value is its end."""
+    """A stored, immutable mark. ``at`` is by the store's clock. A timer's value is its expiry time."""
 
     run_id: str
     kind: MarkKind
@@ -105,21 +105,21 @@ class MarkRow(Struct, frozen=True):
 
     @property
     def end(self) -> float:
-        """When a timer is over. Raises ValueError if the value is no time."""
+        """The timer's expiry time. Raises ValueError if the value is not a time."""
         return float(self.value or b"")
 
     @property
     def run_end(self) -> RunEnd:
-        """How the awaited run has ended: its value is the result, and its evidence tells of a failure."""
+        """How the awaited run ended. The mark's ``value`` holds a result; ``evidence`` holds a failure."""
         return RunEnd(RunState.SUCCEEDED, self.value) if self.evidence is None else _run_end(self.evidence)
 
 
 class Question(Struct, frozen=True):
-    """What a person is asked before a request, and what the request is bound to by the answer.
+    """An approval question, with the details that a request must match to use the approval.
 
-    ``contract`` is the destination's name and account; ``fingerprints`` are of all parameters, at full
-    length. ``text``: in turn the template's words and a value. ``within``: seconds for which the question,
-    and then its approval, hold; None for ever. The rules set the attempt that asked, and until when.
+    ``contract`` is the destination's name and account. ``fingerprints`` cover all parameters, untruncated.
+    ``text`` alternates template text and values. The question, and then its approval, are each valid for
+    ``within`` seconds (None: forever). The rules set ``attempt`` and the expiry time ``until``.
     """
 
     effect: str
@@ -133,7 +133,7 @@ class Question(Struct, frozen=True):
 
 
 class Verdict(Struct, frozen=True):
-    """The value of an answer: approved or not, why not, and whether nobody had answered in time."""
+    """An answer's content: whether it approves, the reason if not, and whether the question expired."""
 
     approved: bool
     reason: str | None = None
@@ -141,7 +141,7 @@ class Verdict(Struct, frozen=True):
 
 
 class ScheduleRow(Struct, frozen=True):
-    """A task's schedule as it is stored: what was declared, its next tick, and what became of the last."""
+    """A task's stored schedule: its declaration, its next tick and the result of its last tick."""
 
     task: str
     expression: str
@@ -150,25 +150,25 @@ class ScheduleRow(Struct, frozen=True):
     overlap: str
     next_at: float
     last_at: float | None = None
-    """The newest tick that was decided, with a run or without."""
+    """The time of the latest processed tick, whether or not it created a run."""
     last_run: str | None = None
     skipped: int = 0
-    """Ticks since ``last_run`` that made no run, because that one was not over."""
+    """The number of ticks skipped because ``last_run`` had not ended."""
     paused: bool = False
     aliases: tuple[str, ...] = ()
     last_state: RunState | None = None
-    """The state of ``last_run``; only read."""
+    """The state of ``last_run``. Never written to the store."""
 
     @property
     def seen(self) -> tuple[float, str, str]:
-        """What a tick is decided on."""
+        """The fields that must be unchanged for a ``Tick`` command to apply."""
         return self.next_at, self.expression, self.timezone
 
 
 class LimitRow(Struct):
-    """The limit of a destination as it is stored. Times are by the store's lease clock, named in ``clock``.
+    """A destination's stored rate limit. Times use the store's lease clock, which ``clock`` identifies.
 
-    ``full_at``: when as many requests could go at once as ever. ``places``: the last one of each lane.
+    ``full_at`` is when the full burst is available again. ``places`` holds each lane's last slot time.
     """
 
     name: str
@@ -182,7 +182,7 @@ class LimitRow(Struct):
 
 
 class NewRun(Struct):
-    """A run as it is created. ``delay`` counts from the store's now unless ``due_at`` is given."""
+    """A run to create. It is due at ``due_at``, or else ``delay`` seconds after the store's current time."""
 
     id: str
     task: str
@@ -190,9 +190,9 @@ class NewRun(Struct):
     delay: float = 0.0
     due_at: float | None = None
     waits_since: float | None = None
-    """As in ``RunRow``; the rules set it."""
+    """See ``RunRow.waits_since``. The rules set this field."""
     created_at: float = 0.0
-    """The rules set it."""
+    """The rules set this field."""
     event: str | None = None
     scope: str | None = None
     idempotency_key: str | None = None
@@ -203,17 +203,16 @@ class NewRun(Struct):
     trace: str | None = None
 
     def __post_init__(self) -> None:
-        # SQLite would refuse a due time that is no number, and PostgreSQL would keep it: a run that is never
-        # due.
+        # SQLite would refuse a NaN due time, and PostgreSQL would store a run that is never due.
         if not math.isfinite(self.delay if self.due_at is None else self.due_at):
             raise ConfigurationError(
                 f"a run of {self.task} can't be due at {self.due_at} or in {self.delay} seconds; give a "
-                f"moment"
+                "finite time"
             )
 
     @property
     def due_at_once(self) -> bool:
-        """Nobody asked for a later time."""
+        """Whether the caller requested neither a delay nor a due time."""
         return self.due_at is None and self.delay <= 0
 
 
@@ -232,7 +231,7 @@ class AttemptRow(Struct):
 
 
 class RequestClock(Struct):
-    """When a request was sent, by two clocks of the sender: the wall, and one that nobody can step."""
+    """When a request was sent, by the sender's wall clock and by its boot clock, which can't be set."""
 
     wall: float
     boot: float
@@ -240,10 +239,10 @@ class RequestClock(Struct):
 
 
 class EffectRow(Struct):
-    """One effect of one run. ``version`` grows with every change, so that a reader can prove it saw all.
+    """One effect of one run. ``version`` increases with every change, so that stale reads are detected.
 
-    ``executing`` holds the attempts whose request has not returned; ``open_requests`` counts the
-    requests without a known outcome, those executing included.
+    ``executing`` lists the attempts whose request has not returned. ``open_requests`` counts the requests
+    without a known outcome, including those still in flight.
     """
 
     run_id: str
@@ -274,12 +273,12 @@ class EffectRow(Struct):
 
     @property
     def unsettled(self) -> bool:
-        """A request was or may have been made, and its outcome is not known."""
+        """Whether a request was or may have been sent, and its outcome is unknown."""
         return self.state is EffectState.STARTED
 
     @property
     def value_missing(self) -> bool:
-        """It has happened, and what it returned could not be stored: a person may supply that."""
+        """Whether the effect completed but its result couldn't be stored. An operator may supply a result."""
         return self.state is EffectState.COMPLETED and self.result is None
 
     def copy(self) -> EffectRow:
@@ -287,12 +286,12 @@ class EffectRow(Struct):
 
     @property
     def settled_for_good(self) -> bool:
-        """No request may follow: there is a result, or the destination said no for good."""
+        """Whether the effect has completed or failed permanently, so that no request may follow."""
         return self.state is EffectState.COMPLETED or self.final
 
 
 class UnsettledEffect(Struct):
-    """An effect without a known outcome, as lists need it: its key, and the attempts executing it."""
+    """A summary of an effect with an unknown outcome: its key, and the attempts executing it."""
 
     run_id: str
     key: str
@@ -300,14 +299,14 @@ class UnsettledEffect(Struct):
 
 
 class StoredDoubt(Struct):
-    """An effect without a known outcome, beside the row of its run; a live owner may be executing it."""
+    """An effect with an unknown outcome, and its run's row. A live owner may still be executing it."""
 
     run: RunRow
     effect: EffectRow
 
     @property
     def place(self) -> Place:
-        """Where it stands in the list of all of them."""
+        """The effect's position in the list of all unsettled effects."""
         return self.effect.started_at, self.effect.run_id, self.effect.key
 
 
@@ -317,7 +316,7 @@ FIRST_PLACE: Place = (-math.inf, "", "")
 
 
 class StoredSummary(Struct):
-    """One run as read for a list: the row, and of its history no more than counts. No values."""
+    """A run's summary for listings: its row and counts of its history, without payloads."""
 
     row: RunRow
     created_at: float
@@ -325,26 +324,26 @@ class StoredSummary(Struct):
     correlation_id: str | None = None
     parent_id: str | None = None
     worker: str | None = None
-    """The name of the worker that executes it, while it is running."""
+    """The name of the worker that is executing the run, if any."""
     running_since: float | None = None
-    """When the attempt under way began."""
+    """When the current attempt began."""
     attempts: int = 0
     requests: int = 0
     completed: int = 0
-    """How many of its effects are."""
+    """The number of completed effects."""
     key_busy: bool = False
-    """It is pending, and a run of its task with the same concurrency key is running."""
+    """Whether the run is pending while another run with the same task and concurrency key is running."""
     unsettled: list[UnsettledEffect] = field(default_factory=list)
     awaited: tuple[str, ...] = ()
-    """The runs whose ends it waits for, while it is waiting."""
+    """The ids of the runs that this run is currently awaiting."""
     damage: str | None = None
-    """What of it can't be read, and is left out here."""
+    """Describes any part of the run that is unreadable and was omitted."""
     size: float = math.inf
-    """Bytes that the run takes when it is read whole, roughly; infinite if the store hasn't measured it."""
+    """The approximate size of the complete run in bytes, or infinity if the store hasn't measured it."""
 
 
 class StoredRun(Struct):
-    """One run as read for people and for execution: the row, its payloads, its history."""
+    """A complete run, for display or execution: its row, payloads and history."""
 
     row: RunRow
     args: bytes
@@ -361,12 +360,12 @@ class StoredRun(Struct):
     effects: list[EffectRow] = field(default_factory=list)
     marks: list[MarkRow] = field(default_factory=list)
     awaited: tuple[str, ...] = ()
-    """As in ``StoredSummary``."""
+    """The ids of the runs that this run is currently awaiting."""
     damage: str | None = None
-    """What of it can't be read, and is left out here; such a run is never executed."""
+    """Describes any part of the run that is unreadable and was omitted. A damaged run is never executed."""
 
     def ended_in_a_row(self, error_type: str) -> int:
-        """How many of the latest attempts, without the one under way, ended with an error of this type."""
+        """Count the consecutive attempts just before the current one that ended with this error type."""
         earlier = (attempt for attempt in reversed(self.attempts) if attempt.number < self.row.attempt)
         return sum(
             1 for _ in takewhile(lambda a: a.error is not None and a.error.type == error_type, earlier)

@@ -1,8 +1,8 @@
 """Reads the named statements of a dialect's ``statements.sql``.
 
-A list of columns that several statements share stands once, as an include: ``-- include: run_columns`` names
-it, and ``{run_columns}`` stands for it in a statement. So does a part of a statement: in ``{part+}``, its
-parameters are counted on from those before it.
+Statements share column lists and other fragments through includes. ``-- include: run_columns`` defines a
+fragment, and ``{run_columns}`` inserts it. ``{part+}`` also renumbers the fragment's parameters to follow the
+preceding ones.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _PARAMETER = re.compile(r"\$(\d+)")
 
 @cache
 def statements(dialect: str) -> Mapping[str, str]:
-    """The dialect's statements by name, includes put in; a name that occurs twice is a packaging error."""
+    """Return the dialect's statements by name, with includes expanded. Duplicate names raise ValueError."""
     includes = _parts(dialect, "include")
     return {name: _with_includes(text, includes) for name, text in _parts(dialect, "name").items()}
 
@@ -33,19 +33,19 @@ def _with_includes(text: str, includes: Mapping[str, str]) -> str:
         if found[1] in includes:
             part = _with_includes(includes[found[1]], includes)
             whole += text[at : found.start()]
-            whole += _counted_on(part, whole) if found[2] else part
+            whole += _renumbered(part, whole) if found[2] else part
             at = found.end()
     return whole + text[at:]
 
 
-def _counted_on(part: str, before: str) -> str:
+def _renumbered(part: str, before: str) -> str:
     last = max((int(number) for number in _PARAMETER.findall(before)), default=0)
     return _PARAMETER.sub(lambda found: f"${int(found[1]) + last}", part)
 
 
 @cache
 def columns_in(dialect: str, include: str) -> tuple[str, ...]:
-    """The columns that an include lists, in order; what is reckoned has a name of its own."""
+    """Return an include's column names in order, using the alias of each computed column."""
     return tuple(
         column.split(" AS ")[-1].strip() for column in _parts(dialect, "include")[include].split(",")
     )
@@ -62,5 +62,5 @@ def _parts(dialect: str, wanted: str) -> Mapping[str, str]:
     ]
     parts = dict(found)
     if len(parts) != len(found):
-        raise ValueError(f"{dialect}/statements.sql has two parts of one name")
+        raise ValueError(f"{dialect}/statements.sql has two parts with the same name")
     return parts

@@ -1,4 +1,4 @@
-"""The ``--store`` that a command needs which a message advises."""
+"""Builds the ``--store`` option for CLI commands that messages suggest."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _SQLITE = "sqlite:///"
 
 
 def store_flag(name: str) -> str:
-    """`` --store STORE`` for the store of this name; empty where ``EFFECTLOG_STORE`` names it.
+    """Return `` --store STORE`` for the named store, never including a password.
 
-    And for a store that no command opens: one in memory, or of another kind. A password is never part of it.
+    Returns "" if ``EFFECTLOG_STORE`` names the store, or if the CLI can't open it (in-memory or custom).
     """
     if name.startswith(_SQLITE) and ":memory:" not in name:
         named = name.removeprefix(_SQLITE)
@@ -27,7 +27,7 @@ def store_flag(name: str) -> str:
 
 
 def _default() -> str | None:
-    """The store that commands open, as its log would name it."""
+    """Return the normalized name of the store in ``EFFECTLOG_STORE``."""
     given = os.environ.get("EFFECTLOG_STORE")
     try:
         path = sqlite_path(given) if given else ""

@@ -1,4 +1,4 @@
-"""A path, a URL or a store object, as the store that a log uses."""
+"""Turns a path, a URL or a store object into the store that a log uses."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from effectlog.inputs.text import BLANKS, QUOTES, stray_character
 
 
 def resolve_store(store: Any) -> Any:
-    """The store behind ``EffectLog``'s first argument.
+    """Return the store that ``EffectLog``'s first argument specifies.
 
     Raises ConfigurationError for an unknown URL scheme, or a store whose extra is not installed.
     """
@@ -32,7 +32,7 @@ def resolve_store(store: Any) -> Any:
 
 
 def check_store_name(store: str) -> str | None:
-    """As ``check_store_path``, for a path or a URL that a person has set."""
+    """Apply ``check_store_path`` to a user-supplied path or SQLite URL."""
     path = sqlite_path(store)
     return None if path is None else check_store_path(path)
 
@@ -46,22 +46,22 @@ def sqlite_path(store: str) -> str | None:
     if not scheme and (
         mistyped := re.match(r"[\s'\"]*(sqlite|postgres|postgresql)(\+\w+)?:", store, re.IGNORECASE)
     ):
-        # Taken for a file's name, it would be shown as one, with the password that it holds.
+        # If a mistyped URL were treated as a file name, messages would display its password.
         raise ConfigurationError(
             f"a store's URL begins with {mistyped[1]}:// (two slashes); the one given does not, and is not "
             "repeated here because it may hold a password"
         )
     if scheme != scheme.lstrip(BLANKS + QUOTES):
-        cause = stray_character(scheme) or "has quotes that no shell took away"
+        cause = stray_character(scheme) or "has quotes that no shell removed"
         raise ConfigurationError(f"the store's URL {cause}; correct it where it is set")
     if "+" in scheme and scheme.partition("+")[0] in ("sqlite", "postgres", "postgresql"):
         raise ConfigurationError(
-            f"a store's URL names no driver: write {scheme.partition('+')[0]}://… instead of {scheme}://…"
+            f"a store's URL takes no driver: write {scheme.partition('+')[0]}://… instead of {scheme}://…"
         )
     if scheme in ("", "file"):
         return store[len("file://") :] if scheme else store
     if scheme == "sqlite":
-        # As elsewhere: three slashes begin a relative path, four an absolute one.
+        # By convention, three slashes begin a relative path and four an absolute path.
         return _file_of(store, store[len("sqlite://") :].removeprefix("/"))
     if scheme in ("postgresql", "postgres"):
         return None
@@ -72,7 +72,7 @@ def sqlite_path(store: str) -> str | None:
 
 
 def _file_of(url: str, path: str) -> str:
-    # As a file name, a misread URL would be another store, and an empty one would be gone with the process.
+    # A misparsed URL would open a different file, and an empty path would open a temporary database.
     if not path:
         raise ConfigurationError(
             f"{url} names no file; give sqlite:///orders.db, or ':memory:' for a log that is gone when it is "
@@ -80,8 +80,8 @@ def _file_of(url: str, path: str) -> str:
         )
     if "?" in path:
         raise ConfigurationError(
-            f"{url}: nothing is set in an SQLite URL; leave out what follows the '?', or write %3F if it "
-            "belongs to the file's name"
+            f"{url}: an SQLite URL takes no options; remove the '?' and the text after it, or write %3F if "
+            "the '?' is part of the file name"
         )
     return unquote(path)
 

@@ -1,9 +1,8 @@
-"""OpenTelemetry: what effectlog reports of its runs, attempts, requests and replays.
+"""Reports runs, attempts, requests and replays through OpenTelemetry.
 
-effectlog uses ``opentelemetry-api`` and nothing else of OpenTelemetry. It sets no provider, installs no log
-handler and exports nothing: set up an SDK as for any other library and it is found, whether before or after
-the import, when the next attempt begins. Where nobody listens, an attempt asks once and its effects cost
-nothing.
+effectlog uses only ``opentelemetry-api``. It sets no provider, installs no log handler and exports nothing.
+Set up an SDK as for any other library, before or after importing effectlog; the next attempt detects the SDK.
+Without an SDK, each attempt checks for a provider once, and effects have no telemetry overhead.
 
 Spans
 -----
@@ -20,39 +19,41 @@ name                kind      one for each                                      
 ``send``            INTERNAL  ``send``: a signal                                        the current span
 =================== ========= ======================================================== ==========================
 
-An attempt is in the trace of its enqueue span, whatever process claimed it. The attempts of a run that nobody
-traced when it was made, such as a schedule's, are in the trace of the first one, and hang below it.
-``configure(own_traces=True)`` begins a trace of its own for each attempt instead.
+An attempt belongs to the trace of its enqueue span, whichever process claims the run. If a run's creation
+wasn't traced, as with scheduled runs, later attempts are children of the first attempt's span.
+``configure(own_traces=True)`` starts a separate trace for each attempt instead.
 
-Links of an attempt, by ``effectlog.link``: ``enqueue`` (what made the run; for the run of ``on_dead=`` that
-is the attempt that failed), ``parent`` (the attempt inside which it was enqueued), ``attempt`` (the last
-attempt of the run, and the latest lost ones), and ``resolved``, ``approved``, ``rejected`` or ``received``
-(who has decided something since the last attempt began). A resolution, an approval and a rejection link to
-the same of their run. No link leads to what was decided in a transaction of the caller's (``log.within``).
+The ``effectlog.link`` attribute names the target of each link on an attempt's span. ``enqueue`` is the span
+that created the run; for an ``on_dead=`` run, that is the failed attempt. ``parent`` is the attempt that
+enqueued the run. ``attempt`` is the run's previous attempt or a recently lost attempt. ``resolved``,
+``approved``, ``rejected`` and ``received`` are decisions made since the previous attempt began. Resolution,
+approval and rejection spans have the same kinds of link. Decisions made inside the caller's own transaction
+(``log.within``) are not linked.
 
-A process that was killed can't end its spans. Whoever takes the run over writes the lost attempt in its
-stead, from its stored start to its recorded end, with the requests that it left in doubt inside. With
-OpenTelemetry's own SDK it has the id of the span that was lost, so what was exported before hangs below it;
-only what was sent inside of a request in doubt has lost its parent. With another one, and where the lease
-ran out and the owner may only be paused, it is a span of its own, and its link ``lost`` leads to the other.
+A killed process can't end its spans. The process that takes over the run writes the lost attempt's span from
+the stored start and end times, with a child span for each request left in doubt. With the official
+OpenTelemetry SDK, the new span reuses the lost span's id, so spans already exported keep their parent. Only
+spans created inside a request in doubt are orphaned. With another SDK, or if the lease expired and the owner
+may only be paused, the new span gets a new id and a ``lost`` link to the original.
 
 Events of an attempt:
 
-- what came before it: ``expired`` (the last attempt ended with its process or its lease), ``waited`` (the run
-  was parked until now), ``resolved``, ``approved``, ``rejected``, ``received`` (a signal), each at its time;
-- what happens in it: ``replayed`` (an effect answered from the journal: no request, so no span), ``resent``
-  (an effect in doubt is sent again), ``looked up``, ``received``, ``held`` (a doubt or a question needs a
-  person), ``waits`` (the run is parked) and ``exception``.
+- from before the attempt: ``expired`` (the previous attempt's process died or its lease expired), ``waited``
+  (the run was parked), and, with their original times, ``resolved``, ``approved``, ``rejected`` and
+  ``received`` (a signal);
+- during the attempt: ``replayed`` (a replay from the journal, which has no request or span), ``resent`` (an
+  effect in doubt is sent again), ``looked up``, ``received``, ``held`` (an effect in doubt or an approval
+  needs a person), ``waits`` (the run is parked) and ``exception``.
 
-Each event is there ten times at most, because an SDK keeps 128 events and drops the oldest.
+A span records each kind of event at most ten times, because an SDK keeps 128 events and drops the oldest.
 
 A span's status is an error for attempts that end ``error``, ``timed_out`` or ``expired`` or lose their lease,
 and for requests that raised an ``Exception``. Being released, held, cancelled or waiting is not an error.
 
-Names are those of the semantic conventions 1.44, which the scope's schema URL says. With
-``OTEL_SEMCONV_EXCEPTION_SIGNAL_OPT_IN=logs`` in the environment no exception is an event of a span: those
-that end an attempt are in the log, which an OpenTelemetry log handler exports. ``logs/dup`` is both, as
-without it.
+Names follow version 1.44 of the semantic conventions, as the scope's schema URL declares. With
+``OTEL_SEMCONV_EXCEPTION_SIGNAL_OPT_IN=logs`` in the environment, exceptions are not recorded as span events.
+Exceptions that end an attempt are still logged, and an OpenTelemetry log handler can export them. With
+``logs/dup``, or without the variable, exceptions go to both spans and logs.
 
 Attributes beside those of the semantic conventions (``messaging.*``, ``code.function.name``, ``error.type``,
 ``server.*``, ``service.peer.name``):
@@ -61,17 +62,17 @@ Attributes beside those of the semantic conventions (``messaging.*``, ``code.fun
 name                         type    on
 ============================ ======= ==========================================================================
 ``effectlog.run.id``         string  every span; of ``enqueue`` and ``emit`` if there is one run
-``effectlog.run.created``    bool    ``enqueue``, ``emit``: false where the idempotency key had its run already
-``effectlog.run.state``      string  ``attempt``: the state that its end moved the run to
-``effectlog.parent.run.id``  string  ``enqueue``, ``emit`` inside an attempt; attempts of the run made there
+``effectlog.run.created``    bool    ``enqueue``, ``emit``: false if the idempotency key already had a run
+``effectlog.run.state``      string  ``attempt``: the run's state after the attempt
+``effectlog.parent.run.id``  string  ``enqueue``, ``emit`` inside an attempt; attempts of the child run
 ``effectlog.task``           string  every span but ``emit``
 ``effectlog.event``          string  ``emit``
 ``effectlog.attempt``        int     ``attempt``, ``effect``; links to attempts; events ``expired``, ``waited``
 ``effectlog.fence``          int     ``attempt``, ``effect``: the fencing number, which is the attempt's number
-``effectlog.replays``        int     ``attempt``: how many effects were answered from the journal
+``effectlog.replays``        int     ``attempt``: how many effects were replayed from the journal
 ``effectlog.effect``         string  ``effect``, ``resolve``, ``approve``, ``reject``; events about an effect
 ``effectlog.effect.key``     string  the same, unless ``configure(effect_keys=False)``: a key may hold personal data
-``effectlog.operation_id``   string  the same: what the destination gets as idempotency key
+``effectlog.operation_id``   string  the same: the idempotency key sent to the destination
 ``effectlog.request``        int     ``effect``: ordinal of this request of the effect
 ``effectlog.replayed``       bool    ``effect``: false; event ``replayed``: true
 ``effectlog.in_doubt``       bool    ``effect``: an earlier request had no outcome when this one was sent
@@ -80,7 +81,7 @@ name                         type    on
 ``effectlog.outcome``        string  ``attempt``: as in its record, or ``lost``, ``unrecorded``; ``effect``:
                                      ``completed``, ``not_applied``, ``final`` or ``unknown``; links to attempts;
                                      ``resolve``: ``Applied`` or ``NotApplied``; ``approve``, ``reject``
-``effectlog.decided_by``     string  who decides, if ``configure(decided_by=True)``: ``resolve``, ``approve``,
+``effectlog.decided_by``     string  the decider, if ``configure(decided_by=True)``: ``resolve``, ``approve``,
                                      ``reject``, ``send`` and the events of their run
 ``effectlog.reason``         string  events ``held``, ``expired``; metric ``effectlog.takeovers``
 ``effectlog.wait.kind``      string  event ``waits``: ``timer``, ``signal`` or ``result`` (the end of another run);
@@ -99,11 +100,11 @@ name                              instrument    unit        attributes          
 ``effectlog.attempts``            counter       {attempt}   task, outcome                    recorded ends of attempts
 ``effectlog.requests``            counter       {request}   effect, destination              requests about to be made
 ``effectlog.effects.completed``   counter       {effect}    effect, destination              completed records
-``effectlog.replays``             counter       {replay}    effect                           answers from the journal
+``effectlog.replays``             counter       {replay}    effect                           replays from the journal
 ``effectlog.resends``             counter       {request}   effect, destination              requests sent in doubt
 ``effectlog.holds``               counter       {run}       task                             attempts ended ``held``
-``effectlog.lease.losses``        counter       {attempt}   task                             attempts that lost their run
-``effectlog.takeovers``           counter       {takeover}  task, reason                     runs got from another owner
+``effectlog.lease.losses``        counter       {attempt}   task                             attempts that lost a lease
+``effectlog.takeovers``           counter       {takeover}  task, reason                     runs taken over
 ``effectlog.dead_letters``        counter       {run}       task                             runs that ended ``failed``
 ``effectlog.queue.wait``          histogram     s           task                             from due to claimed
 ``effectlog.attempt.duration``    histogram     s           task, outcome                    from claim to recorded end
@@ -117,47 +118,46 @@ name                              instrument    unit        attributes          
 ``effectlog.due.oldest_age``      gauge         s           store, task                      how long a run or tick was due
 ``effectlog.doubts.undecided``    gauge         {effect}    store                            doubts that need a person
 ``effectlog.doubt.oldest_age``    gauge         s           store                            age of the oldest doubt
-``effectlog.questions.open``      gauge         {question}  store                            what people can answer
+``effectlog.questions.open``      gauge         {question}  store                            open approval questions
 ``effectlog.question.oldest_age`` gauge         s           store                            age of the oldest question
 ================================= ============= =========== ================================ ==========================
 
-The attributes' full names begin with ``effectlog.``: ``effectlog.task`` and so on; the state is
-``effectlog.run.state``.
+Attribute names have the prefix ``effectlog.``, as in ``effectlog.task``; state is ``effectlog.run.state``.
 
-Reasons of a takeover: ``expired`` (the lease ran out), ``process dead`` (the operating system said so before
-that), ``released`` (given back on shutdown). ``effectlog.takeover.duration`` runs from the record that ended
-the earlier attempt to the next attempt's claim (``outcome`` is the earlier one's: ``expired`` or
-``released``); when a process died is known to nobody. The gauges are those of the whole store, read when a
-reader collects, by every process that has the log open: take their maximum, not their sum. They read no run
-that has ended. Where a read takes long, as for 100,000 waiting runs, it is done less often, down to once a
-minute.
+A takeover's reason is ``expired`` (the lease expired), ``process dead`` (the operating system reported the
+owner dead before that) or ``released`` (the owner shut down). The time of a process's death is unknown, so
+``effectlog.takeover.duration`` runs from the earlier attempt's recorded end to the next claim. That metric's
+``outcome`` is the earlier attempt's: ``expired`` or ``released``. Every process with the log open reports
+gauges for the whole store, so take their maximum, not their sum. Gauges are read at collection time, without
+loading ended runs. A slow read, such as of 100,000 waiting runs, is cached for up to a minute.
 
-A worker's counters of every task and effect that it declares begin at 0. ``messaging.process.duration`` is
-recorded for each attempt as the semantic conventions have it, beside ``effectlog.attempt.duration``.
+A worker initialises the counters of its declared tasks and effects to 0. Each attempt is recorded both in
+``effectlog.attempt.duration`` and in the semantic conventions' ``messaging.process.duration``.
 
 For Prometheus
 --------------
 
-``serve(health="127.0.0.1:8081")`` and ``effectlog worker --health`` answer to ``/metrics`` with the same
-counts, whether an SDK is set up or not. The names have underscores and the unit:
-``effectlog_attempts_total``, ``effectlog_queue_wait_seconds``; the labels are ``task``, ``effect``,
-``destination``, ``outcome``, ``reason``, ``state`` and ``kind``. Gauges of the whole store are read every 15
-seconds at most. ``effectlog_worker_ready`` is what ``/ready`` says of this worker: 1 or 0.
+``serve(health="127.0.0.1:8081")`` and ``effectlog worker --health`` serve the same metrics at ``/metrics``,
+with or without an SDK. Prometheus names use underscores and include the unit: ``effectlog_attempts_total``,
+``effectlog_queue_wait_seconds``. The labels are ``task``, ``effect``, ``destination``, ``outcome``,
+``reason``, ``state`` and ``kind``. Store-wide gauges are read at most once every 15 seconds.
+``effectlog_worker_ready`` is 1 if the worker's ``/ready`` check succeeds, and 0 otherwise.
 
 Logs
 ----
 
-Everything goes to the standard logger ``effectlog``; ``extra`` holds ``run_id``, ``task``, ``attempt``,
-``effect_key``, ``idempotency_key`` and ``correlation_id`` where they apply. One INFO line reports a takeover, a WARNING of a resend in doubt. Lines of an
-attempt are written inside its span, so trace ids are there where the SDK's logging integration adds them.
+All log lines go to the standard logger ``effectlog``. Where applicable, ``extra`` holds ``run_id``, ``task``,
+``attempt``, ``effect_key``, ``idempotency_key`` and ``correlation_id``. A takeover is logged at INFO, and the
+resend of an effect in doubt at WARNING. An attempt logs inside its span, so the SDK's logging integration can
+add trace ids.
 
 Exporters
 ---------
 
-Spans end after the outcome is on its way to the store, so a slow exporter widens no doubt; use a batching
-processor all the same, because a simple one exports on the thread that runs the task, and shut the provider
-down at the end. An error in a processor is logged once and is no error of the run. Messages of exceptions and
-reasons of holds are recorded as they are.
+A span ends after its outcome has been submitted to the store, so a slow exporter doesn't keep an effect in
+doubt for longer. Use a batching processor anyway, because a simple processor exports on the task's thread.
+Shut the provider down on exit. An error in a processor is logged once and doesn't affect the run. Exception
+messages and hold reasons are recorded without redaction.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""One attempt as a span, its requests as spans inside, and both as counts.
+"""Records spans and metrics for an attempt and its requests.
 
-The attempt's span is current in the task that executes it and in everything started from there; nothing is
-ever detached, because that task's context ends with the attempt. A request's span is current while the
-effect's function runs, and what was current before comes back only where the context is still the same one.
+The attempt's span is current in the asyncio task that executes the attempt, and in everything that task
+starts. The span is never detached, because the task's context ends with the attempt. A request's span is
+current while the effect function runs. The previous span is restored only if the context is still the same.
 """
 
 from __future__ import annotations
@@ -44,22 +44,22 @@ if TYPE_CHECKING:
 
 _FAILED = (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT)
 _HANDED_ON = (AttemptOutcome.EXPIRED, AttemptOutcome.RELEASED)
-_turn: contextvars.ContextVar[object] = contextvars.ContextVar("effectlog_request_turn")
+_current_request: contextvars.ContextVar[object] = contextvars.ContextVar("effectlog_request_turn")
 
 
 class Recorder(Observer):
-    """Watches one attempt for the providers that are set."""
+    """Reports one attempt to the configured tracer and meter providers."""
 
     __slots__ = (
         "_attempt",
         "_began",
         "_error",
+        "_event_counts",
+        "_event_lock",
         "_meters",
         "_outcome",
         "_requests",
         "_span",
-        "_telling",
-        "_told",
         "trace",
     )
 
@@ -70,9 +70,9 @@ class Recorder(Observer):
         self._requests: dict[str, _Request] = {}
         self._outcome: str | None = None
         self._error = ""
-        self._telling = threading.Lock()
-        self._told: Counter[str] = Counter()
-        """How often each event has happened; the span has the first few of each."""
+        self._event_lock = threading.Lock()
+        self._event_counts: Counter[str] = Counter()
+        """How often each event has occurred. Only the first few occurrences are added to the span."""
         self._span: Span = INVALID_SPAN
         self.trace: str | None = attempt.run.trace
         if tracer_provider() is not None:
@@ -156,9 +156,9 @@ class Recorder(Observer):
             self._event("received", lambda: attributes.of_signal(signal.key, signal.by))
 
     def _event(self, name: str, found: Callable[[], attributes.Attributes]) -> None:
-        with self._telling:  # Threads of the attempt count together.
-            self._told[name] += 1
-        if self._told[name] <= FEW and self._span.is_recording():
+        with self._event_lock:  # The attempt's threads share this counter.
+            self._event_counts[name] += 1
+        if self._event_counts[name] <= FEW and self._span.is_recording():
             self._span.add_event(name, found())
 
     def _count(self, name: str, effect: EffectRow, destination: str = "") -> None:
@@ -178,13 +178,13 @@ class Recorder(Observer):
             for key in command.asks:
                 self.held(key, "it waits for an approval")
             for key in doubts_that_hold(self._attempt.journal.values(), asked=bool(command.asks)):
-                if key not in command.holds:  # Those were told when they began to wait.
-                    self.held(key, "nobody knows whether it happened")
+                if key not in command.holds:  # Keys in ``holds`` were reported when their hold began.
+                    self.held(key, "whether it happened is unknown")
         if command.wait is not None:
             self._span.add_event("waits", attributes.of_wait(command.wait.kind, command.wait.key))
         if command.error is not None and command.outcome in _FAILED:
             spans.describe(self._span, command.error)
-            if not held:  # Then it waits for a decision, and the exception is only why.
+            if not held:  # A held run awaits a decision; the exception only explains the hold.
                 self._fail(command.error.type, command.error.message)
         self._count_end(outcome.state)
 
@@ -202,8 +202,8 @@ class Recorder(Observer):
     def over(self) -> None:
         outcome = self._outcome or self._unrecorded()
         self._span.set_attribute("effectlog.outcome", outcome)
-        self._span.set_attribute("effectlog.replays", self._told["replayed"])
-        while self._requests:  # What returns after this is evidence, and nobody's span any more.
+        self._span.set_attribute("effectlog.replays", self._event_counts["replayed"])
+        while self._requests:  # A request that returns later is kept as evidence, but gets no span.
             self._requests.popitem()[1].end(c.RequestOutcome.UNKNOWN.value, None)
         self._span.end()
         if self._meters is not None:
@@ -212,7 +212,7 @@ class Recorder(Observer):
             processed(took, self._attempt.task.name, self._attempt.store_name, self._error)
 
     def _unrecorded(self) -> str:
-        """How an attempt ended whose end was not recorded here: lost, released, or the store was away."""
+        """Return the outcome of an attempt whose end this process didn't record, and report any failure."""
         if self._attempt.released:
             return "released"
         if not self._attempt.lost:
@@ -229,7 +229,7 @@ class Recorder(Observer):
 
 
 class _Request:
-    """One request: its span is current inside ``with``, and ends when its outcome goes to the store."""
+    """Traces one request. The span is current inside ``with``, and ends when the outcome is submitted."""
 
     def __init__(
         self, attempt: ObservedAttempt, call: EffectCall, effect: EffectRow, *, traced: bool
@@ -259,7 +259,7 @@ class _Request:
             attributes=attributes.of_request(self._attempt, self._call, self.effect),
         )
         self._before = otel.get_current()
-        self._token = _turn.set(self)
+        self._token = _current_request.set(self)
         otel.attach(trace.set_span_in_context(self._span))
 
     def __exit__(
@@ -273,9 +273,9 @@ class _Request:
     def _leave_span(self) -> None:
         if self._token is None or self._before is None:
             return
-        # A coroutine that is thrown away may be closed in any context: what is current there is not ours.
+        # A discarded coroutine may be closed in an unrelated context, whose current span must not change.
         with contextlib.suppress(ValueError):
-            _turn.reset(self._token)
+            _current_request.reset(self._token)
             otel.attach(self._before)
         self._token = None
 
@@ -284,7 +284,7 @@ class _Request:
         span = self._span
         span.set_attribute("effectlog.outcome", outcome)
         raised = self._error
-        # A cancellation or a control signal is how an attempt ends, not how a destination failed.
+        # A cancellation or a control exception ends the attempt, but is not a failure of the destination.
         if isinstance(raised, Exception) and not isinstance(raised, EffectLogControl):
             error = described(raised)
             spans.describe(span, error)

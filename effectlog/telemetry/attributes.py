@@ -1,4 +1,4 @@
-"""Attributes of spans: the semantic conventions' names where there is one, ours under ``effectlog.``."""
+"""Builds span attributes, using semantic convention names or else the prefix ``effectlog.``."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ SYSTEM = "effectlog"
 
 
 def message(operation: str, kind: str, destination: str, store: str) -> Attributes:
-    """A run is a message, its task or event the destination."""
+    """Return ``messaging.*`` attributes, treating a run as a message sent to its task or event."""
     return {
         "messaging.system": SYSTEM,
         "messaging.operation.type": kind,
@@ -42,7 +42,7 @@ def of_attempt(attempt: ObservedAttempt) -> Attributes:
 
 
 def of_lost_attempt(run: StoredRun, attempt: AttemptRow, store: str) -> Attributes:
-    """An attempt of which only the store's rows are left."""
+    """Return the attributes of a lost attempt, using only its stored rows."""
     found = _of_attempt(run, run.row.task, attempt.worker, store)
     return found | _within(run, run.row.task, attempt.number)
 
@@ -86,7 +86,7 @@ def of_request(attempt: ObservedAttempt, call: EffectCall, effect: EffectRow) ->
 
 
 def of_lost_request(run: StoredRun, attempt: AttemptRow, effect: EffectRow) -> Attributes:
-    """A request that a lost attempt left in doubt."""
+    """Return the attributes of a request that a lost attempt left in doubt."""
     found = of_effect(effect) | _within(run, run.row.task, attempt.number)
     return found | {"effectlog.policy": effect.policy.value, "effectlog.outcome": "unknown"}
 
@@ -100,23 +100,19 @@ def of_effect(effect: EffectRow) -> Attributes:
 
 
 def of_resolution(effect: EffectRow) -> Attributes:
-    """An effect in doubt that somebody has decided."""
     outcome = "Applied" if effect.state is EffectState.COMPLETED else "NotApplied"
     return of_effect(effect) | {"effectlog.outcome": outcome} | of_decider(effect.resolved_by)
 
 
 def of_signal(key: str, by: str | None) -> Attributes:
-    """A signal that was sent to the run."""
     return of_wait(MarkKind.SIGNAL, key) | of_decider(by)
 
 
 def of_decider(by: str | None) -> Attributes:
-    """Who it was, if that may be told."""
     return {"effectlog.decided_by": by} if settings.decided_by and by is not None else {}
 
 
 def of_wait(kind: str, key: str) -> Attributes:
-    """What a run is parked for."""
     found: Attributes = {"effectlog.wait.kind": str(kind)}
     if settings.effect_keys:
         found["effectlog.wait.key"] = key
@@ -124,7 +120,7 @@ def of_wait(kind: str, key: str) -> Attributes:
 
 
 def of_key(key: str) -> Attributes:
-    """The key, unless it may hold personal data."""
+    """Return the effect key attribute, unless keys are disabled because they may hold personal data."""
     return {"effectlog.effect.key": key} if settings.effect_keys else {}
 
 
@@ -133,7 +129,7 @@ def _server(store: str) -> Attributes:
     if not store.startswith("postgres"):
         return {}
     hosts = store.partition("://")[2].partition("/")[0].rpartition("@")[2]
-    if "," in hosts:  # Of a fail-over URL, which urllib can't split; which of them answers may change.
+    if "," in hosts:  # urllib can't split a failover URL, and the host that responds may change.
         return {"server.address": hosts}
     url = urlsplit(store)
     found: Attributes = {"server.address": url.hostname} if url.hostname else {}

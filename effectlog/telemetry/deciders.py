@@ -1,4 +1,4 @@
-"""Spans of decisions about a run: a doubt resolved, a question answered, a signal sent."""
+"""Records spans for decisions about a run: resolutions, approvals, rejections and signals."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def decider(command: Decision, run: StoredRun | None) -> Decider:
-    """A span for a decision, with links to the run that it is about."""
+    """Start a span for a decision, with links to the spans of the affected run."""
     name, found = _described(command)
     found |= {"effectlog.run.id": command.run_id} | attributes.of_decider(command.by)
     if run is not None:
@@ -33,7 +33,7 @@ def decider(command: Decision, run: StoredRun | None) -> Decider:
 
 
 def _effect(run: StoredRun, key: str) -> attributes.Attributes:
-    """What is known of the effect that is decided: its record, or the question before its first request."""
+    """Return an effect's attributes from its record, or from its approval question if it has no record."""
     for effect in run.effects:
         if effect.key == key:
             return attributes.of_effect(effect)
@@ -44,7 +44,7 @@ def _effect(run: StoredRun, key: str) -> attributes.Attributes:
 
 
 def _described(command: Decision) -> tuple[str, attributes.Attributes]:
-    """The name of what is done, and what it says."""
+    """Return the span name and attributes for a decision."""
     match command:
         case c.SettleEffect():
             outcome = "Applied" if command.applied else "NotApplied"
@@ -58,8 +58,6 @@ def _described(command: Decision) -> tuple[str, attributes.Attributes]:
 
 
 class _Deciding(spans.EndsWithBlock, Decider):
-    """A decision with a span of its own."""
-
     __slots__ = ("_span",)
 
     def __init__(self, span: Span) -> None:

@@ -1,4 +1,4 @@
-"""Telemetry's own errors, such as those of a user's span processor: logged once, and never the run's."""
+"""Keeps telemetry errors, such as a failing span processor, out of runs and logs them once."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ R = TypeVar("R")
 D = TypeVar("D")
 
 logger = logging.getLogger("effectlog")
-_told: set[tuple[str, type[Exception]]] = set()
+_logged: set[tuple[str, type[Exception]]] = set()
 
 
 def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
-    """Make a function return ``instead`` where it would raise."""
+    """Decorate a function to return ``instead`` if it raises. Each error type is logged once."""
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | D]:
         @functools.wraps(function)
@@ -26,7 +26,7 @@ def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
             try:
                 return function(*args, **kwargs)
             except Exception as error:
-                _tell(function.__qualname__, error)
+                _log_once(function.__qualname__, error)
                 return instead
 
         return guarded
@@ -34,13 +34,13 @@ def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
     return decorate
 
 
-def _tell(where: str, error: Exception) -> None:
+def _log_once(where: str, error: Exception) -> None:
     about = (where, type(error))
-    if about in _told:
+    if about in _logged:
         return
-    _told.add(about)
+    _logged.add(about)
     logger.warning(
-        "effectlog: telemetry failed in %s, which harms no run and is not reported again: %s: %s",
+        "effectlog: telemetry failed in %s; no run is affected, and this error is logged only once: %s: %s",
         where,
         type(error).__qualname__,
         error,

@@ -1,4 +1,4 @@
-"""The span of an attempt, with what came before it: its place in a trace, links, and events."""
+"""Starts an attempt's span, with a parent, links and events taken from the run's history."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ if TYPE_CHECKING:
     from effectlog.telemetry.attributes import Attributes
 
 FEW = 10
-"""Events of a kind, and links of a kind, that one span has: an SDK keeps 128, and drops the oldest events."""
+"""The maximum events or links of one kind per span. An SDK keeps 128 and drops the oldest events."""
 
 
 def start_attempt(
     tracer: Tracer, run: StoredRun, number: int, found: Attributes, begun: float | None = None
 ) -> tuple[Span, Context]:
-    """Start the span of a run's attempt, with what came before it; now, or at a stored time.
+    """Start an attempt's span, now or at the stored time ``begun``, and add the run's history to it.
 
-    Returns the context as well in which the run was made, for what it carries beside the span.
+    Returns the span and the context in which the run was created, because that context may carry baggage.
     """
     earlier = [attempt for attempt in run.attempts if attempt.number < number]
     made_in = _context_of(run, earlier)
@@ -43,12 +43,12 @@ def start_attempt(
         links_of(run, earlier),
         None if begun is None else nanoseconds(begun),
     )
-    _tell_what_came_before(span, run, number)
+    _add_history_events(span, run, number)
     return span, made_in
 
 
 def _context_of(run: StoredRun, earlier: Sequence[AttemptRow]) -> Context:
-    """The context in which the run was made; of one that nobody traced then, that of its first attempt."""
+    """Return the run's creation context or, if creation wasn't traced, its first attempt's context."""
     stored = (run.trace, *(attempt.trace for attempt in earlier))
     return next((trace_context.unpack(text) for text in stored if trace_context.span_of(text)), Context())
 
@@ -57,9 +57,9 @@ def _context_of(run: StoredRun, earlier: Sequence[AttemptRow]) -> Context:
 
 
 def links_of(run: StoredRun, attempts: Sequence[AttemptRow]) -> list[Link]:
-    """Links to what made the run, to its parent, of these attempts to the last one and to lost ones.
+    """Return links to the run's enqueue span, its parent attempt, and its last and lost ``attempts``.
 
-    And to those who have decided something since the last one began.
+    Decisions made since the last attempt began are linked too.
     """
     found = [
         _link(trace_context.span_of(run.trace), "enqueue"),
@@ -83,8 +83,8 @@ def _link(context: SpanContext | None, kind: str, **more: str | int) -> Link | N
 # --- events ------------------------------------------------------------------------------------
 
 
-def _tell_what_came_before(span: Span, run: StoredRun, number: int) -> None:
-    """Add what happened since the last attempt: its loss, how long the run waited, what was decided."""
+def _add_history_events(span: Span, run: StoredRun, number: int) -> None:
+    """Add span events for the previous attempt's expiry, the time spent parked, and recent decisions."""
     *earlier, now = (attempt for attempt in run.attempts if attempt.number <= number)
     last = earlier[-1] if earlier else None
     if last is not None and last.outcome is AttemptOutcome.EXPIRED:
@@ -99,7 +99,7 @@ def _tell_what_came_before(span: Span, run: StoredRun, number: int) -> None:
 
 
 def _decisions(run: StoredRun, last: AttemptRow | None) -> Iterator[tuple[float, str, Attributes]]:
-    """When, what and about what others have decided of the run since its last attempt."""
+    """Yield the time, event name and attributes of each external decision since the run's last attempt."""
     begun = 0.0 if last is None else last.started_at
     for effect in run.effects:
         if is_decided(effect) and effect.finished_at is not None and effect.finished_at >= begun:
@@ -109,5 +109,5 @@ def _decisions(run: StoredRun, last: AttemptRow | None) -> Iterator[tuple[float,
         if mark.kind is MarkKind.ANSWER and mark.at >= begun and not verdict_of(mark).expired:
             name = "approved" if verdict_of(mark).approved else "rejected"
             yield mark.at, name, attributes.of_key(effect_key_of(mark)) | attributes.of_decider(mark.by)
-        elif mark.kind is MarkKind.SIGNAL and mark.at >= ended:  # What came earlier was told as it came.
+        elif mark.kind is MarkKind.SIGNAL and mark.at >= ended:  # Earlier signals were already reported.
             yield mark.at, "received", attributes.of_signal(mark.key, mark.by)

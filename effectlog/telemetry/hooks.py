@@ -1,6 +1,6 @@
-"""What the core calls: each call finds out whether somebody listens, and only then loads what records.
+"""Provides telemetry hooks that import the recording code only if telemetry is enabled.
 
-The invariant: nothing here, and nothing behind it, ever raises into the core.
+Invariant: no hook ever propagates an exception to the effectlog code that calls it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 @harmless(SILENT)
 def observe(attempt: ObservedAttempt) -> Observer:
-    """Begin to watch an attempt, in the context of the task that executes it, which ends with the attempt."""
+    """Start observing an attempt. Call this in the attempt's own asyncio task, whose context ends with it."""
     if settings.tracer_provider() is None and not settings.counts():
         return SILENT
     from effectlog.telemetry.attempts import Recorder  # noqa: PLC0415 - imports OpenTelemetry
@@ -32,7 +32,7 @@ def observe(attempt: ObservedAttempt) -> Observer:
 
 
 def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer:
-    """Runs of a task, or for an event, are made inside; ``attempt`` is the one that makes them."""
+    """Return a context manager that traces an enqueue or emit. ``attempt`` is the calling attempt."""
     inherited = None if attempt is None else attempt.run.trace
     return _producer(operation, name, store, attempt) or Producer(inherited)
 
@@ -47,7 +47,7 @@ def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | N
 
 
 def deciding(command: Decision, run: StoredRun | None = None) -> Decider:
-    """The command is committed inside ``with``; ``run`` is the run that it decides about, if it was read."""
+    """Return a context manager that traces a decision's commit. ``run`` is the affected run, if loaded."""
     return _decider(command, run) or Decider()
 
 
@@ -68,21 +68,21 @@ def traces() -> bool:
 
 @harmless(None)
 def leave_out_statements() -> None:
-    """Let tracing packages make no spans of what this thread or task sends to a database.
+    """Stop instrumentation libraries from tracing the database statements of this thread or asyncio task.
 
-    A worker asks its store all day, and each statement would be a trace of its own.
+    A worker polls its store constantly, and each statement would otherwise start a separate trace.
     """
     if "opentelemetry.context" in sys.modules:
         from opentelemetry import context  # noqa: PLC0415
 
         context.attach(
             context.set_value("suppress_instrumentation", value=True)
-        )  # It ends with this context.
+        )  # Never detached: the setting ends with the current context.
 
 
 @harmless(None)
 def lost(run: StoredRun, attempt: int, store: str, *, dead: bool, released: bool) -> None:
-    """Another process ended the attempt of an owner that is ``dead``, or had begun to release the run."""
+    """Write the span of another owner's attempt, which this process has ended in a takeover."""
     from effectlog.telemetry.lost_attempts import write_lost_attempt  # noqa: PLC0415 - imports OpenTelemetry
 
     write_lost_attempt(run, attempt, store, dead=dead, released=released)
@@ -90,7 +90,7 @@ def lost(run: StoredRun, attempt: int, store: str, *, dead: bool, released: bool
 
 @harmless(None)
 def committed(store: str, commands: int, seconds: float) -> None:
-    """A transaction was committed, with this many commands."""
+    """Record the duration and the number of commands of a committed transaction."""
     if settings.counts():
         from effectlog.telemetry.meters import batch  # noqa: PLC0415 - imports OpenTelemetry
 
@@ -99,7 +99,7 @@ def committed(store: str, commands: int, seconds: float) -> None:
 
 @harmless(None)
 def taken_over(run: RunRow, reason: str, command: c.EndAttempt, moved: c.RunMoved) -> None:
-    """An attempt of an owner that is gone was ended."""
+    """Record metrics for an attempt that was ended because its owner is gone."""
     if settings.counts():
         from effectlog.telemetry.meters import takeover  # noqa: PLC0415 - imports OpenTelemetry
 
@@ -108,7 +108,7 @@ def taken_over(run: RunRow, reason: str, command: c.EndAttempt, moved: c.RunMove
 
 @harmless(None)
 def serves(tasks: tuple[str, ...]) -> None:
-    """A worker of this process executes these tasks: what is counted of them begins at 0."""
+    """Initialise to 0 the counters of the tasks that a worker in this process executes."""
     if settings.counts():
         from effectlog.telemetry.meters import begin_at_zero  # noqa: PLC0415 - imports OpenTelemetry
 
@@ -116,9 +116,9 @@ def serves(tasks: tuple[str, ...]) -> None:
 
 
 def scrape(store: str, ready: Callable[[], bool] | None = None) -> Counts | None:
-    """Begin to count for Prometheus, with the gauges of this store; None where its library is missing.
+    """Start Prometheus metrics, including this store's gauges. Return None without ``prometheus_client``.
 
-    ``ready``: whether the worker can be counted on for new work.
+    ``ready`` returns whether the worker can accept new work.
     """
     try:
         from effectlog.telemetry.prometheus import Scraped  # noqa: PLC0415 - an extra

@@ -1,6 +1,6 @@
-"""The ids by which a trace store finds a run's spans, for log lines and for people.
+"""Provides the trace and span ids that identify a run's spans in a tracing backend.
 
-Reads stored contexts as text, so that a process without OpenTelemetry shows them as well.
+Stored contexts are parsed as text, so that a process without OpenTelemetry can also display the ids.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}"
 
 @harmless(None)
 def current_ids() -> tuple[str, str] | None:
-    """Trace id and span id, as hex, of the span that is current here; None where there is none."""
+    """Return the current span's trace id and span id in hex, or None if no span is current."""
     api = loaded("opentelemetry.trace")
     context = None if api is None else api.get_current_span().get_span_context()
     if context is None or not context.is_valid:
@@ -29,7 +29,7 @@ def current_ids() -> tuple[str, str] | None:
 
 
 def trace_id_of(run: StoredRun) -> str | None:
-    """The id, as hex, of the trace in which a run's attempts are; None where nobody has traced it."""
+    """Return the hex id of the trace that contains the run's attempts, or None if the run wasn't traced."""
     stored = (run.trace, *(attempt.trace for attempt in run.attempts))
     return next(filter(None, map(_trace_id, stored)), None)
 

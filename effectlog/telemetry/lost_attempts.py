@@ -1,4 +1,4 @@
-"""The span of an attempt whose process could not end it, written by whoever took its run over."""
+"""Writes the span of a lost attempt from the process that takes over the run."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 def write_lost_attempt(run: StoredRun, number: int, store: str, *, dead: bool, released: bool) -> None:
-    """Write an attempt from its stored start to its recorded end, with the requests that it left in doubt.
+    """Write a span from the attempt's stored start and end, with child spans for its requests in doubt.
 
-    Of a dead process it takes the place of the span that was lost, so that everything hangs below it that was
-    exported before. One that may only be paused ends its own span some day: then it is another one, with a
-    link to that.
+    If the owner is dead, the new span reuses the lost span's ids, so that spans already exported keep their
+    parent. An owner that may only be paused could still end its own span, so in that case the new span gets a
+    new id and links to the original.
     """
     attempt = next(attempt for attempt in run.attempts if attempt.number == number)
     if attempt.ended_at is None:
@@ -58,7 +58,7 @@ def _end(span: Span, attempt: AttemptRow) -> None:
 
 
 def _in_place_of(lost: SpanContext) -> Tracer:
-    """A tracer whose next span has the ids of the lost one, if the SDK makes ids as OpenTelemetry's does."""
+    """Return a tracer that reuses the lost span's ids, if the SDK has the standard ``id_generator``."""
     tracer: Any = copy.copy(spans.tracer())
     if hasattr(tracer, "id_generator"):
         tracer.id_generator = _SameIds(lost, tracer.id_generator)
@@ -66,7 +66,7 @@ def _in_place_of(lost: SpanContext) -> Tracer:
 
 
 class _SameIds:
-    """Stands for the SDK's generator of ids."""
+    """Replaces the SDK's id generator and returns the lost span's ids."""
 
     def __init__(self, lost: SpanContext, generator: Any) -> None:
         self._lost = lost

@@ -1,4 +1,4 @@
-"""The instruments, as one table, and what is counted outside of attempts."""
+"""Defines the metric instruments and records the metrics that arise outside attempts."""
 
 from __future__ import annotations
 
@@ -21,40 +21,40 @@ if TYPE_CHECKING:
     from effectlog.telemetry.observer import Counts
 
 COUNTERS = {
-    "effectlog.attempts": ("{attempt}", "Recorded ends of attempts"),
+    "effectlog.attempts": ("{attempt}", "Attempts whose end was recorded"),
     "effectlog.requests": ("{request}", "Requests about to be made"),
-    "effectlog.effects.completed": ("{effect}", "Completed records"),
-    "effectlog.replays": ("{replay}", "Answers from the journal"),
+    "effectlog.effects.completed": ("{effect}", "Effects recorded as completed"),
+    "effectlog.replays": ("{replay}", "Effect calls replayed from the journal"),
     "effectlog.resends": ("{request}", "Requests sent while an earlier one had no outcome"),
-    "effectlog.holds": ("{run}", "Attempts that ended held"),
-    "effectlog.lease.losses": ("{attempt}", "Attempts that lost their run"),
-    "effectlog.takeovers": ("{takeover}", "Runs got from another owner"),
-    "effectlog.dead_letters": ("{run}", "Runs that ended failed"),
+    "effectlog.holds": ("{run}", "Attempts that ended with their run held"),
+    "effectlog.lease.losses": ("{attempt}", "Attempts that lost their lease"),
+    "effectlog.takeovers": ("{takeover}", "Runs taken over from another owner"),
+    "effectlog.dead_letters": ("{run}", "Runs that failed"),
 }
 TAKEOVERS = ("expired", "process dead", "released")
-"""Why a run is got from another owner."""
+"""The reasons for taking over a run from another owner."""
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 3600)
 _SIZES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 HISTOGRAMS = {
-    "effectlog.queue.wait": ("s", "From due to claimed", _SECONDS),
-    "effectlog.attempt.duration": ("s", "From claim to recorded end", _SECONDS),
-    "effectlog.request.duration": ("s", "One call of an effect's function", _SECONDS),
-    "effectlog.commit.duration": ("s", "One transaction", _SECONDS),
+    "effectlog.queue.wait": ("s", "Time from when a run is due until it is claimed", _SECONDS),
+    "effectlog.attempt.duration": ("s", "Time from an attempt's claim to its recorded end", _SECONDS),
+    "effectlog.request.duration": ("s", "Duration of one call of an effect function", _SECONDS),
+    "effectlog.commit.duration": ("s", "Duration of one store transaction", _SECONDS),
     "effectlog.commit.batch_size": ("{command}", "Commands in a transaction", _SIZES),
     "effectlog.takeover.duration": (
         "s",
-        "From the earlier attempt's recorded end to the next claim",
+        "Time from the earlier attempt's recorded end to the next claim",
         _SECONDS,
     ),
 }
 GAUGES = {
     "effectlog.runs": ("{run}", "Runs that have not ended, by state", gauges.runs_by_state),
-    "effectlog.runs.waiting": ("{run}", "Parked runs, by what they wait for", gauges.waiting_by_kind),
+    "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", gauges.waiting_by_kind),
     "effectlog.runs.failed": ("{run}", "Dead letters in the store", gauges.dead_letters),
     "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", gauges.oldest_due),
     "effectlog.doubts.undecided": (
         "{effect}",
-        "Effects in doubt that only a person can settle",
+        "Effects in doubt that only a person can resolve",
         gauges.undecided_doubts,
     ),
     "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", gauges.oldest_doubt),
@@ -62,11 +62,11 @@ GAUGES = {
     "effectlog.question.oldest_age": ("s", "Age of the oldest open question", gauges.oldest_question),
 }
 _PROCESSING = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
-"""The boundaries that the semantic conventions name for ``messaging.process.duration``."""
+"""The histogram buckets that the semantic conventions specify for ``messaging.process.duration``."""
 
 
 _MOST_ZEROS = 1000
-"""Series of a counter that begin at 0. An SDK keeps 2,000 of each, and what is counted needs places too."""
+"""The most series per counter to initialise to 0. An SDK keeps 2,000, and real counts need some of them."""
 
 
 class Meters:
@@ -91,19 +91,16 @@ class Meters:
         )
 
     def count(self, name: str, **attributes: str) -> None:
-        """Count one."""
         self._counters[f"effectlog.{name}"].add(1, _named(attributes))
 
     def begin(self, name: str, **attributes: str) -> None:
-        """Begin to count, at 0."""
         self._counters[f"effectlog.{name}"].add(0, _named(attributes))
 
     def measure(self, name: str, value: float, **attributes: str) -> None:
-        """Record one value."""
         self._histograms[f"effectlog.{name}"].record(value, _named(attributes))
 
     def processed(self, seconds: float, task: str, store: str, error: str) -> None:
-        """Record an attempt as the semantic conventions want it; ``error``: the type of its exception."""
+        """Record an attempt in ``messaging.process.duration``. ``error`` is the exception type, if any."""
         found = names.message("attempt", "process", task, store)
         del found["messaging.operation.type"]
         self._processing.record(seconds, found | ({"error.type": error} if error else {}))
@@ -118,48 +115,45 @@ def _meters_of(provider: MeterProvider) -> Meters:
     return Meters(provider)
 
 
-class Everybody:
-    """Counts where several listen."""
+class FanOut:
+    """Forwards each metric to several recorders."""
 
     def __init__(self, *listeners: Meters | Counts) -> None:
         self._listeners = listeners
 
     def count(self, name: str, **attributes: str) -> None:
-        """Count one."""
         for listener in self._listeners:
             listener.count(name, **attributes)
 
     def begin(self, name: str, **attributes: str) -> None:
-        """Begin to count, at 0."""
         for listener in self._listeners:
             listener.begin(name, **attributes)
 
     def measure(self, name: str, value: float, **attributes: str) -> None:
-        """Record one value."""
         for listener in self._listeners:
             listener.measure(name, value, **attributes)
 
 
-def meters() -> Meters | Counts | Everybody | None:
-    """Whoever is told counts now: the provider that is set, the health door, both, or nobody."""
+def meters() -> Meters | Counts | FanOut | None:
+    """Return a recorder for the meter provider, the Prometheus endpoint or both; None if neither is set."""
     provider, scraped = meter_provider(), settings.scraped
     if provider is None:
         return scraped
-    return _meters_of(provider) if scraped is None else Everybody(_meters_of(provider), scraped)
+    return _meters_of(provider) if scraped is None else FanOut(_meters_of(provider), scraped)
 
 
 def processed(seconds: float, task: str, store: str, error: str) -> None:
-    """An attempt is over; ``error``: the type of its exception, or nothing."""
+    """Record the duration of a finished attempt. ``error`` is the exception type, or an empty string."""
     provider = meter_provider()
     if provider is not None:
         _meters_of(provider).processed(seconds, task, store, error)
 
 
 def begin_at_zero(tasks: tuple[str, ...]) -> None:
-    """Show every counter of these tasks, and of all effects, before there is anything to count.
+    """Initialise to 0 every counter of these tasks and of all declared effects.
 
-    What is born at 1 has made no step, and an alert on ``increase()`` never sees it. Done once for whoever
-    listens, and again only where more effects are declared by then.
+    A series that first appears with the value 1 shows no increase, so an alert on ``increase()`` misses it.
+    Counters are initialised once per recorder, and again only if more effects have been declared since.
     """
     listeners = cast("Hashable", (meter_provider(), settings.scraped))
     _begin(listeners, tasks, len(declared_effects()))
@@ -176,7 +170,7 @@ def _begin(_: Hashable, tasks: tuple[str, ...], __: int) -> None:
 
 
 def _counters_of(tasks: Iterable[str]) -> dict[str, list[dict[str, str]]]:
-    """The labels with which each counter begins."""
+    """Return the label sets to initialise for each counter."""
     of_tasks = [{"task": task} for task in tasks]
     effects = [
         {"effect": effect.name, "destination": effect.destination.name if effect.destination else ""}
@@ -204,7 +198,7 @@ def takeover(run: RunRow, reason: str, command: c.EndAttempt, moved: c.RunMoved)
         return
     outcome = "released" if run.releasing else command.outcome.value
     found.count("attempts", task=run.task, outcome=outcome)
-    if not run.releasing:  # What was given back counts where it is claimed again.
+    if not run.releasing:  # A released run counts as a takeover when it is next claimed.
         found.count("takeovers", task=run.task, reason=reason)
     if moved.state is RunState.FAILED:
         found.count("dead_letters", task=run.task)

@@ -1,4 +1,4 @@
-"""What the core tells, with nobody to tell it to: the faces that recording classes take."""
+"""Defines the telemetry interfaces, with no-op implementations for when telemetry is off."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ NOTHING: AbstractContextManager[None] = contextlib.nullcontext()
 
 
 Decision: TypeAlias = "c.SettleEffect | c.AnswerQuestion | c.Mark"
-"""The commands by which a person or a program decides about a run from outside."""
+"""The commands with which a person or program resolves an effect, answers a question or sends a signal."""
 
 
 class ObservedAttempt(Protocol):
-    """What telemetry reads of an attempt."""
+    """The parts of an attempt that telemetry uses."""
 
     run: StoredRun
     task: TaskSpec
@@ -30,7 +30,7 @@ class ObservedAttempt(Protocol):
     view: CurrentAttempt
     journal: dict[str, EffectRow]
     reason: str
-    """Why it takes nothing new any more."""
+    """The reason why the attempt no longer accepts new work."""
 
     @property
     def run_id(self) -> str: ...
@@ -40,12 +40,12 @@ class ObservedAttempt(Protocol):
 
     @property
     def lost(self) -> bool:
-        """Its lease is lost."""
+        """Whether the attempt has lost its lease."""
         ...
 
     @property
     def released(self) -> bool:
-        """The worker gives it back."""
+        """Whether the worker is releasing the attempt's run."""
         ...
 
     def keep_trace(self, trace: str) -> None:
@@ -54,71 +54,71 @@ class ObservedAttempt(Protocol):
 
 
 class Counts(Protocol):
-    """Counts and measures of this process, for whoever comes and asks."""
+    """The metrics of this process, exposed for scraping."""
 
     def count(self, name: str, **attributes: str) -> None:
-        """Count one."""
+        """Increment a counter by one."""
 
     def begin(self, name: str, **attributes: str) -> None:
-        """Begin to count, at 0."""
+        """Initialise a counter to 0."""
 
     def measure(self, name: str, value: float, **attributes: str) -> None:
-        """Record one value."""
+        """Record one value in a histogram."""
 
     def text(self, accept: str) -> tuple[str, bytes]:
-        """Content type and body of an answer."""
+        """Return the content type and body of a scrape response."""
         ...
 
     def end(self) -> None:
-        """Count and show nothing more."""
+        """Stop collecting and exposing metrics."""
 
 
 class Observer:
-    """What one attempt reports. This one has no listener."""
+    """Receives the events of one attempt. This base class ignores them."""
 
     __slots__ = ()
 
     trace: str | None = None
-    """The attempt's span as stored text, for the runs that the attempt makes."""
+    """The attempt's serialised span context, which is stored with the runs that the attempt creates."""
 
     def request(self, call: EffectCall, effect: EffectRow) -> AbstractContextManager[None]:
-        """The effect's function is called inside: one request."""
+        """Return a context manager that wraps one call of the effect function."""
         del call, effect
         return NOTHING
 
     def outcome(self, command: c.FinishEffect) -> None:
-        """What became of a request is with the engine."""
+        """Report that a request's outcome was submitted to the engine."""
 
     def replayed(self, effect: EffectRow) -> None:
-        """A call was answered from the journal."""
+        """Report that an effect call was replayed from the journal."""
 
     def resent(self, effect: EffectRow) -> None:
-        """An effect in doubt is about to be sent again."""
+        """Report that an effect in doubt is about to be resent."""
 
     def looked_up(self, effect: EffectRow, answer: object) -> None:
-        """The destination was asked about an effect in doubt."""
+        """Report that an effect in doubt was looked up at its destination."""
 
     def held(self, key: str, reason: str) -> None:
-        """An effect waits for a decision."""
+        """Report that an effect is waiting for a decision."""
 
     def received(self, signal: MarkRow) -> None:
-        """The body gets a signal."""
+        """Report that the task body received a signal."""
 
     def ended(self, command: c.EndAttempt, outcome: c.Outcome) -> None:
-        """The attempt's end is recorded."""
+        """Report that the attempt's end was recorded."""
 
     def over(self) -> None:
-        """Nothing of the attempt is executed here any more, whether its end is recorded or not."""
+        """Report that this process has stopped executing the attempt, even if its end wasn't recorded."""
 
 
 class Traced:
-    """Something that is done inside ``with``, and that a run's attempts go on from. This one has no span."""
+    """A context manager around an operation that later attempts link to. The base class records no span."""
 
     __slots__ = ("trace",)
 
     def __init__(self, trace: str | None = None) -> None:
         self.trace = trace
-        """Its span as it is stored."""
+        """The operation's serialised span context."""
 
     def __enter__(self) -> Self:
         return self
@@ -128,16 +128,16 @@ class Traced:
 
 
 class Producer(Traced):
-    """One enqueue or emit. What it stores goes to whatever process claims the new runs."""
+    """Traces one enqueue or emit. Its ``trace`` is stored for the process that claims the new runs."""
 
     __slots__ = ()
 
     def made(self, run_ids: Sequence[str], *, created: bool) -> None:
-        """These runs have the call now; ``created``: at least one of them is new."""
+        """Report the runs that the enqueue or emit returned. ``created`` is true if any run is new."""
 
 
 class Decider(Traced):
-    """One decision about a run. What it stores is a ``traceparent``, for the attempt that goes on."""
+    """Traces one decision about a run. Its ``traceparent`` is stored for the run's next attempt."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""The stores that are open in this process, and what they say of their backlog, for the gauges."""
+"""Tracks the stores that are open in this process and reads their backlog for the gauges."""
 
 from __future__ import annotations
 
@@ -24,25 +24,25 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Call: TypeAlias = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
-"""Begins a coroutine on the engine's loop."""
+"""A function that schedules a coroutine on the engine's event loop."""
 
 PATIENCE = 2.0
-"""Seconds that whoever looks waits for a store; then there is no value."""
+"""Seconds to wait for a store read. After this timeout the gauge reports no value."""
 SHARE = 0.01
-"""Of the time that a read may take: one that reads every waiting run is repeated the more rarely."""
-RAREST = 60.0
-"""Seconds after which it is repeated all the same: perhaps the store was in trouble when it took long."""
+"""The fraction of time to spend on a read. Slow reads, such as of all waiting runs, repeat less often."""
+MAX_CACHE_AGE = 60.0
+"""The longest time to cache a read, in seconds. A read may have been slow because of a temporary problem."""
 
 
 class Questions(Struct, frozen=True):
-    """What people can answer now: how many questions, and for how many seconds the oldest has been open."""
+    """The number of open approval questions, and the age of the oldest in seconds."""
 
     count: int
     oldest: float
 
 
 class OpenStore:
-    """An open store, whose backlog is read rarely, however many look."""
+    """An open store whose backlog reads are cached and shared by all metric readers."""
 
     def __init__(self, store: Store, call: Call) -> None:
         self.store = store
@@ -52,19 +52,18 @@ class OpenStore:
         self._questions = SharedRead(lambda: call(_questions(store)))
 
     def backlog(self, fresh: float) -> Backlog | None:
-        """Counts and ages, ``fresh`` seconds old at most; None where the store does not say."""
-        return self._said(self._backlog, fresh)
+        """Return counts and ages, cached for at least ``fresh`` seconds, or None if the read fails."""
+        return self._result_of(self._backlog, fresh)
 
     def parked(self, fresh: float) -> dict[str, int] | None:
-        """How many runs wait, by the kind of what they wait for."""
-        return self._said(self._parked, fresh)
+        """Return the number of parked runs for each kind of wait."""
+        return self._result_of(self._parked, fresh)
 
     def questions(self, fresh: float) -> Questions | None:
-        """What people are asked."""
-        return self._said(self._questions, fresh)
+        return self._result_of(self._questions, fresh)
 
-    def _said(self, wanted: SharedRead[T], fresh: float) -> T | None:
-        # All begin at once, so that a store that hangs is waited for once and not three times.
+    def _result_of(self, wanted: SharedRead[T], fresh: float) -> T | None:
+        # Start all three reads together, so that a hanging store costs one timeout instead of three.
         for read in (self._backlog, self._parked, self._questions):
             read.latest(_kept_for(read, fresh))
         left = wanted.began_at + PATIENCE - time.monotonic()
@@ -74,11 +73,11 @@ class OpenStore:
 
 
 def _kept_for(read: SharedRead[Any], fresh: float) -> float:
-    return max(fresh, min(RAREST, read.took / SHARE))
+    return max(fresh, min(MAX_CACHE_AGE, read.took / SHARE))
 
 
 async def _backlog(store: Store) -> Backlog:
-    """What the store says, and the ticks of schedules that no worker follows: they are due without a run."""
+    """Return the store's backlog, including overdue schedule ticks for which no worker has created a run."""
     found = await (store.backlog() if isinstance(store, TellsBacklog) else _from_health(store))
     now, due = store.clock.wall(), dict(found.due)
     for schedule in await store.schedules():
@@ -112,7 +111,7 @@ async def _questions(store: Store) -> Questions | None:
 
 
 def _can_be_answered(asked: MarkRow, now: float) -> bool:
-    with suppress(ValueError):  # One that is damaged.
+    with suppress(ValueError):  # The stored question is corrupt.
         return is_open({}, asked, now)
     return False
 
@@ -121,15 +120,14 @@ _open: list[OpenStore] = []
 
 
 def watch(store: Store, call: Call) -> None:
-    """Offer the counts of this store as gauges while it is open."""
+    """Expose this store's counts as gauges while the store is open."""
     _open.append(OpenStore(store, call))
 
 
 def unwatch(store: Store) -> None:
-    """The store is closed."""
+    """Stop exposing the gauges of a closed store."""
     _open[:] = [one for one in _open if one.store is not store]
 
 
 def watched() -> Sequence[OpenStore]:
-    """The open ones."""
     return tuple(_open)

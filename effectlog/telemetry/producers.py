@@ -1,4 +1,4 @@
-"""Spans of those who make runs."""
+"""Records spans for the calls that create runs."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 
 def producer(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer | None:
-    """A span for an enqueue or emit.
+    """Start a span for an enqueue or emit.
 
-    Without a tracer, one that carries on the caller's own context, if any.
+    If no tracer provider is set, only the caller's trace context, if any, is propagated.
     """
     if tracer_provider() is None:
         carried = trace_context.pack(otel.get_current())
@@ -39,8 +39,6 @@ def producer(operation: str, name: str, store: str, attempt: RunningAttempt | No
 
 
 class _Producing(spans.EndsWithBlock, Producer):
-    """An enqueue or emit with a span of its own."""
-
     __slots__ = ("_span",)
 
     def __init__(self, span: Span, trace: str | None) -> None:

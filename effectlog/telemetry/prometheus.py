@@ -1,7 +1,7 @@
-"""The same counts for Prometheus, which comes and asks. Needs ``prometheus_client``.
+"""Exposes effectlog's metrics for Prometheus to scrape, using ``prometheus_client``.
 
-They stand in that library's own registry beside what the application counts there. Labels have few values:
-tasks, effects, destinations, outcomes, states; never a run, a key or a message.
+The metrics share that library's default registry with the application's own metrics. Labels have low
+cardinality: they name tasks, effects, destinations, outcomes and states, but never a run, key or message.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from effectlog.telemetry.open_stores import OpenStore
 
 FRESH = 15.0
-"""Seconds for which the gauges of a store are not read anew: every worker shows them, and all are asked."""
+"""Seconds to cache a store's gauges, because every worker exposes them and every worker is scraped."""
 READY = "effectlog_worker_ready"
 _UNITS = {"s": "seconds"}
 
 
 def metric_name(name: str, unit: str) -> str:
-    """``effectlog.queue.wait`` in seconds is ``effectlog_queue_wait_seconds``; a counter gets ``_total``."""
+    """Return the Prometheus name, such as ``effectlog_queue_wait_seconds``, without any ``_total``."""
     return "_".join([name.replace(".", "_"), *filter(None, [_UNITS.get(unit)])])
 
 
@@ -45,23 +45,19 @@ class Scraped:
         REGISTRY.register(self)
 
     def end(self) -> None:
-        """Count and show nothing more."""
         settings.scraped = None
         REGISTRY.unregister(self)
 
-    # --- what is counted -----------------------------------------------------------------------
+    # --- recording -----------------------------------------------------------------------------
 
     def count(self, name: str, **labels: str) -> None:
-        """Count one."""
         self._instrument(f"effectlog.{name}", labels).labels(**labels).inc()
 
     def begin(self, name: str, **labels: str) -> None:
-        """Begin to count, at 0."""
         self._instrument(f"effectlog.{name}", labels).labels(**labels)
 
     def measure(self, name: str, value: float, **labels: str) -> None:
-        """Record one value."""
-        labels.pop("store", None)  # It is one, and its address is nobody's business.
+        labels.pop("store", None)  # There is only one store, and its address should stay private.
         found = self._instrument(f"effectlog.{name}", labels)
         (found.labels(**labels) if labels else found).observe(value)
 
@@ -78,23 +74,23 @@ class Scraped:
         unit, text, bounds = HISTOGRAMS[name]
         return Histogram(metric_name(name, unit), text, labels, registry=self._made, buckets=bounds)
 
-    # --- what is shown -------------------------------------------------------------------------
+    # --- exposition ----------------------------------------------------------------------------
 
     def text(self, accept: str) -> tuple[str, bytes]:
-        """Content type and body of an answer to whoever takes what the header ``accept`` says."""
+        """Return the content type and body of a scrape response that matches the ``Accept`` header."""
         encode, kind = choose_encoder(accept)
         return str(kind), bytes(encode(REGISTRY))
 
     def describe(self) -> Iterable[Metric]:
-        """Nothing: without it the registry would read the gauges to learn their names."""
+        """Return no metrics. Without this method, the registry would read the gauges to get their names."""
         return ()
 
     def collect(self) -> Iterable[Metric]:
-        """Everything, as the registry asks for it."""
+        """Yield all metrics for the Prometheus registry."""
         yield from self._made.collect()
         if self._ready is not None:
             ready = Metric(
-                READY, "Whether /ready says yes: the worker claims, and the store takes writes", "gauge"
+                READY, "Whether /ready succeeds: the worker claims runs and the store accepts writes", "gauge"
             )
             ready.add_sample(READY, {}, float(self._ready()))
             yield ready
@@ -104,7 +100,7 @@ class Scraped:
 
 
 def _read(name: str, store: OpenStore) -> Metric:
-    """The gauge's values; none where the store doesn't answer in time."""
+    """Read a gauge. The metric has no samples if the store doesn't respond in time."""
     unit, text, gauge = GAUGES[name]
     found = Metric(metric_name(name, unit), text, "gauge")
     for value, attributes in gauge(store, FRESH):

@@ -1,4 +1,4 @@
-"""Who listens, and what they may be told. Imports OpenTelemetry only where somebody else has done so."""
+"""Holds the telemetry settings and finds providers without importing OpenTelemetry needlessly."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ if TYPE_CHECKING:
 NAME = "effectlog"
 """The instrumentation scope."""
 SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
-"""The semantic conventions whose names are used."""
+"""The version of the semantic conventions that effectlog follows."""
 _TO_BE_LOADED = any(
     name in os.environ for name in ("OTEL_PYTHON_TRACER_PROVIDER", "OTEL_PYTHON_METER_PROVIDER")
 )
-"""The environment names a provider, which the API loads when it is first asked for one."""
+"""Whether an environment variable names a provider, which the OpenTelemetry API loads on first use."""
 
 
 @dataclass(slots=True)
 class Settings:
-    """What ``configure`` sets."""
+    """The options that ``configure`` sets."""
 
     effect_keys: bool = True
     baggage: bool = False
@@ -38,7 +38,7 @@ class Settings:
     tracer_provider: TracerProvider | None = None
     meter_provider: MeterProvider | None = None
     scraped: Counts | None = None
-    """Counts for the health door, beside those of a meter provider. ``configure`` leaves it alone."""
+    """Metrics for the health endpoint, separate from any meter provider. ``configure`` keeps them."""
 
 
 settings = Settings()
@@ -53,20 +53,20 @@ def configure(
     tracer_provider: TracerProvider | None = None,
     meter_provider: MeterProvider | None = None,
 ) -> None:
-    """Say what telemetry this process gives.
+    """Configure the telemetry that this process emits.
 
-    Each call replaces the earlier one's answers, and the next attempt obeys.
+    Each call replaces all earlier settings and applies from the next attempt.
 
     Args:
-        effect_keys: put effect keys into spans and log lines, and idempotency keys into log lines; switch it
-            off where they hold personal data.
-        baggage: store the enqueuer's baggage with the run and hand it to the task, in any process. It
-            travels on with the requests that the task makes, so it is off unless asked for.
-        own_traces: begin a trace for each attempt, linked to the enqueuer's, instead of going on in
-            the same trace.
-        decided_by: put into spans who resolved, approved, rejected or sent something, as ``by=`` says.
-        tracer_provider: used instead of the global one.
-        meter_provider: used instead of the global one.
+        effect_keys: include effect keys in spans and log lines, and idempotency keys in log lines. Disable
+            this option if the keys contain personal data.
+        baggage: store the enqueuer's baggage with the run and pass it to the task, in any process. This
+            option is off by default, because baggage also propagates to the task's outgoing requests.
+        own_traces: start a new trace for each attempt, linked to the enqueuer's trace, instead of continuing
+            the enqueuer's trace.
+        decided_by: include in spans the ``by=`` value of each resolution, approval, rejection and signal.
+        tracer_provider: used instead of the global tracer provider.
+        meter_provider: used instead of the global meter provider.
     """
     settings.effect_keys = user_warnings.show_effect_keys = effect_keys
     settings.baggage = baggage
@@ -78,7 +78,7 @@ def configure(
 
 @cache
 def version() -> str | None:
-    """The installed version of this package; None where it runs without being installed."""
+    """Return the installed version of effectlog, or None if the package is not installed."""
     try:
         return metadata.version(NAME)
     except metadata.PackageNotFoundError:
@@ -86,10 +86,7 @@ def version() -> str | None:
 
 
 def tracer_provider() -> TracerProvider | None:
-    """The provider that records spans.
-
-    None where there is none, without importing the API to find that out.
-    """
+    """Return the active tracer provider or None, without importing OpenTelemetry just to check."""
     if settings.tracer_provider is not None:
         return settings.tracer_provider
     api = loaded("opentelemetry.trace")
@@ -100,28 +97,28 @@ def tracer_provider() -> TracerProvider | None:
 
 
 def meter_provider() -> MeterProvider | None:
-    """As ``tracer_provider``, for metrics."""
+    """Return the active meter provider or None, without importing OpenTelemetry just to check."""
     if settings.meter_provider is not None:
         return settings.meter_provider
     api = loaded("opentelemetry.metrics")
     if api is None:
         return None
     provider: MeterProvider = api.get_meter_provider()
-    # The API keeps the class of its placeholder private. Should it be renamed, metrics go to it and are
-    # dropped.
+    # The API's placeholder provider class is private, so match it by name. If the class is ever renamed,
+    # metrics are sent to the placeholder, which drops them.
     if isinstance(provider, api.NoOpMeterProvider) or "Proxy" in type(provider).__name__:
         return None
     return provider
 
 
 def counts() -> bool:
-    """Whether anybody is told counts: a meter provider, or who asks at the health door."""
+    """Whether metrics are collected, by a meter provider or for the health endpoint."""
     return settings.scraped is not None or meter_provider() is not None
 
 
 def loaded(module: str) -> Any:
-    """The module if it is imported, else None: without that, nobody can have set a provider or a span."""
+    """Return the module, or None if it isn't in use, in which case no provider or span can have been set."""
     if module not in sys.modules and not _TO_BE_LOADED:
         return None
-    __import__(module)  # Waits where another thread is still importing it.
+    __import__(module)  # Blocks if another thread is still importing the module.
     return sys.modules[module]

@@ -1,4 +1,4 @@
-"""One read for all who look, so that a store that is slow or away is asked once and not by every thread."""
+"""Shares one read between threads, so that a slow or unavailable store is queried only once."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 RETRY = 1.0
-"""Seconds for which a read that failed isn't repeated, unless its caller wants each answer to be new."""
+"""Seconds before a failed read is retried, unless the caller requires a more recent result."""
 
 
 class SharedRead(Generic[T]):
-    """Something that is read again and again, by one read at a time."""
+    """A cached, repeatable read with at most one query in progress."""
 
     def __init__(self, read: Callable[[], Future[T]]) -> None:
         self._read = read
@@ -29,10 +29,10 @@ class SharedRead(Generic[T]):
         self.answered_at: float | None = None
         """When the last read succeeded, by ``time.monotonic``."""
         self.took = 0.0
-        """Seconds that it took."""
+        """The duration of the last successful read, in seconds."""
 
     def latest(self, fresh: float = 0.0) -> Future[T]:
-        """The read that is under way, or the last one if it began within ``fresh`` seconds, or a new one."""
+        """Return the latest read if it is running or under ``fresh`` seconds old; else start a new read."""
         with self._lock:
             latest = self._latest
             if latest is None or (latest.done() and self._age() >= self._keeps(latest, fresh)):

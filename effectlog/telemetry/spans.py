@@ -1,4 +1,4 @@
-"""The tracer, and how a span says that it failed; shared by everything that makes spans."""
+"""Provides the tracer and shared helpers that record errors on spans."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def tracer() -> Tracer:
-    """The tracer of the provider that is set now; one that does nothing if none is."""
+    """Return the current provider's tracer, or a no-op tracer if no provider is set."""
     return _tracer_of(tracer_provider() or trace.NoOpTracerProvider())
 
 
@@ -32,14 +32,13 @@ def _tracer_of(provider: TracerProvider) -> Tracer:
 
 
 def nanoseconds(at: float) -> int:
-    """A stored time, in seconds since the epoch, as spans take it."""
     return int(at * 1e9)
 
 
 def describe(span: Span, error: ErrorInfo) -> None:
-    """Add the exception as an event, unless the environment asks for exceptions in logs alone.
+    """Add the exception as a span event, unless the environment restricts exceptions to logs.
 
-    The lines that the logger ``effectlog`` writes of failed attempts carry them there.
+    The ``effectlog`` logger already includes the exception when it logs a failed attempt.
     """
     if os.environ.get("OTEL_SEMCONV_EXCEPTION_SIGNAL_OPT_IN", "").strip().lower() == "logs":
         return
@@ -54,13 +53,12 @@ def describe(span: Span, error: ErrorInfo) -> None:
 
 
 def fail(span: Span, kind: str, message: str) -> None:
-    """Make the span's status an error."""
     span.set_attribute("error.type", kind)
     span.set_status(StatusCode.ERROR, f"{kind}: {message}")
 
 
 def end(span: Span, error: object) -> None:
-    """End a span that this error has left, if any; a cancellation or a control signal is none."""
+    """End a span and record ``error``, if any. Cancellations and control exceptions are not errors."""
     if isinstance(error, Exception) and not isinstance(error, EffectLogControl | asyncio.CancelledError):
         info = error_info(error)
         describe(span, info)
@@ -69,7 +67,7 @@ def end(span: Span, error: object) -> None:
 
 
 class EndsWithBlock:
-    """Ends its span with the ``with`` block."""
+    """A mixin that ends its span when the ``with`` block exits."""
 
     __slots__ = ()
     _span: Span

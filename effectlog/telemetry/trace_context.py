@@ -1,6 +1,6 @@
-"""A span's context as text, stored with a run or an attempt, and back.
+"""Serialises and parses the span contexts that are stored with runs and attempts.
 
-In W3C's form, whatever propagator is set.
+The format is always W3C Trace Context, regardless of the configured propagator.
 """
 
 from __future__ import annotations
@@ -25,9 +25,9 @@ _PARENT = "parent"
 
 
 def pack(context: Context, parent: str | None = None) -> str | None:
-    """The context's span, and its baggage if that was asked for; None where there is no valid span.
+    """Serialise the context's span, and its baggage if enabled. Return None if there is no valid span.
 
-    ``parent``: the packed context of the attempt inside which this one was made.
+    ``parent`` is the serialised context of the attempt in which ``context`` was created.
     """
     carried: dict[str, str] = {}
     _span.inject(carried, context)
@@ -41,30 +41,28 @@ def pack(context: Context, parent: str | None = None) -> str | None:
 
 
 def traceparent(context: Context) -> str | None:
-    """The context's span alone."""
     return _decoded(pack(context)).get("traceparent")
 
 
 def unpack(text: str | None) -> Context:
-    """The stored context, with a remote span; an empty one where nothing, or nothing readable, was stored."""
+    """Parse a stored context with its remote span. Return an empty context for missing or invalid text."""
     carried = _decoded(text)
     context = _span.extract(carried, Context())
     return _baggage.extract(carried, context) if settings.baggage else context
 
 
 def span_of(text: str | None) -> SpanContext | None:
-    """The stored span."""
     return _valid(_decoded(text))
 
 
 def parent_of(text: str | None) -> SpanContext | None:
-    """The stored span of the attempt inside which the run was made."""
+    """Return the stored span context of the attempt that created the run."""
     carried = _decoded(text)
     return _valid({"traceparent": carried[_PARENT]}) if _PARENT in carried else None
 
 
 def deciders_of(text: str | None) -> list[tuple[str, SpanContext]]:
-    """The spans of decisions made since the attempt began, each after what it was: ``approved`` and so on."""
+    """Return a (kind, span) pair for each decision, such as ``approved``, made since the attempt began."""
     return [
         (name.removeprefix(DECIDED).partition(":")[0], context)
         for name, span in _decoded(text).items()

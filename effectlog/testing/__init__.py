@@ -1,7 +1,7 @@
-"""What users test their own tasks, stores and effects with. Product code never imports this package.
+"""Tools for testing your own tasks, stores and effects.
 
-All of it is loaded when it is first asked for: pytest imports the package in every project that has effectlog
-installed.
+Product code never imports this package. Its names are imported lazily, because pytest imports the package in
+every project that has effectlog installed.
 """
 
 from importlib import import_module

@@ -1,4 +1,4 @@
-"""A clock that a test moves, so that leases lapse and delays end without anybody waiting."""
+"""A clock that tests advance to expire leases and end delays without real waiting."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 
 class MovableClock:
-    """Wall, monotonic and boot clock in one, standing still until ``advance`` is called.
+    """A fake wall, monotonic and boot clock that is frozen until ``advance`` is called.
 
-    Processes can't share it: it is for stores opened in the test's own process. ``wall`` starts at
-    2027-01-15 so that stored times are easy to tell from real ones.
+    The clock can't be shared between processes, so use it for stores opened in the test's own process.
+    ``wall`` starts at 2027-01-15, which makes stored test times easy to distinguish from real times.
     """
 
     def __init__(self, wall: float = 1_800_000_000.0) -> None:
@@ -47,7 +47,7 @@ class MovableClock:
             listener()
 
     def advance(self, seconds: Duration) -> None:
-        """Let time pass, in seconds or as a timedelta: all three clocks go on, and sleeping runs wake."""
+        """Advance all three clocks by seconds or a timedelta, and wake sleeping runs that become due."""
         passed = in_seconds(seconds)
         self._wall += passed
         self._monotonic += passed
@@ -55,7 +55,7 @@ class MovableClock:
         self._moved()
 
     def sleep(self, seconds: Duration) -> None:
-        """Suspend the machine for so long: its monotonic clock stands still, the others go on."""
+        """Simulate a machine suspend: advance the wall and boot clocks, but not the monotonic clock."""
         passed = in_seconds(seconds)
         self._wall += passed
         self._boot += passed
@@ -67,6 +67,6 @@ class MovableClock:
         self._moved()
 
     def reboot(self) -> None:
-        """Restart the machine: the monotonic and the boot clock begin anew under another identity."""
+        """Simulate a reboot: reset the monotonic and boot clocks, and change the clock's identity."""
         self._monotonic = self._boot = 1.0
         self._boots += 1

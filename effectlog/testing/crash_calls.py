@@ -1,4 +1,4 @@
-"""What effect functions really did while a matrix ran: calls, accepted effects, faults, other sends."""
+"""Counts effect calls, injects faults and detects other network use during a crash matrix."""
 
 from __future__ import annotations
 
@@ -33,43 +33,39 @@ class Calls:
 
     requests: Counter[str] = field(default_factory=Counter)
     accepted: Counter[str] = field(default_factory=Counter)
-    """Calls that returned or were cut short: what a destination that remembers nothing would have done."""
+    """Calls that returned or were cancelled; a destination without deduplication would apply each of them."""
     keyed: set[str] = field(default_factory=set)
-    """Effects whose function read the operation id, and so can send it as a key."""
+    """Effects whose function read the operation id, and so could send it as an idempotency key."""
     specs: dict[str, EffectSpec] = field(default_factory=dict)
-    """What was declared of each."""
     outside: set[str] = field(default_factory=set)
-    """What the body sent while no effect was being requested."""
+    """Network and subprocess calls that the task body made outside any effect."""
     fault: tuple[str, str] | None = None
-    """(effect key, kind) of the one answer to spoil."""
+    """The single fault to inject, as (effect key, fault kind)."""
 
     @contextlib.contextmanager
     def around(self, request: Request) -> Iterator[None]:
-        """Count one call of an effect's function, and spoil it where that is its fault.
-
-        Those of runs that the task made are its own business.
-        """
+        """Count one call of an effect function and inject its fault, if any. Child runs are ignored."""
         if request.attempt is not None and request.attempt.run.parent_id is not None:
             yield
             return
         self.requests[request.key] += 1
         self.specs[request.key] = request.spec
-        if self._spoils(request, DESTINATION_DOWN):
+        if self._injects(request, DESTINATION_DOWN):
             raise ConnectionRefusedError(f"simulated: the destination of {request.key!r} is down")
         try:
             yield
         except asyncio.CancelledError:
-            self.accepted[request.key] += request.transaction is None  # It may have arrived.
+            self.accepted[request.key] += request.transaction is None  # The request may have arrived.
             raise
         finally:
             if request.operation_id_read:
                 self.keyed.add(request.key)
         self.accepted[request.key] += 1
-        if self._spoils(request, LOST_ANSWER):
-            raise ConnectionResetError(f"simulated: the answer to {request.key!r} was lost")
+        if self._injects(request, LOST_ANSWER):
+            raise ConnectionResetError(f"simulated: the response to {request.key!r} was lost")
 
-    def _spoils(self, request: Request, kind: str) -> bool:
-        """Whether this is the answer to spoil; it is spoiled once."""
+    def _injects(self, request: Request, kind: str) -> bool:
+        """Whether to inject this kind of fault into the request. A fault is injected only once."""
         if self.fault != (request.key, kind):
             return False
         self.fault = None
@@ -77,9 +73,9 @@ class Calls:
 
 
 class WatchedLog(EffectLog):
-    """A log that counts the calls of effect functions, and whose requests have settled when they return.
+    """An ``EffectLog`` that counts effect function calls and skips the destinations' settle time.
 
-    Nothing is on its way between two simulated processes, so no round waits for it.
+    No request is still in transit when the next simulated process starts, so rounds don't need to wait.
     """
 
     def __init__(self, store: Any, calls: Calls, **options: Any) -> None:
@@ -87,12 +83,12 @@ class WatchedLog(EffectLog):
         self._runtime = replace(self._runtime, around_request=calls.around, longest_settle=0.0, patience=0.02)
 
     def worker_for(self, tasks: Iterable[str]) -> Worker:
-        """A worker that executes the declared tasks of these names, and no others."""
+        """Return a worker that executes only the declared tasks with these names."""
         declared = registered()
         specs = {name: declared[name] for name in tasks if name in declared}
 
         async def nothing() -> None:
-            """Subscriptions are none of its business."""
+            """Do nothing: this worker registers no subscriptions."""
 
         return Worker(
             self._runtime,
@@ -110,8 +106,8 @@ _watching: list[Calls] = []
 
 
 @contextlib.contextmanager
-def sends_heard(calls: Calls) -> Iterator[Calls]:
-    """Note what this process sends outside of effects; one matrix at a time."""
+def recording_sends(calls: Calls) -> Iterator[Calls]:
+    """Record network use by task bodies outside effects. Supports one crash matrix at a time."""
     _begin_auditing()
     _watching.append(calls)
     try:
@@ -124,17 +120,17 @@ _auditing = False
 
 
 def _begin_auditing() -> None:
-    """Hear of network use.
+    """Install the audit hook that detects network use.
 
-    An audit hook can't be removed, so it is added once and sleeps between matrices.
+    An audit hook can't be removed, so the hook is added once and does nothing between crash matrices.
     """
     global _auditing  # noqa: PLW0603 - the interpreter's hook list is global as well
     if not _auditing:
         _auditing = True
-        sys.addaudithook(_heard)
+        sys.addaudithook(_audit_hook)
 
 
-def _heard(event: str, args: tuple[Any, ...]) -> None:
+def _audit_hook(event: str, args: tuple[Any, ...]) -> None:
     if not _watching or event not in _NETWORK_EVENTS:
         return
     here = None if threading.current_thread().name == ENGINE_THREAD else place.get()

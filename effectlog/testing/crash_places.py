@@ -1,4 +1,4 @@
-"""Where a matrix's rounds are stored: each in a file, or in a schema of a PostgreSQL database."""
+"""Provides a SQLite file or a PostgreSQL schema for each round of a crash matrix."""
 
 from __future__ import annotations
 
@@ -20,33 +20,33 @@ if TYPE_CHECKING:
 
 
 class Place(Protocol):
-    """One round's store, which several owners open one after the other, each in its own way; pickles."""
+    """The picklable location of one round's store, which several owners open in turn."""
 
     @property
     def address(self) -> str:
-        """What ``setup`` is called with."""
+        """The path or URL that is passed to ``setup``."""
         ...
 
     def store(self) -> Any:
-        """The store, for one more owner."""
+        """Return a new store object for the next owner."""
         ...
 
     async def presume_dead(self, store: Any) -> None:
-        """Let others take this owner, which is only paused, for dead. On its engine's loop."""
+        """Make a paused owner look dead to other owners. Runs on the paused owner's engine loop."""
         ...
 
     async def let_time_pass(self, seconds: float) -> None:
-        """Make whatever waits older, for every owner."""
+        """Shift stored times so that every owner sees ``seconds`` as having passed."""
         ...
 
     async def remove(self) -> None:
-        """Leave nothing behind."""
+        """Delete the round's data."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class File:
-    """A round in a SQLite file, in a folder that the matrix removes."""
+    """One round's SQLite file, in the crash matrix's temporary directory."""
 
     address: str
 
@@ -60,22 +60,22 @@ class File:
         await asyncio.to_thread(let_time_pass, self.address, seconds)
 
     async def remove(self) -> None:
-        """The folder goes at the end."""
+        """Do nothing: the whole directory is deleted when the crash matrix ends."""
 
 
 def places(folder: Path, store: str | None) -> Callable[[], Place]:
-    """A new place each time; ``store`` is the URL of a PostgreSQL database.
+    """Return a factory that creates a new store location for each round.
 
-    Raises ConfigurationError for another one.
+    Raises ConfigurationError unless ``store`` is None or the URL of a PostgreSQL database.
     """
     if store is None:
         return lambda: File(str(folder / f"{uuid.uuid4().hex}.db"))
     if sqlite_path(store) is not None:
         raise ConfigurationError(
-            "crash_matrix(store=) is the URL of a PostgreSQL database made for tests; leave it out for "
-            "SQLite, where each round has a new file, of which setup= gets the path"
+            "crash_matrix(store=) must be the URL of a PostgreSQL test database; omit it for SQLite, where "
+            "each round has a new file whose path is passed to setup="
         )
-    resolve_store(store)  # Says so where the extra is not installed.
+    resolve_store(store)  # Raises if the PostgreSQL extra is not installed.
     from effectlog.testing.crash_schemas import Schema  # noqa: PLC0415 - which needs it
 
     return lambda: Schema(store, f"matrix_{uuid.uuid4().hex}")

@@ -1,9 +1,9 @@
-"""Where a process can die while it executes a run, and a store that makes it die, or pause, just there.
+"""Defines a run's crash points, and a store wrapper that crashes or pauses at one of them.
 
-Every boundary is a durable record: the moment before it is written, and the moment after. Between the
-*started* and the *completed* record of an effect lies the call, so "after started" is a crash before the
-destination was asked, and "before completed" is one after it accepted. A transactional effect's record is
-*committed* together with its writes: before it both are gone, after it both are there.
+A boundary is the moment just before or just after a durable record is written. An effect function is called
+between its *started* and *completed* records. So "after started" is a crash before the request is sent, and
+"before completed" is a crash after the destination accepted it. A transactional effect's record is
+*committed* together with the effect's writes: an earlier crash loses both, and a later crash keeps both.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Boundary:
-    """One moment in the life of a run; ``ordinal`` tells repeated requests of one effect apart."""
+    """A point at which a run can crash. ``ordinal`` distinguishes repeated requests of one effect."""
 
     moment: str
     """``"before"`` or ``"after"``."""
     record: str
-    """What is written: ``"asked"``, ``"started"``, ``"completed"``, ``"committed"``, ``"enqueued"``,
-    ``"mark"``, ``"wait"`` or ``"end"``.
-    """
+    """The kind of record: ``"asked"``, ``"started"``, ``"completed"``, ``"committed"``, ``"enqueued"``,
+    ``"mark"``, ``"wait"`` or ``"end"``."""
     key: str = ""
     ordinal: int = 0
 
@@ -43,16 +42,16 @@ class Boundary:
 
 
 class Boundaries:
-    """Names the boundaries that commands pass, in order."""
+    """Records, in order, the crash boundaries that a run's store commands pass."""
 
     def __init__(self) -> None:
         self.passed: list[Boundary] = []
         self._seen: dict[tuple[str, str], int] = {}
         self._run_id: str | None = None
-        """The run that was made here, if one was: those that it makes have boundaries of their own."""
+        """The id of the run under test, once it is created. Boundaries of its child runs are ignored."""
 
     def around(self, command: c.Command) -> tuple[Boundary, Boundary] | None:
-        """The boundaries before and after this command's record; None for one that is no step of the run."""
+        """Return the boundaries before and after the command, or None if it isn't a step of the run."""
         if isinstance(command, c.CreateRuns) and command.fence is None:
             self._run_id = self._run_id or command.runs[0].id
         if self._run_id not in (None, _run_of(command)):
@@ -67,7 +66,7 @@ class Boundaries:
             case c.CreateRuns() if command.fence is not None and command.runs:
                 record, key = "enqueued", command.idempotency_key or ""
             case c.Mark(kind=MarkKind.RESULT) | c.EndAttempt(wait=c.Wait(kind=MarkKind.RESULT)):
-                # Without the other run's id, which differs in each round.
+                # Omit the awaited run's id, which differs in each round.
                 record, key = ("mark" if isinstance(command, c.Mark) else "wait"), "end of a run"
             case c.Mark():
                 record, key = "mark", f"{command.kind} {command.key}"
@@ -80,7 +79,7 @@ class Boundaries:
         return self._passed(record, key)
 
     def around_commit(self, command: c.FinishEffect) -> tuple[Boundary, Boundary]:
-        """The same of the commit that makes an effect's writes and this record durable."""
+        """Return the boundaries before and after the commit of a transactional effect."""
         return self._passed("committed", command.key)
 
     def _passed(self, record: str, key: str) -> tuple[Boundary, Boundary]:
@@ -92,16 +91,15 @@ class Boundaries:
 
 
 def _run_of(command: c.Command) -> str | None:
-    """The run that writes the record."""
     fence: c.Fence | None = getattr(command, "fence", None)
     return getattr(command, "run_id", None) if fence is None else fence.run_id
 
 
 class StoppingStore:
-    """A store whose process stops at one boundary: nothing of it is written or read from then on.
+    """A store wrapper that simulates its process stopping at the boundary ``at``.
 
-    ``at`` None only lists the boundaries. ``stop`` says how it stops: by default every later call fails, as
-    for a process that is gone.
+    If ``at`` is None, the wrapper only records the boundaries. ``stop`` is called to pause or kill the
+    process. Without ``stop``, every later read or write fails, as if the process had died.
     """
 
     def __init__(self, inner: Any, at: Boundary | None, stop: Callable[[], Any] | None) -> None:
@@ -111,14 +109,14 @@ class StoppingStore:
         self._at = at
         self._stop = stop
         self._committing: dict[int, Boundary] = {}
-        """What comes after the commits of the transactions that effects have open, by connection."""
+        """The "after committed" boundary of each open effect transaction, by connection id."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.inner if name in ("close", "liveness", "name", "clock") else self.live, name)
 
     @property
     def live(self) -> Any:
-        """The store itself. Raises StoreClosed where the process is gone."""
+        """The wrapped store. Raises StoreClosed if the simulated process has died."""
         if self.stopped:
             raise self._gone()
         return self.inner
@@ -141,7 +139,7 @@ class StoppingStore:
         return outcomes
 
     def stops_before(self, transaction: Any, commands: Sequence[c.Command]) -> bool:
-        """Note that an effect's transaction is about to be committed; whether to stop before it."""
+        """Record the boundaries of an effect's commit, and return whether to stop before the commit."""
         for command in commands:
             if isinstance(command, c.FinishEffect):
                 before, after = self.boundaries.around_commit(command)
@@ -150,26 +148,26 @@ class StoppingStore:
         return False
 
     def stops_after(self, transaction: Any) -> bool:
-        """Whether to stop now that it is committed."""
+        """Whether to stop now that the transaction is committed."""
         after = self._committing.pop(id(transaction), None)
         return after is not None and after == self._at
 
     async def stop(self) -> None:
-        """Stop here; returns where the process was only paused."""
+        """Stop the simulated process. Returns normally only if the process was paused, not killed."""
         if self._stop is None:
             self._die()
         else:
             await self._stop()
 
     def stop_blocking(self) -> None:
-        """Stop here for good: nobody is paused while a transaction is open that keeps all others out."""
+        """Stop permanently. Pausing is unsupported, because an open transaction blocks all other writers."""
         if self._stop is not None:
-            self._stop().send(None)  # A kill, which needs no loop.
+            self._stop().send(None)  # The coroutine kills the process, so it needs no event loop.
         self._die()
 
     def _die(self) -> NoReturn:
         self.stopped = True
-        self.inner.liveness.abandon()  # What the kernel does for a dead process.
+        self.inner.liveness.abandon()  # The kernel would do this for a dead process.
         raise self._gone()
 
     def _gone(self) -> StoreClosed:
@@ -177,7 +175,7 @@ class StoppingStore:
 
 
 class _Blocking(StoppingStore):
-    """Over a store whose transactions block: what effects write ends there as well."""
+    """Wraps a store with synchronous transactions, so that a crash also stops an effect's writes."""
 
     @contextlib.contextmanager
     def transaction_sync(self) -> Iterator[Any]:
@@ -196,7 +194,7 @@ class _Blocking(StoppingStore):
 
 
 class _Awaited(StoppingStore):
-    """Over a store whose transactions are awaited."""
+    """Wraps a store with asynchronous transactions."""
 
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator[Any]:
@@ -219,7 +217,7 @@ class _Awaited(StoppingStore):
 
 
 class _Commit:
-    """An open transaction of an effect's; its commit is a boundary."""
+    """Wraps an effect's open transaction, so that its commit is a crash boundary."""
 
     def __init__(self, opened: Any, store: StoppingStore) -> None:
         self._opened = opened
@@ -250,12 +248,11 @@ class _AwaitedCommit(_Commit):
 
 
 def stopping(inner: Any, at: Boundary | None = None, stop: Callable[[], Any] | None = None) -> StoppingStore:
-    """The store, stopping there, with the transactions for effects that it has."""
+    """Wrap a store so that it stops at the boundary ``at`` and still supports transactional effects."""
     kind = _Blocking if isinstance(inner, BlockingTransactions) else _Awaited
     return kind(inner, at, stop)
 
 
 async def kill_this_process() -> None:
-    """Stop as a real process does."""
     os.kill(os.getpid(), signal.SIGKILL)
     await asyncio.sleep(60)

@@ -1,4 +1,4 @@
-"""What a crash matrix found, as counts, problems and a table."""
+"""Reports the results of a crash matrix as counts, problems and a table."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ if TYPE_CHECKING:
 
 
 WITHOUT_FAULT = "none"
-"""What the first round is called."""
+"""The name of the first round."""
 _SHOWN_ROUNDS = 3
 _OF_THE_RUN = "the run "
 _VARYING = re.compile(r"[0-9a-f-]*\d[0-9a-f-]*")
-"""Times, ports, ids and the like in what the run ended with, which differ from round to round."""
+"""Matches the parts of a run's error message that differ between rounds, such as times, ports and ids."""
 
 
 @dataclass(frozen=True, slots=True)
 class EffectCount:
-    """One effect after a crash and the takeover; ``accepted`` counts what the destination will have done."""
+    """One effect's counts after a round. ``accepted`` is how often the destination would have applied it."""
 
     requests: int
     accepted: int
@@ -35,7 +35,7 @@ class EffectCount:
 
 @dataclass(frozen=True, slots=True)
 class CrashResult:
-    """One round: where it went wrong on purpose, and what came out."""
+    """The result of one round of a crash matrix: the injected fault and its consequences."""
 
     fault: str
     state: RunState
@@ -46,14 +46,14 @@ class CrashResult:
 
 @dataclass(frozen=True, slots=True)
 class CrashReport:
-    """All rounds of one matrix. ``assert report.ok, report`` shows the table where something is wrong."""
+    """The results of all rounds of a crash matrix. Use ``assert report.ok, report`` to see failures."""
 
     task: str
     results: tuple[CrashResult, ...] = field(default=())
 
     @property
     def problems(self) -> list[str]:
-        """Every problem, once, with the first rounds in which it showed."""
+        """Each distinct problem, with the first few rounds in which it occurred."""
         rounds: dict[str, list[str]] = {}
         texts: dict[str, str] = {}
         for result in self.results:
@@ -65,11 +65,11 @@ class CrashReport:
 
     @property
     def ok(self) -> bool:
-        """Nothing went wrong anywhere."""
+        """Whether no round had a problem."""
         return not self.problems
 
     def raise_if_unsafe(self) -> None:
-        """Raise AssertionError with the table if any round had a problem."""
+        """Raise AssertionError, with the results table as its message, if any round had a problem."""
         if not self.ok:
             raise AssertionError(f"\n{self}")
 
@@ -98,7 +98,7 @@ def _where(faults: list[str]) -> str:
 
 
 def judge(fault: str, record: RunRecord, calls: Calls, expected: dict[str, str]) -> CrashResult:
-    """Judge one round. ``expected``: effect key → effect name of the round in which nothing went wrong."""
+    """Evaluate one round. ``expected`` maps the effect keys of the fault-free round to effect names."""
     counts = {
         effect.key: EffectCount(
             calls.requests[effect.key],
@@ -106,18 +106,18 @@ def judge(fault: str, record: RunRecord, calls: Calls, expected: dict[str, str])
         )
         for effect in record.effects
     }
-    problems = [*_changed_keys(record, expected), *_beside(calls), *_unencodable(record)]
+    problems = [*_changed_keys(record, expected), *_sent_outside_effects(calls), *_unencodable(record)]
     for effect in record.effects:
         problems += _sent_twice(effect.key, counts[effect.key], calls.specs.get(effect.key))
     if record.state is RunState.PENDING:
         problems.append(
-            f"{_OF_THE_RUN}waits until {record.due_at:%H:%M:%S} UTC, so what comes after was not tried: give "
-            "the task a shorter delay in tests"
+            f"{_OF_THE_RUN}waits until {record.due_at:%H:%M:%S} UTC, so its later steps were not tested: "
+            "give the task a shorter delay in tests"
         )
     elif record.waiting is not None:
         problems.append(
-            f"{_OF_THE_RUN}waits for {awaited(record.waiting)}, so what comes after was not tried: name the "
-            "answer in signals="
+            f"{_OF_THE_RUN}waits for {awaited(record.waiting)}, so its later steps were not tested: pass "
+            "the signal's value in signals="
         )
     elif record.state not in (RunState.SUCCEEDED, RunState.HELD):
         problems.append(f"{_OF_THE_RUN}ended {record.state}: {record.error.message if record.error else ''}")
@@ -125,7 +125,7 @@ def judge(fault: str, record: RunRecord, calls: Calls, expected: dict[str, str])
 
 
 def other_runs(made: Counter[str], expected: Counter[str]) -> list[str]:
-    """What is wrong with the runs that a round's run made, beside those of the round without a fault."""
+    """Describe how a round's child runs differ from the child runs of the fault-free round."""
     return [
         *(f"run {run} was not made after the crash" for run in expected - made),
         *(
@@ -137,7 +137,7 @@ def other_runs(made: Counter[str], expected: Counter[str]) -> list[str]:
 
 def _accepted(returned: int, spec: EffectSpec | None, keyed: bool) -> int:
     if spec is not None and spec.transactional:
-        return min(returned, 1)  # Its writes are committed with its one record, or taken back.
+        return min(returned, 1)  # The effect's writes commit or roll back together with its record.
     destination = spec.destination if spec else None
     deduplicates = destination.deduplicates if destination else keyed
     return min(returned, 1) if deduplicates else returned
@@ -154,7 +154,7 @@ def _sent_twice(key: str, count: EffectCount, spec: EffectSpec | None) -> list[s
             return [f"effect {key!r} declares in_doubt='hold' and was requested {count.requests} times"]
         return []
     if spec.declared_doubt and spec.policy is Policy.RESEND:
-        return []  # Its author says that a duplicate is acceptable.
+        return []  # The effect's author declared that a duplicate is acceptable.
     advice = (
         "send operation_id() as the destination's key, name a destination= that deduplicates, "
         "or declare in_doubt="
@@ -180,7 +180,7 @@ def _changed_keys(record: RunRecord, expected: dict[str, str]) -> list[str]:
             for key, name in expected.items()
             if key not in found and name not in {found[k] for k in new}
         ]
-    # Names, not keys: a key that carries the time differs in every round, and the problem is one.
+    # Strip the keys: a time-based key differs in every round, but should be reported as one problem.
     return [_without_key(problem) for problem in problems]
 
 
@@ -189,7 +189,7 @@ def _without_key(problem: str) -> str:
     return head + ":" + tail.partition("):")[2] if tail.partition("):")[2] else problem
 
 
-def _beside(calls: Calls) -> list[str]:
+def _sent_outside_effects(calls: Calls) -> list[str]:
     return [
         f"the body sent something outside any effect ({what}), so it is sent again in every attempt"
         for what in sorted(calls.outside)

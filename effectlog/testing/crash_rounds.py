@@ -1,8 +1,8 @@
-"""``crash_matrix``: crash a task at every boundary it passes, let another owner take over, and count.
+"""Crashes a task at every boundary, lets another owner take over, and counts the effects.
 
-Every round has a store of its own: a temporary file, or a schema of a PostgreSQL database. In process by
-default; with ``kill=True`` each round is a child process that gets a real SIGKILL, and the counts come from
-its destination and its records.
+Each round has its own store: a temporary file or a PostgreSQL schema. Crashes are simulated in process by
+default. With ``kill=True``, each crash round runs in a child process that receives a real SIGKILL. The
+child's counts are then derived from its journal and from the point at which it was killed.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError, EffectLogError, EffectLogWarning
 from effectlog.log import EffectLog
 from effectlog.model import EffectState, RunState
-from effectlog.testing.crash_calls import DESTINATION_DOWN, LOST_ANSWER, Calls, WatchedLog, sends_heard
+from effectlog.testing.crash_calls import DESTINATION_DOWN, LOST_ANSWER, Calls, WatchedLog, recording_sends
 from effectlog.testing.crash_places import places
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
 from effectlog.testing.crash_report import WITHOUT_FAULT, CrashReport, CrashResult, judge, other_runs
@@ -44,13 +44,13 @@ if TYPE_CHECKING:
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)
 KEY = "matrix"
-"""The idempotency key of the run that is tried."""
+"""The idempotency key of the run under test."""
 LEASE = 30.0
 ROUND_TIMEOUT = 30.0
-"""Seconds that one round may take before the matrix gives up."""
+"""Timeout for one round of the crash matrix, in seconds."""
 
 
-def crash_matrix(  # noqa: D417 - the task's own arguments are described with it
+def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
     task: Task[..., Any, Any],
     *args: Any,
     faults: tuple[str, ...] = FAULTS,
@@ -60,30 +60,29 @@ def crash_matrix(  # noqa: D417 - the task's own arguments are described with it
     signals: Mapping[str, Any] | None = None,
     **kwargs: Any,
 ) -> CrashReport:
-    """Run a task once without a fault, then once for each fault at each place, and report.
+    """Run a task once without a fault, then once per fault and fault location, and return a report.
 
-    Where it fails without a fault, that is all that is reported.
+    If the task fails without a fault, only that failure is reported.
 
-    The task's effects are really called, several times each: point them at destinations made for
-    tests. Callable from sync and from async tests (it then blocks the loop; use ``run_matrix``
-    where the destination lives on it).
+    The task's effects are really called, several times each, so point them at test destinations. Both sync
+    and async tests can call this function. In an async test it blocks the event loop, so use ``run_matrix``
+    if the destination runs on that loop.
 
     Args:
         task: the durable task; ``args`` and ``kwargs`` are its arguments.
-        faults: which kinds: ``"crash"`` before and after each record, ``"stale owner"`` (paused there, comes
-            back when another owner has finished), ``"lost answer"`` and ``"destination down"`` for each
-            effect.
-        setup: called before each round with the path of its new SQLite file, or with ``store``, to make or
-            empty the tables that the task writes; may be ``async def``.
-        store: the URL of a PostgreSQL database made for tests, for tasks that write to one: each round has a
-            schema of its own there, which is removed. By default each round has a SQLite file.
-        signals: the answers that the task waits for, by key, such as ``{delivered.key("A-42"): "UPS"}``: each
-            is sent once the run waits for it.
+        faults: the kinds of fault to inject. ``"crash"`` stops the owner before and after each record.
+            ``"stale owner"`` pauses the owner before a record and resumes it once another owner has finished.
+            ``"lost answer"`` and ``"destination down"`` make one request of each effect fail.
+        setup: called before each round to create or empty the tables that the task writes. The function
+            receives ``store`` or the path of the round's new SQLite file, and may be ``async def``.
+        store: the URL of a PostgreSQL test database, for tasks that write to PostgreSQL. Each round gets a
+            temporary schema in that database. By default each round gets a SQLite file.
+        signals: values for the signals that the task waits for, by key, such as ``{delivered.key("A-42"):
+            "UPS"}``. Each signal is sent once the run waits for it.
 
-    Time passes by itself: a run that sleeps for a year wakes at once, and a deadline without an answer in
-    ``signals`` passes. Whatever the task asks a person about is approved, in every round. Runs that the task
-    makes are compared from round to round, and executed only if it waits for them.
-
+    Time is fast-forwarded: a run that sleeps for a year wakes immediately, and a deadline passes if its
+    signal is not in ``signals``. Every approval that the task asks for is granted, in every round. The task's
+    child runs are compared between rounds, and are executed only if the task waits for them.
     """
     matrix = run_matrix(
         task, *args, faults=faults, kill=kill, setup=setup, store=store, signals=signals, **kwargs
@@ -117,8 +116,8 @@ async def run_matrix(
     signals: Mapping[str, Any] | None = None,
     **kwargs: Any,
 ) -> CrashReport:
-    """As ``crash_matrix``, awaited."""
-    spec_of(task)  # Refuses what is none.
+    """Run a crash matrix on the current event loop. This is the async version of ``crash_matrix``."""
+    spec_of(task)  # Raises if the argument is not a task.
     if not set(faults) <= set(FAULTS):
         raise ConfigurationError(
             f"crash_matrix(faults={faults!r}): give a tuple of some of these: {', '.join(map(repr, FAULTS))}"
@@ -126,26 +125,26 @@ async def run_matrix(
     with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet():
         rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {})
         await rounds.without_fault()
-        if rounds.failed:  # What is wrong without a fault would show in every round, and hide the rest.
+        if rounds.failed:  # A failure without a fault would recur in every round and hide other problems.
             return rounds.report()
         if "crash" in faults:
-            for boundary in rounds.boundaries[:-1]:  # After the end there is nothing left to crash.
+            for boundary in rounds.boundaries[:-1]:  # The last boundary comes after the run has ended.
                 await (rounds.kill(boundary) if kill else rounds.crash(boundary))
         if "stale owner" in faults:
             for boundary in rounds.boundaries[:-1]:
-                # A pause with a transaction open keeps the next owner waiting for as long as it lasts.
+                # An owner paused inside a transaction would block the next owner for the whole pause.
                 if boundary.moment == "before" and boundary.record not in ("started", "committed"):
                     await rounds.stale_owner(boundary)
         for kind in (LOST_ANSWER, DESTINATION_DOWN):
             if kind in faults:
                 for key in rounds.expected:
-                    await rounds.spoiled_answer(key, kind)
+                    await rounds.request_fault(key, kind)
     return rounds.report()
 
 
 @contextlib.contextmanager
 def _quiet() -> Iterator[None]:
-    """Simulated crashes are no news: neither logged nor warned about."""
+    """Suppress the log lines and warnings that simulated crashes cause."""
     logger = logging.getLogger("effectlog")
     level = logger.level
     logger.setLevel(logging.CRITICAL)
@@ -158,8 +157,6 @@ def _quiet() -> Iterator[None]:
 
 
 class _Rounds:
-    """The rounds of one matrix."""
-
     def __init__(
         self,
         task: Task[..., Any, Any],
@@ -181,12 +178,12 @@ class _Rounds:
         self.keyed: set[str] = set()
         self.specs: dict[str, EffectSpec] = {}
         self.made: Counter[str] | None = None
-        """The runs that the task made in the round in which nothing went wrong."""
+        """The child runs that the task created in the fault-free round."""
         self.results: list[CrashResult] = []
 
     @contextlib.asynccontextmanager
     async def _place(self) -> AsyncIterator[Place]:
-        """A new store for a round, beside the tables that the task needs."""
+        """Provide a temporary store for one round, and call ``setup`` to prepare the task's tables."""
         place = self._new_place()
         try:
             if self._setup is not None and inspect.isawaitable(done := self._setup(place.address)):
@@ -202,14 +199,14 @@ class _Rounds:
         return await (await log.find_run(self._original, KEY)).record()
 
     async def _made(self, log: EffectLog) -> Counter[str]:
-        """The runs that the task made, as tasks and keys."""
+        """Count the task's child runs by task name and idempotency key."""
         made = await log.list_runs(
             parent_id=(await log.find_run(self._original, KEY)).id, limit=1000, values=False
         )
         return Counter(f"{run.task} {run.idempotency_key!r}" for run in made)
 
     async def _finish(self, place: Place, calls: Calls) -> Ended:
-        """The next owner: takes over and executes to the end."""
+        """Take over the run as a new owner and execute it to the end."""
         log = WatchedLog(place.store(), calls, lease=LEASE, check_store=False)
         async with asyncio.timeout(ROUND_TIMEOUT), log:
             await self._execute(log, place)
@@ -220,7 +217,7 @@ class _Rounds:
 
     @property
     def failed(self) -> bool:
-        """The first round, which had no fault, came to no good end."""
+        """Whether the run of the fault-free round neither succeeded nor was held."""
         return self.results[0].state not in (RunState.SUCCEEDED, RunState.HELD)
 
     def report(self) -> CrashReport:
@@ -236,7 +233,7 @@ class _Rounds:
     async def without_fault(self) -> None:
         async with self._place() as place:
             store = stopping(place.store())
-            with sends_heard(Calls()) as calls:
+            with recording_sends(Calls()) as calls:
                 log = WatchedLog(store, calls, lease=LEASE, check_store=False)
                 async with log:
                     await self._execute(log, place)
@@ -248,7 +245,7 @@ class _Rounds:
 
     async def crash(self, boundary: Boundary) -> None:
         async with self._place() as place:
-            with sends_heard(Calls()) as calls:
+            with recording_sends(Calls()) as calls:
                 store = stopping(place.store(), boundary)
                 first = WatchedLog(store, calls, lease=LEASE, check_store=False)
                 with contextlib.suppress(EffectLogError):
@@ -258,11 +255,11 @@ class _Rounds:
         self._judge(f"crash {boundary}", ended, calls)
 
     async def kill(self, boundary: Boundary) -> None:
-        """As ``crash``, with a child process and a real SIGKILL."""
+        """Run a crash round in a child process that receives a real SIGKILL."""
         async with self._place() as place:
             await self._kill_at(place, boundary)
-            calls = await self._calls_of_the_dead(place, boundary)
-            with sends_heard(calls):
+            calls = await self._calls_of_killed_process(place, boundary)
+            with recording_sends(calls):
                 ended = await self._finish(place, calls)
         self._judge(f"kill {boundary}", ended, calls)
 
@@ -279,8 +276,8 @@ class _Rounds:
                 f"the child process did not reach the boundary '{boundary}': exit {child.exitcode}"
             )
 
-    async def _calls_of_the_dead(self, place: Place, boundary: Boundary) -> Calls:
-        """What a killed process did, by its records and by where it was killed."""
+    async def _calls_of_killed_process(self, place: Place, boundary: Boundary) -> Calls:
+        """Reconstruct a killed process's effect calls from its journal and its crash point."""
         calls = Calls(keyed=set(self.keyed), specs=dict(self.specs))
         async with EffectLog(place.store(), lease=LEASE, check_store=False) as log:
             effects = {effect.key: effect for effect in (await self._record(log)).effects}
@@ -292,22 +289,22 @@ class _Rounds:
         return calls
 
     async def stale_owner(self, boundary: Boundary) -> None:
-        """The owner stops at the boundary; another one takes over and finishes; then the first goes on."""
+        """Pause the owner at the boundary, let a second owner finish the run, then resume the first."""
         paused, go_on = asyncio.Event(), asyncio.Event()
         loop = asyncio.get_running_loop()
 
-        async def pause() -> None:  # On the engine's loop.
+        async def pause() -> None:  # Runs on the engine's event loop.
             await place.presume_dead(store.inner)
             loop.call_soon_threadsafe(paused.set)
             await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_wait(go_on), loop))
 
         async with self._place() as place:
             store = stopping(place.store(), boundary, pause)
-            with sends_heard(Calls()) as calls:
+            with recording_sends(Calls()) as calls:
                 log = WatchedLog(store, calls, lease=LEASE, check_store=False)
                 async with asyncio.timeout(ROUND_TIMEOUT), log:
                     first = asyncio.create_task(self._execute(log, place))
-                    # A body that takes another branch than the first time never comes to the boundary.
+                    # A task body that takes a different branch this time may never reach the boundary.
                     reached = asyncio.create_task(_wait(paused))
                     try:
                         await asyncio.wait({first, reached}, return_when=asyncio.FIRST_COMPLETED)
@@ -319,9 +316,9 @@ class _Rounds:
                     ended = await self._ended(log)
         self._judge(f"stale owner {boundary}", ended, calls)
 
-    async def spoiled_answer(self, key: str, kind: str) -> None:
+    async def request_fault(self, key: str, kind: str) -> None:
         async with self._place() as place:
-            with sends_heard(Calls(fault=(key, kind))) as calls:
+            with recording_sends(Calls(fault=(key, kind))) as calls:
                 ended = await self._finish(place, calls)
         self._judge(f"{kind} {key}", ended, calls)
 
@@ -337,7 +334,7 @@ def execute_until_killed(
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
 ) -> None:
-    """The child process of one round."""
+    """Execute the task in a round's child process, which kills itself at the boundary."""
 
     async def main() -> None:
         store = stopping(around.place.store(), boundary, kill_this_process)

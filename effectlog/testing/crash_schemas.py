@@ -1,4 +1,4 @@
-"""A round of a matrix in a PostgreSQL schema, with owners that die while their process lives."""
+"""Runs a crash matrix round in a PostgreSQL schema and simulates the death of owners."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Schema:
-    """A round in a schema of a PostgreSQL database, beside the tables of the task's own."""
+    """One round's schema, in the PostgreSQL database that also holds the task's own tables."""
 
     address: str
     name: str
@@ -35,7 +35,7 @@ class Schema:
 
 
 class RoundStore(PostgresStore):
-    """A PostgreSQL store whose simulated processes share a real one, and die without it."""
+    """A PostgreSQL store for simulated processes, which can die while the real process keeps running."""
 
     def __init__(self, dsn: str, *, schema: str) -> None:
         super().__init__(dsn, schema=schema)
@@ -48,7 +48,7 @@ class RoundStore(PostgresStore):
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator[Any]:
         async with contextlib.AsyncExitStack() as stack:
-            token = place.set(None)  # It is not the body that connects to the server here.
+            token = place.set(None)  # Don't report this connection as network use by the task body.
             try:
                 opened = await stack.enter_async_context(super().transaction())
             finally:
@@ -57,9 +57,9 @@ class RoundStore(PostgresStore):
 
 
 class OthersAreDead:
-    """Liveness by the matrix's word: whoever comes next takes everybody else for dead.
+    """Simulated liveness, in which each new owner considers all other owners dead.
 
-    No server can know it: the session of a simulated process goes on, and so does the process.
+    The server can't detect a simulated death, because the real process and its session stay alive.
     """
 
     def __init__(self, inner: Any) -> None:
@@ -80,13 +80,13 @@ class OthersAreDead:
         return owners - self._own
 
     async def forget(self, owner: str) -> None:
-        """A stale owner's proof of life stays, as it is still there."""
+        """Do nothing: a stale owner is still running, so its liveness record is kept."""
 
     async def let_go(self) -> None:
-        """Drop the locks, which would show the server that the owners live."""
+        """Release the locks that show the server that this store's owners are alive."""
         for owner in list(self._own):
             await self.drop(owner)
 
     def abandon(self) -> None:
-        """Its process is gone, and drops nothing any more."""
+        """Simulate process death: forget the owners without releasing their locks."""
         self._own.clear()

@@ -1,8 +1,8 @@
-"""Fixtures for pytest, there as soon as effectlog is installed beside it.
+"""Provides fixtures that pytest loads automatically when effectlog is installed.
 
-``effect_log``: an open log in a temporary file. ``counting_destination``: a factory of simulated
-destinations that count requests and effects apart, closed at the end of the test. ``movable_clock``: a clock
-that the test moves. ``crash_matrix``: the function of that name.
+``effect_log`` is an open log in a temporary file. ``counting_destination`` starts simulated destinations,
+which count requests and effects separately and are closed after the test. ``movable_clock`` is a clock that
+the test advances. ``crash_matrix`` provides the function of the same name.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 @pytest.fixture
 def movable_clock() -> MovableClock:
-    """A clock that stands still until ``advance(seconds)``. The ``effect_log`` of the same test goes by it.
+    """Return a clock that is frozen until ``advance(seconds)``. The test's ``effect_log`` uses this clock.
 
-    Logs that a test opens by itself take it as ``EffectLog(SqliteStore(path, clock=movable_clock))``.
+    For any other log, write ``EffectLog(SqliteStore(path, clock=movable_clock))``.
     """
     from effectlog.testing import MovableClock  # noqa: PLC0415 - pytest loads this module in every project
 
@@ -33,7 +33,7 @@ def movable_clock() -> MovableClock:
 
 @pytest.fixture
 def effect_log(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[EffectLog]:
-    """An open log in a new file: ``effect_log.sync.run(task, …)``, or awaited in async tests."""
+    """Provide an open log in a new file. Call ``effect_log.sync.run(task, …)``, or await ``run``."""
     from effectlog import EffectLog  # noqa: PLC0415 - as above
     from effectlog.store.sqlite import SqliteStore  # noqa: PLC0415 - as above
 
@@ -49,7 +49,7 @@ def effect_log(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Effec
 
 @pytest.fixture
 def counting_destination() -> Iterator[Callable[..., CountingDestination]]:
-    """``counting_destination("replay")`` starts one; the kinds are in ``effectlog.testing.destinations``."""
+    """Provide a function that starts a simulated destination of one of ``KINDS``, such as ``"replay"``."""
     from effectlog.testing import CountingDestination  # noqa: PLC0415 - as above
 
     with ExitStack() as stack:
@@ -62,7 +62,7 @@ def counting_destination() -> Iterator[Callable[..., CountingDestination]]:
 
 @pytest.fixture
 def crash_matrix() -> Callable[..., Any]:
-    """``crash_matrix(task, *args).raise_if_unsafe()``."""
+    """Return the ``crash_matrix`` function. Use it as ``crash_matrix(task, *args).raise_if_unsafe()``."""
     from effectlog.testing import crash_matrix  # noqa: PLC0415 - as above
 
     return crash_matrix

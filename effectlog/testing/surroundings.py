@@ -1,4 +1,4 @@
-"""What a run needs from outside, provided by a test: time, signals, a person's yes, the runs it waits for."""
+"""Supplies the time, signals, approvals and child results that a run under test waits for."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ if TYPE_CHECKING:
     from effectlog.testing.crash_places import Place
 
 LONGEST_DELAY = 5.0
-"""Seconds that a run may wait for its time or for a retry; what waits for longer is reported as waiting."""
-_LOOK = 0.01
-"""Seconds between two looks at what a run waits for."""
+"""The longest start or retry delay to wait out, in seconds. A run delayed longer is reported as waiting."""
+_POLL_INTERVAL = 0.01
+"""Interval for polling the run's state, in seconds."""
 _IN_PLACE = 1.0
-"""Seconds after which a running body may be waiting in its place, where nobody can see what for."""
+"""Seconds after which a running task is sent all signals, in case it is waiting without being parked."""
 SENDER = "a test"
 
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """Those of one round; they pickle, for the process that is killed."""
+    """Supplies the external inputs of one round. Picklable, so that a child process can use it."""
 
     place: Place
     signals: Mapping[str, Any]
 
     async def execute(self, log: WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
-        """Execute a keyed task until its run has ended, or waits for what is not provided.
+        """Execute a task that has an idempotency key, until its run ends or needs an unavailable input.
 
-        How it ended stands in its record.
+        The caller reads the outcome from the run's record.
         """
         running = asyncio.ensure_future(run_approved(log, task, *args, **kwargs))
         try:
-            while not (await asyncio.wait({running}, timeout=_LOOK))[0]:
-                # Where nothing can be read, the run is not made yet, or its simulated process is gone.
+            while not (await asyncio.wait({running}, timeout=_POLL_INTERVAL))[0]:
+                # The read fails if the run doesn't exist yet or its simulated process has died.
                 with contextlib.suppress(EffectLogError):
                     run = await log.find_run(task, task.options.idempotency_key or "")
                     if not await self._provide(log, run.id):
@@ -56,7 +56,7 @@ class Surroundings:
             await running
 
     async def _provide(self, log: WatchedLog, run_id: str) -> bool:
-        """Give the run what it waits for, if it waits; False if that is not to be had."""
+        """Supply any input that the run is waiting for. Return False if that input is unavailable."""
         run = await log.run_service.summary(run_id)
         due_in = run.row.due_in(log.run_service.engine.store.clock.wall())
         match run.row.state:
@@ -83,7 +83,7 @@ class Surroundings:
         return True
 
     async def _send(self, log: EffectLog, run_id: str, key: str) -> None:
-        with contextlib.suppress(ActionRefused):  # It has succeeded meanwhile.
+        with contextlib.suppress(ActionRefused):  # The run has succeeded in the meantime.
             await log.send(run_id, key, self.signals[key], by=SENDER)
 
     async def _execute_awaited(self, log: WatchedLog, run_ids: Sequence[str]) -> bool:
@@ -94,14 +94,14 @@ class Surroundings:
                     held = run.row.state is RunState.HELD and not await approve(log, run.row.id)
                     if held or not await self._provide(log, run.row.id):
                         return False
-                await asyncio.sleep(_LOOK)
+                await asyncio.sleep(_POLL_INTERVAL)
                 again = [await log.run_service.summary(run.row.id) for run in runs]
                 runs = [run for run in again if not run.row.state.ended]
         return True
 
 
 async def run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
-    """As ``EffectLog.run``, with a keyed task; whatever it asks a person about is approved."""
+    """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
     while True:
         try:
             return await log.run(task, *args, **kwargs)
@@ -111,10 +111,10 @@ async def run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **
 
 
 async def approve(log: EffectLog, run_id: str) -> bool:
-    """Say yes to all that a run asks; False if it is held for something else."""
+    """Approve all of a run's open questions. Return False if the run is held for another reason."""
     record = await (await log.get_run(run_id)).record()
     asked = [question for question in record.questions if question.open]
     for question in asked:
-        with contextlib.suppress(ActionRefused):  # Somebody was faster, or the run has ended.
+        with contextlib.suppress(ActionRefused):  # The question is already answered, or the run has ended.
             await log.approve(run_id, question.effect_key, by=SENDER, question=question.id)
     return bool(asked) or record.state is not RunState.HELD

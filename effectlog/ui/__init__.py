@@ -1,12 +1,12 @@
-"""A page on a log: what needs a person, runs, workers, and the acts that settle them.
+"""A web page for inspecting runs and workers and for making operator decisions.
 
-Needs the extra ``ui``.
+Requires the ``ui`` extra.
 """
 
 
 def _lacks_extra(missing: ModuleNotFoundError) -> ModuleNotFoundError:
-    """Return the error that says how to install what is missing."""
-    message = "the page needs the extra 'ui': pip install jinja2 starlette uvicorn"
+    """Return an error that explains how to install the missing dependencies."""
+    message = "the web page needs the extra 'ui': pip install jinja2 starlette uvicorn"
     return ModuleNotFoundError(message, name=missing.name)
 
 

@@ -1,4 +1,4 @@
-"""Who asks, and what they may do: asked of the application for every page and every act."""
+"""Authorizes every page view and action through the application's callback."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
 
 
 class Action(StrEnum):
-    """What somebody may be allowed to do."""
+    """A permission that a visitor can have."""
 
     LOOK = "look"
     VALUES = "values"
-    """See arguments, results and tracebacks too."""
+    """Permission to see arguments, results and tracebacks."""
     APPROVE = "approve"
     RESOLVE = "resolve"
     RETRY = "retry"
@@ -34,42 +34,42 @@ class Action(StrEnum):
 
 
 Authorize: TypeAlias = "Callable[[Request, str, str], str | Awaitable[str | None] | None]"
-"""``authorize(request, action, name)``: who it is, as stored with what they decide, or None if they may not.
+"""``authorize(request, action, name)`` returns the user name to store with decisions, or None to deny.
 
-``name`` is the effect's or the task's; empty for what is about all of them.
+``name`` is the name of the effect or task, or empty if the action applies to all effects or tasks.
 """
 
 
 class Visitor:
-    """Whoever sent one request."""
+    """The sender of an HTTP request."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
         self._authorize: Authorize = request.app.state.authorize
 
     async def name_for(self, action: Action, name: str = "") -> str | None:
-        """Who it is, if they may do this; None if not."""
+        """Return the visitor's name if the action is allowed, otherwise None."""
         answer = self._authorize(self._request, action.value, name)
         return await answer if isawaitable(answer) else answer
 
     async def may(self, action: Action, name: str = "") -> bool:
-        """Whether they may do this, so that no form is shown for what would be refused."""
+        """Whether the visitor may perform the action. Used to hide forms that would be refused."""
         return bool(await self.name_for(action, name))
 
     async def may_each(self, action: Action, names: Iterable[str]) -> dict[str, bool]:
-        """The same for each of these names; each is asked about once."""
+        """Return whether the action is allowed for each name, checking each distinct name once."""
         return {name: await self.may(action, name) for name in dict.fromkeys(names)}
 
     async def require(self, action: Action, name: str = "") -> str:
-        """Who it is. Raises HTTPException 403 if they may not do this."""
+        """Return the visitor's name, or raise HTTPException 403 if the action is not allowed."""
         if who := await self.name_for(action, name):
             return who
         raise _refusal(action, name)
 
     async def run(self, run_id: str) -> StoredRun:
-        """The run of this id, before anything is asked about it.
+        """Load a run. The caller must still check the visitor's permissions for that run.
 
-        Raises RunNotFound, but only for visitors who may look at runs; for others as ``require``.
+        A missing run raises RunNotFound if the visitor may view runs, and HTTPException 403 otherwise.
         """
         log: RunService = self._request.app.state.log.run_service
         try:
@@ -79,7 +79,7 @@ class Visitor:
             raise
 
     async def require_of(self, run: StoredRun, action: Action, name: str) -> str:
-        """As ``require``, for an act on a run. Who may not look at the run is told what is told of none."""
+        """Like ``require``, but a visitor who may not view the run gets the error for a missing run."""
         if who := await self.name_for(action, name):
             return who
         if not await self.may(Action.LOOK, run.row.task):

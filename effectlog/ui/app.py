@@ -1,4 +1,4 @@
-"""``asgi``: the page as an application, to be mounted in one's own or served by ``effectlog ui``."""
+"""Builds the web page's ASGI application, for mounting or for ``effectlog ui``."""
 
 from __future__ import annotations
 
@@ -53,16 +53,16 @@ _ROUTES = [
 
 
 def asgi(log: EffectLog, authorize: Authorize) -> Starlette:
-    """The page on this log, as an ASGI application.
+    """Return an ASGI application that serves the web page for this log.
 
     Mount it in an application that has opened the log: ``app.mount("/effectlog", asgi(log, authorize=who))``.
-    ``who(request, action, name)``, a function or a coroutine function, is asked for every page and every act.
-    It returns the name that is stored with a decision, or None for who may not do this. ``action`` is one of
-    ``look``, ``values`` (arguments, results and tracebacks), ``approve`` (which shows what is asked),
-    ``resolve``, ``retry``, ``cancel`` and ``pause``; ``name`` is the effect's or the task's, and empty where it
-    is about all of them.
+    ``who(request, action, name)`` may be sync or async, and is called for every page view and action. It
+    returns the user name to store with a decision, or None to deny access. ``action`` is one of ``look``,
+    ``values`` (see arguments, results and tracebacks), ``approve`` (includes seeing the full question),
+    ``resolve``, ``retry``, ``cancel`` and ``pause``. ``name`` is the name of the effect or task, or empty if
+    the action applies to all of them.
 
-    It opens and migrates nothing, and needs no session of its own, so several processes can serve it.
+    The application never opens or migrates the store. It has no sessions, so several processes can serve it.
     """
     app = Starlette(
         routes=_ROUTES,
@@ -75,7 +75,7 @@ def asgi(log: EffectLog, authorize: Authorize) -> Starlette:
 
 
 async def _refused(request: Request, error: Exception) -> Response:
-    """Ours, and those of ``authorize``, whose headers may ask for a login."""
+    """Render an HTTPException. Keep its headers, because ``authorize`` may use them to request a login."""
     if not isinstance(error, HTTPException):
         raise error
     title = _TITLES.get(error.status_code, "Not done")
@@ -89,7 +89,7 @@ async def _unknown(request: Request, error: Exception) -> Response:
 
 
 async def _failed(request: Request, error: Exception) -> Response:
-    """What was asked for could not be done: the message says why, and nothing was changed."""
+    """Render an error page that explains why an action failed without changing anything."""
     return page(request, "message.html", status=409, title="Not done", text=str(error))
 
 

@@ -1,4 +1,4 @@
-"""A long table in part: its totals, what is open in it and its last rows; or all, a page at a time. Pure."""
+"""Abridges a long table to its totals, open rows and last rows, or paginates it."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ _PAGE = 500
 
 
 class Excerpt(NamedTuple):
-    """What is shown of one table. ``totals``: how many rows it has, by state; empty where all are shown."""
+    """The displayed part of a table. ``totals`` counts rows by state, and is empty for a short table."""
 
     name: str
     rows: Sequence[Any]
     totals: str = ""
     begins: int = 0
-    """The number of the first row, from 1, where a page of the whole table is shown; else 0."""
+    """The 1-based number of this page's first row, or 0 if the table is not paginated."""
     later: int = 0
-    """The number with which the next page begins; 0 where there is none."""
+    """The number of the next page's first row, or 0 if there is no next page."""
 
 
 def excerpt(
@@ -33,10 +33,10 @@ def excerpt(
     still_open: Collection[str],
     given: Mapping[str, str],
 ) -> Excerpt:
-    """What to show of these rows.
+    """Select the rows to display.
 
-    ``state`` names a row's state; those that are ``still_open`` are shown wherever they stand. In the link
-    that is ``given``, ``all`` names the table that is to be shown whole, and ``from`` the row to begin with.
+    ``state`` returns a row's state. Rows whose state is in ``still_open`` are shown even if they are old.
+    ``given`` holds the query parameters: ``all`` names the table to paginate, and ``from`` its first row.
     """
     name = f"{noun}s"
     if len(rows) <= 2 * _LAST:

@@ -1,4 +1,4 @@
-"""What a form sent: its fields as text. Read only once the visitor is known to be allowed to send it."""
+"""Parses posted forms; callers must authorize the visitor before reading a form."""
 
 from __future__ import annotations
 
@@ -23,33 +23,31 @@ if TYPE_CHECKING:
     from starlette.requests import Request
 
 WITH_A_VALUE = 4 * 1024 * 1024
-"""Bytes that a form with a result may take: one of the default limit, written as percent signs and digits."""
+"""Maximum bytes in a form with a result. Fits a percent-encoded value of the default maximum size."""
 _LARGEST = 64 * 1024
 _MOST_FIELDS = 20
 
 
 async def fields(request: Request, *, largest: int = _LARGEST) -> dict[str, str]:
-    """The fields of a posted form. Raises HTTPException 413 for one that is larger than any of ours."""
+    """Return the fields of a posted form. Raise HTTPException 413 if the form is too large."""
     body = bytearray()
     async for chunk in request.stream():
         body += chunk
         if len(body) > largest:
-            raise HTTPException(413, "This form is larger than any that this page sends. Nothing was done.")
+            raise HTTPException(413, "The submitted form is too large. Nothing was done.")
     parse = partial(parse_qsl, keep_blank_values=True, max_num_fields=_MOST_FIELDS)
     try:
-        # In a thread: a value of 4 MB takes a second, and the application has other requests.
+        # Parse in a thread: a 4 MB value takes a second, which would block the application's other requests.
         found = dict(await asyncio.to_thread(parse, body.decode("utf-8", "replace")))
     except ValueError:
-        raise HTTPException(
-            413, "This form has more fields than any that this page sends. Nothing was done."
-        ) from None
+        raise HTTPException(413, "The submitted form has too many fields. Nothing was done.") from None
     if not all(map(is_storable, found.values())):
-        raise HTTPException(422, "This form has a NUL, which no database stores. Nothing was done.")
+        raise HTTPException(422, "This form has a NUL character, which can't be stored. Nothing was done.")
     return found
 
 
 def number(form: Mapping[str, str], name: str, otherwise: float | None = None) -> float:
-    """A number that the page wrote into its form. Raises HTTPException 422 where it isn't there."""
+    """Return the number in a hidden form field. Raise HTTPException 422 if it is missing or invalid."""
     try:
         found = float(form[name]) if name in form or otherwise is None else otherwise
         if isfinite(found):
@@ -57,32 +55,32 @@ def number(form: Mapping[str, str], name: str, otherwise: float | None = None) -
     except (KeyError, ValueError):
         pass
     raise HTTPException(
-        422, f"The field {name!r} of this form is missing or damaged. Nothing was done: open its page again."
+        422, f"The field {name!r} of this form is missing or damaged. Nothing was done. Reload the form."
     )
 
 
 def digest(*texts: str) -> str:
-    """What forms and links carry in place of a stored text: browsers change its line ends."""
+    """Return a hash for forms and links to use instead of stored text, whose line endings browsers alter."""
     return blake2b(json.dumps(texts).encode(), digest_size=16).hexdigest()
 
 
 def agreed(form: Mapping[str, str], text: str) -> bool:
-    """Whether the box beside this text was ticked. Pages of earlier builds sent the text itself."""
+    """Whether the confirmation box for this text was ticked. Older builds post the text, not its hash."""
     return form.get("sure") in (digest(text), text)
 
 
 class FormError(ValueError):
-    """What somebody typed can't be taken: it is said on the form, which keeps it."""
+    """Invalid user input. The form is shown again with the error message and the entered values."""
 
 
 def json_value(text: str) -> Any:
-    """The JSON value that somebody typed. Raises FormError."""
+    """Parse the JSON value that the user entered, or raise FormError."""
     if not text.strip():
-        raise FormError("Type the answer, or null if it returned nothing: the run goes on with it.")
+        raise FormError("Enter the effect's result, or null if it returned nothing. The run will use it.")
     try:
-        value = read_json(text, "The answer", finite=True, advice='. A text needs quotes, as in "ch_123"')
+        value = read_json(text, "The result", finite=True, advice='. A text needs quotes, as in "ch_123"')
     except ConfigurationError as error:
         raise FormError(f"{error}.") from error
     if value == json.loads(Kind.TEXT.example):
-        raise FormError("Type the answer in the place of the three dots.")
+        raise FormError("Enter the real result in the place of the three dots.")
     return value

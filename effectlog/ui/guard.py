@@ -1,4 +1,4 @@
-"""What every answer says to the browser, and which posts are let in: only those that our own pages send."""
+"""Adds security headers to every response and refuses cross-origin form posts."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _HEADERS = {
         "default-src 'none'; style-src 'self'; script-src 'self'; form-action 'self'; frame-ancestors 'none'; "
         "base-uri 'none'"
     ),
-    # With 'no-referrer' browsers would send no origin with a form, and the form would be refused below.
+    # With 'no-referrer', browsers would post forms without an origin, and ``Guard`` would refuse them.
     "Referrer-Policy": "same-origin",
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
@@ -25,13 +25,13 @@ _HEADERS = {
 
 
 class Guard:
-    """Wraps the application. It keeps no memory and no secret, so several processes can serve one page."""
+    """Security middleware. It keeps no state and no secret, so several processes can serve the web page."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Refuse a post from elsewhere; add the headers to every answer."""
+        """Refuse cross-origin posts, and add the security headers to every response."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
@@ -42,15 +42,15 @@ class Guard:
             await send(message)
 
         app = self._app
-        if scope["method"] not in ("GET", "HEAD") and (why := _why_not_ours(Headers(scope=scope))):
+        if scope["method"] not in ("GET", "HEAD") and (why := _cross_origin_error(Headers(scope=scope))):
             app = PlainTextResponse(why, 403)
         await app(scope, receive, send_guarded)
 
 
-def _why_not_ours(headers: Headers) -> str:
-    """Why the form counts as sent by another site; empty where the browser says that a page of this host did.
+def _cross_origin_error(headers: Headers) -> str:
+    """Return the error message for a cross-origin post, or an empty string for a same-origin post.
 
-    Browsers say so themselves over https and to localhost. Over plain http they only name the page's origin.
+    Browsers send Sec-Fetch-Site over HTTPS and to localhost. Over plain HTTP they send only Origin.
     """
     site, origin, host = headers.get("sec-fetch-site"), headers.get("origin", ""), headers.get("host", "-")
     if site == "same-origin" or (site is None and origin.partition("://")[2] == host):
@@ -59,7 +59,7 @@ def _why_not_ours(headers: Headers) -> str:
     if site is not None or origin in ("", "null"):
         return refused
     return (
-        f"{refused}\n\nIt came from {printable(origin)}, and by its header Host it was sent to {printable(host)}. "
-        "If both are this page, the proxy in front of it replaces that header: let it pass on the browser's own. "
-        "For nginx that is\n\n    proxy_set_header Host $http_host;\n"
+        f"{refused}\n\nIt came from {printable(origin)}, but the Host header is {printable(host)}. If both "
+        "refer to this site, your proxy is replacing that header. Configure the proxy to forward it. For "
+        "nginx, use\n\n    proxy_set_header Host $http_host;\n"
     )

@@ -1,4 +1,4 @@
-"""Pages as HTML. Whatever was stored is escaped, made printable, and set off from the page's own words."""
+"""Renders HTML pages, escaping stored text and isolating it from the surrounding text."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def _stored(text: object) -> Markup:
-    """Text from outside: no direction mark, no markup and no control character of it reaches the page."""
+    """Escape markup, control characters and bidirectional marks in untrusted text."""
     return Markup("<bdi>{}</bdi>").format(printable(text))
 
 
@@ -30,7 +30,7 @@ def _when(at: datetime | None) -> Markup:
 
 
 def _value(value: object, most: int = 5000) -> str:
-    """A stored value, of which no more than ``most`` characters: one may take megabytes."""
+    """Format a stored value as JSON, truncated to ``most`` characters because it may be megabytes long."""
     text = json.dumps(jsonable(value), ensure_ascii=False)
     more = f"… ({len(text):,} characters; 'effectlog show --json' has them all)" if len(text) > most else ""
     return printable(text[:most]) + more
@@ -59,7 +59,7 @@ _PAGES.filters |= {
 
 
 def page(request: Request, template: str, *, status: int = 200, **shown: Any) -> HTMLResponse:
-    """The page of this template. ``base`` is the path that the application is mounted under."""
+    """Render a template. The template variable ``base`` is the path at which the application is mounted."""
     html = _PAGES.get_template(template).render(
         base=request.scope.get("root_path", ""), path=request.url.path, now=datetime.now(UTC), **shown
     )

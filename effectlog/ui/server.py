@@ -1,7 +1,7 @@
-"""``effectlog ui``: the page for whoever started it, on this machine alone.
+"""The localhost-only, single-user web server behind ``effectlog ui``.
 
-The printed address works once: it becomes a cookie. Any other name of the host is refused, so that a page
-from elsewhere can't make itself be taken for this machine.
+The printed URL contains a one-time token that is exchanged for a cookie. Requests for host names other than
+127.0.0.1 and localhost are refused, to prevent DNS rebinding.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _ENDS = (signal.SIGTERM, signal.SIGINT)
 
 
 class Login:
-    """Lets in who has the printed address, and from then on who has its cookie."""
+    """Middleware that accepts the printed token once, and afterwards requires the session cookie."""
 
     def __init__(self, app: ASGIApp, port: int) -> None:
         self._app = app
@@ -48,38 +48,36 @@ class Login:
         self.address = f"http://127.0.0.1:{port}/?token={self._token}"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve it, log the caller in, or refuse."""
         app = self._app if scope["type"] != "http" else self._answer(Request(scope))
         await app(scope, receive, send)
 
     def _answer(self, request: Request) -> ASGIApp:
-        # With any port: an editor on another machine may have forwarded this one to its own.
+        # Accept any port, because a remote editor may forward the server to a different port.
         if request.headers.get("host", "").partition(":")[0] not in ("127.0.0.1", "localhost"):
-            return PlainTextResponse("This page answers to 127.0.0.1 and localhost alone.", 421)
+            return PlainTextResponse("This server accepts only the hosts 127.0.0.1 and localhost.", 421)
         cookie = request.cookies.get(self._cookie, "")
         if secrets.compare_digest(cookie.encode(), self._session.encode()):
             return self._app
         token = request.query_params.get("token", "")
         if self._token is None or not secrets.compare_digest(token.encode(), self._token.encode()):
             return PlainTextResponse(
-                "Open the address that 'effectlog ui' printed. It works once; start it again for another.",
+                "Open the address that 'effectlog ui' printed. It works once; restart to get a new address.",
                 401,
             )
         answer = RedirectResponse("/", 303, {"Cache-Control": "no-store", "Referrer-Policy": "no-referrer"})
-        if request.method == "GET":  # Terminals and chats look at a link with HEAD before anybody opens it.
+        if request.method == "GET":  # Link previews send HEAD, which must not use up the token.
             self._token = None
-            # Not "strict": browsers don't send that after a click in a page of another site, such as a
-            # terminal on "localhost". The guard refuses forms of other sites.
+            # Browsers omit a "strict" cookie after a click on another site, such as a web terminal on
+            # "localhost". "lax" is safe because ``Guard`` refuses cross-origin posts.
             answer.set_cookie(self._cookie, self._session, httponly=True, samesite="lax")
         return answer
 
 
 class _Server(uvicorn.Server):
-    """A server that a signal ends, and not the process with it: the log is still to be closed."""
+    """A server that stops on a signal without ending the process, so that the log can still be closed."""
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
-        """Take the signals while it serves."""
         earlier = {number: signal.signal(number, self.handle_exit) for number in _ENDS}
         try:
             yield
@@ -88,8 +86,8 @@ class _Server(uvicorn.Server):
                 signal.signal(number, handler)
 
 
-def _whoever_started_it() -> str:
-    """Their name here, which is stored with what they decide. In a container a user may have none."""
+def _local_user() -> str:
+    """Return the OS user name to store with decisions. Fall back to the uid, as a container may require."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):
@@ -99,8 +97,8 @@ def _whoever_started_it() -> str:
 async def serve(
     log: EffectLog, port: int, *, read_only: bool, values: bool, ready: Callable[[str], object]
 ) -> None:
-    """Serve the page until a signal ends it; ``ready`` is called with the address once it can be opened."""
-    who = _whoever_started_it()
+    """Serve the web page until a stop signal arrives. Call ``ready`` with the URL once the port is open."""
+    who = _local_user()
     allowed = {Action.LOOK} | ({Action.VALUES} if values else set())
     if not read_only:
         allowed |= set(Action) - {Action.VALUES}

@@ -1,4 +1,4 @@
-"""One run on a time axis: a lane for each worker, its attempts, and the requests that they made. Pure."""
+"""Lays out a run's attempts and requests on a time axis, with one lane per worker."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ if TYPE_CHECKING:
     from effectlog.model import AttemptRecord, EffectRecord, RunRecord
 
 _NARROWEST = 0.6
-"""Percent of the axis below which nobody sees a bar."""
+"""The minimum width that keeps a bar visible, as a percentage of the axis."""
 
 
 class Bar(NamedTuple):
-    """Something that took time; ``left`` and ``width`` in percent of the axis."""
+    """The time span of an attempt or effect. ``left`` and ``width`` are percentages of the axis."""
 
     left: float
     width: float
@@ -24,7 +24,7 @@ class Bar(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """A worker, its attempts, and the effects whose last request it made."""
+    """One worker's attempts, and the effects whose last request that worker made."""
 
     worker: str
     attempts: tuple[Bar, ...]
@@ -32,7 +32,7 @@ class Lane(NamedTuple):
 
 
 class Timeline(NamedTuple):
-    """The lanes in the order in which the workers first had the run."""
+    """A run's time axis, with lanes ordered by when each worker first claimed the run."""
 
     start: datetime
     end: datetime
@@ -40,7 +40,7 @@ class Timeline(NamedTuple):
 
 
 def timeline(run: RunRecord, now: datetime) -> Timeline | None:
-    """The run's attempts on one axis; None before the first one."""
+    """Return the run's timeline, or None if the run has no attempts yet."""
     if not run.attempts:
         return None
     start = run.attempts[0].started_at
@@ -68,7 +68,7 @@ class _Axis(NamedTuple):
 
 def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[tuple[Bar, ...]]:
     attempts = [attempt for attempt in run.attempts if attempt.worker == worker]
-    yield _told_apart(
+    yield _merge_overlapping(
         axis.bar(
             attempt.started_at,
             _end(attempt, now),
@@ -78,7 +78,7 @@ def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[t
         for attempt in attempts
     )
     numbers = {attempt.number: attempt for attempt in attempts}
-    yield _told_apart(
+    yield _merge_overlapping(
         axis.bar(
             effect.started_at,
             effect.finished_at or _end(numbers[effect.attempt], now),
@@ -90,8 +90,8 @@ def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[t
     )
 
 
-def _told_apart(bars: Iterable[Bar]) -> tuple[Bar, ...]:
-    """The bars, with one for those that lie on top of each other: a run may have thousands."""
+def _merge_overlapping(bars: Iterable[Bar]) -> tuple[Bar, ...]:
+    """Merge bars that would be drawn on top of each other, because a run may have thousands."""
     places: dict[tuple[str, int, int], list[Bar]] = {}
     for bar in bars:
         place = bar.kind, round(bar.left / _NARROWEST), round(bar.width / _NARROWEST)

@@ -1,4 +1,4 @@
-"""A claim's whole life: the claim loop, the owner's heartbeat, an attempt's execution and end, takeovers."""
+"""Claims runs, executes their attempts, renews leases and takes over abandoned runs."""
 
 from effectlog.worker.worker import Worker  # The first build had the class here.
 

@@ -1,7 +1,7 @@
-"""The log line of an attempt that did not succeed, once its end is recorded: one line an attempt.
+"""Logs one line for each unsuccessful attempt, after its end is recorded.
 
-It names keys and errors, never values or arguments. The exception goes along whole, for error trackers, at
-the first try, with a dead letter, and where it is of another kind than before.
+The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
+the first try, for a dead letter, and whenever the error type is new for the run.
 """
 
 from __future__ import annotations
@@ -26,28 +26,28 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 _ENDLESS = 1_000_000
-"""From so many allowed tries on, their number tells nobody when the last one comes."""
+"""A ``max_attempts`` this high is effectively unlimited, so log lines omit it."""
 
 
 def report_end(
     attempt: Attempt, command: c.EndAttempt, moved: c.RunMoved, error: BaseException | None
 ) -> None:
-    """Log the recorded end. ``error``, with its traceback, is what left the body, if anything did."""
+    """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
     if not moved.changed:
-        return  # Somebody else had ended it, and that was told there.
+        return  # Another process already ended the attempt and logged it.
     if moved.state is RunState.HELD:
         _report_held(attempt, command, error)
     elif moved.state is RunState.FAILED:
         _report_dead_letter(attempt, command, error)
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
         logger.info(
-            "effectlog: %s was answered while the run was being held, so the run goes on at once",
+            "effectlog: %s was answered while the run was being held, so the run resumes at once",
             _named(attempt),
             extra=attempt.extra,
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.RELEASED and command.error:
         logger.warning(  # Nothing is wrong with the task.
-            "effectlog: %s was given back, and the run is tried again in %.1f s%s",
+            "effectlog: %s was released, and the run is tried again in %.1f s%s",
             _named(attempt),
             command.delay,
             _why(attempt, command),
@@ -60,7 +60,7 @@ def report_end(
             _try(attempt, command),
             command.delay,
             _why(attempt, command),
-            exc_info=_raised(error) if _is_news(attempt, command) else None,
+            exc_info=_raised(error) if _is_new_error(attempt, command) else None,
             extra=_about_error(attempt, command),
         )
 
@@ -79,14 +79,14 @@ def _report_dead_letter(attempt: Attempt, command: c.EndAttempt, error: BaseExce
 
 
 def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str) -> str:
-    """The command that tries a dead letter again, and what that sends."""
+    """Return advice with the command that retries a dead letter and the requests that it would send."""
     store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
     return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}"
 
 
 def _report_held(attempt: Attempt, command: c.EndAttempt, error: BaseException | None) -> None:
     logger.warning(
-        # Without the reasons: what a destination returned may be part of them.
+        # Omit the reasons for the hold, because they may contain a destination's response.
         "effectlog: %s %s",
         _named(attempt),
         _waits_for_a_person(attempt, command),
@@ -102,7 +102,7 @@ def _named(attempt: Attempt) -> str:
 
 
 def _try(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Which of the allowed tries it was: releases, waits and crashes are attempts, and no tries."""
+    """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
     made, retry = attempt.run.row.errors + 1, attempt.task.retry
     if command.error is not None and command.error.type == WORKER_LOST:
         return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
@@ -111,8 +111,8 @@ def _try(attempt: Attempt, command: c.EndAttempt) -> str:
     return f"{told}, and another would fail the same" if in_vain else told
 
 
-def _is_news(attempt: Attempt, command: c.EndAttempt) -> bool:
-    """Whether it is the first try, or failed otherwise than those before."""
+def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
+    """Whether this is the first try, or the error type is new for this run."""
     before = {earlier.error.type for earlier in attempt.run.attempts if earlier.error is not None}
     return attempt.run.row.errors == 0 or command.error is None or command.error.type not in before
 
@@ -132,7 +132,7 @@ def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:
 
 
 def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
-    """The key of the effect whose error ended the attempt."""
+    """Return the key of the effect whose error ended the attempt."""
     ended_with, mine = command.error, attempt.fence.attempt
     for effect in attempt.journal.values():
         error = effect.error if effect.attempt == mine else None
@@ -147,12 +147,12 @@ def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
 
 
 def _first_look_at(on_dead: NewRun | None) -> str:
-    """The run that may undo what this one did, which a retry would not know."""
+    """Point to the ``on_dead`` run, which may undo effects that a retry would treat as completed."""
     return "" if on_dead is None else f"; see first what run {on_dead.id} of {on_dead.task} does about it"
 
 
 def _waits_for_a_person(attempt: Attempt, command: c.EndAttempt) -> str:
-    """What somebody has to decide, and how."""
+    """Describe the decision that the run needs, and the command that shows the details."""
     show, asked = f"'effectlog show {attempt.run_id}{store_flag(attempt.store_name)}'", command.asks
     asks = (
         f"asks whether effect {', '.join(map(repr, asked))} may be sent, and the run waits for the answer; {show} "
@@ -161,5 +161,5 @@ def _waits_for_a_person(attempt: Attempt, command: c.EndAttempt) -> str:
     doubts = command.holds or doubts_that_hold(attempt.journal.values(), asked=bool(asked))
     if not doubts:
         return asks
-    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} tells why"
+    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} shows why"
     return f"{held}. It also {asks}" if asked else held

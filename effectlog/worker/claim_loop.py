@@ -1,7 +1,7 @@
-"""The claim loop of one worker: takes over from gone owners, and claims what is due while there is room.
+"""Takes over abandoned runs and claims due runs while the worker has capacity.
 
-Lives on the worker's loop. It looks when the store changed, when something becomes due and at short
-intervals; it never looks for work that it has no room for. The invariant: what it claimed is executed.
+The claim loop runs on the worker's event loop. It polls when the store changes, when a run becomes due, and
+at short intervals. It never claims more than the worker's capacity, and every claimed run is executed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import TellsNextExpiry
@@ -33,22 +33,22 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 LIVENESS_INTERVAL = 0.04
-"""Seconds between two looks at whether other owners' processes are gone, while others own runs."""
+"""Seconds between checks for dead owner processes, while other owners have runs."""
 LEASE_INTERVAL = 0.25
-"""Seconds between two looks for expired leases while others own runs, at most: the next end is known."""
+"""Maximum seconds between lease checks while other owners have runs. A known expiry is checked sooner."""
 LEAST = 0.01
-"""Seconds between two looks at leases at least."""
+"""Minimum seconds between lease checks."""
 IDLE_INTERVAL = 1.0
-"""Seconds after which it looks although nothing has reported a change."""
+"""Seconds between polls when no change has been reported."""
 CLAIM_LIMIT = 100
-"""Runs of one claim at most, so that a claim never keeps a heartbeat waiting."""
+"""The maximum number of runs per claim, so that a claim never delays a heartbeat."""
 _NEXT_LOOK = 0.01
-"""Seconds after a claim that got all there was until it looks when more is due."""
+"""Seconds until the next poll after a claim that took every due run."""
 _LONGEST_PAUSE = 5.0
 
 
 class ClaimLoop:
-    """Claims for one owner until ``stop``."""
+    """Claims runs for one owner until ``stop`` is called."""
 
     def __init__(
         self,
@@ -59,11 +59,11 @@ class ClaimLoop:
         ticker: Ticker,
     ) -> None:
         self.looked_at: float | None = None
-        """When it last looked for work and could have claimed it, by the wall clock."""
+        """The wall-clock time of the last successful poll for work."""
         self.looked = asyncio.Event()
-        """Set once it has looked for the first time."""
+        """Set after the first poll for work."""
         self.store_gone: asyncio.Future[StoreError] = asyncio.get_running_loop().create_future()
-        """Why it claims nothing more: the store is not the one that was opened, or its thread has ended."""
+        """Resolves to the error that stopped claiming: the store was replaced, or its thread has ended."""
         self._runtime = runtime
         self._engine = runtime.engine
         self._executor = executor
@@ -75,14 +75,14 @@ class ClaimLoop:
         self._stopping = asyncio.Event()
         self._poked = True
         self._plenty = False
-        """Something is due: the last claim got all that it asked for, or a run was just made. So the next one
-        need not look first."""
+        """Whether to claim without polling first, because the last claim was full or a run was just created.
+        """
         self._owners: dict[str, str] = {}
         self._owners_changed = True
         self._owners_at = self._leases_at = self._claim_at = 0.0
         self._lapse_at = math.inf
         self._wake_at = 0.0
-        """When it looks at runs that wait for others."""
+        """When to next check the runs that await other runs."""
         self._takeovers = Takeovers(runtime.engine, self.look_around)
         runtime.engine.changes.listen(self.poke)
         runtime.engine.changes.listen(self.look_around, others=True)
@@ -90,16 +90,15 @@ class ClaimLoop:
 
     @property
     def limits(self) -> dict[str, int | None]:
-        """What it can execute, by every stored name, and how many at a time."""
+        """The concurrency limit of each task that the worker can execute, under every stored name."""
         return {name: task.concurrency for name, task in self._tasks().items()}
 
     @property
     def at_work(self) -> bool:
-        """Whether it claims, and was not told to stop."""
         return not (self._stopping.is_set() or self._running.done())
 
     async def stop(self) -> None:
-        """Let the round that is under way end: what it claims must be executed."""
+        """Stop after the current round, because any runs that the round claims must be executed."""
         self._stopping.set()
         self._wake.set()
         self._engine.changes.unlisten(self.poke)
@@ -108,12 +107,12 @@ class ClaimLoop:
         self._takeovers.stop()
 
     def look_around(self, _: bool = False) -> None:
-        """Others changed something, and may own runs by now; callable from any thread."""
+        """Note that another process changed the store and may now own runs. Thread-safe."""
         self._owners_changed = True
         self.poke()
 
     def poke(self, due: bool = False) -> None:
-        """Something may have become due, or is for sure; callable from any thread."""
+        """Wake the claim loop because a run may be due, or certainly is if ``due`` is set. Thread-safe."""
         self._plenty = self._plenty or due
         if not self._poked:
             self._poked = True
@@ -126,13 +125,13 @@ class ClaimLoop:
             try:
                 wait = await self._round()
             except StoreClosed as error:
-                # Whoever closes the log has stopped its workers before: the engine's thread has died.
+                # Closing a log stops its workers first, so this error means that the engine's thread died.
                 self.store_gone.set_result(error)
                 return
             except Exception as error:
                 if isinstance(error, StoreError) and error.reason is StoreTrouble.STORE_GONE:
                     name = self._executor.owner.name
-                    # Without a traceback: the store's words are what counts here.
+                    # The store's message is enough, so omit the traceback.
                     logger.error("effectlog: %s claims nothing more: %s", name, error)  # noqa: TRY400
                     self.store_gone.set_result(error)
                     return
@@ -140,14 +139,14 @@ class ClaimLoop:
                 known = isinstance(error, EffectLogError)
                 name = self._executor.owner.name
                 level = (
-                    logging.DEBUG if is_away(error) else logging.WARNING
-                )  # The engine has said it, for all.
+                    logging.DEBUG if is_unavailable(error) else logging.WARNING
+                )  # The engine has already logged the outage.
                 logger.log(
                     level, "effectlog: %s can't claim and tries again: %s", name, error, exc_info=not known
                 )
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(pause):
-                        await self._stopping.wait()  # However often it is poked.
+                        await self._stopping.wait()  # Calls to ``poke`` don't shorten this backoff.
             else:
                 pause = LIVENESS_INTERVAL
                 await self._sleep(wait)
@@ -159,11 +158,11 @@ class ClaimLoop:
         self._wake.clear()
 
     async def _round(self) -> float:
-        """Take over, make what schedules ask for, then claim. Returns the seconds to the next round."""
+        """Take over abandoned runs, tick schedules and claim. Return the seconds until the next round."""
         tasks = self._tasks()
         if self._poked:
             self._poked = False
-            self._claim_at = 0.0  # Stays so if this round fails.
+            self._claim_at = 0.0  # A claim stays due even if this round fails.
         taken_over = await self._take_over(tasks)
         if await self._ticker.tick(tasks) or taken_over or time.monotonic() >= self._claim_at:
             self._claim_at = 0.0
@@ -176,7 +175,7 @@ class ClaimLoop:
 
     @property
     def _watching(self) -> bool:
-        """Others own runs, or may own some by now."""
+        """Whether other owners have runs, or may have claimed some since the last check."""
         return self._owners_changed or any(owner != self._executor.owner.id for owner in self._owners)
 
     async def _take_over(self, tasks: Mapping[str, TaskSpec]) -> bool:
@@ -186,7 +185,9 @@ class ClaimLoop:
             return False
         self._owners_at = now
         outage = self._engine.outage
-        gone, dead = await self._engine.read(outage.heard_soon(self._find_gone, tasks, leases_due=leases_due))
+        gone, dead = await self._engine.read(
+            outage.tracked_quick(self._find_gone, tasks, leases_due=leases_due)
+        )
         if leases_due:
             self._leases_at = now + IDLE_INTERVAL
         if self._watching:
@@ -194,14 +195,14 @@ class ClaimLoop:
         ended = await self._takeovers.end(gone)
         self._owners_changed |= bool(ended or dead)
         if not self._takeovers.unfinished:
-            # Forgotten sooner, they would not count as dead any more where their runs are still to be had.
+            # Forget dead owners only after their runs are taken over, or they would stop counting as dead.
             await forget_owners(self._engine, dead)
         return ended
 
     async def _find_gone(
         self, tasks: Mapping[str, TaskSpec], *, leases_due: bool
     ) -> tuple[list[Abandoned], frozenset[str]]:
-        """Runs on the engine's loop: several reads for one hop."""
+        """Find abandoned runs and dead owners. Runs on the engine's loop to save thread switches."""
         store = self._engine.store
         if self._owners_changed or leases_due:
             self._owners_changed = False
@@ -215,7 +216,7 @@ class ClaimLoop:
         return await find_abandoned(store, tasks, self._runtime.codec, dead), dead
 
     async def _next_lapse(self) -> float:
-        """The monotonic time at which the next lease ends; infinity if the store does not know."""
+        """Return the monotonic time of the next lease expiry, or infinity if the store doesn't know it."""
         store = self._engine.store
         seconds = await store.next_lapse() if isinstance(store, TellsNextExpiry) else None
         return math.inf if seconds is None else time.monotonic() + seconds
@@ -223,7 +224,7 @@ class ClaimLoop:
     # --- due runs ------------------------------------------------------------------------------
 
     async def _claim(self, tasks: Mapping[str, TaskSpec]) -> float:
-        """Claim while something is due and there is room; the seconds until more becomes due."""
+        """Claim while runs are due and the worker has capacity. Return the seconds until more are due."""
         names = list(tasks)
         next_in = IDLE_INTERVAL
         while not self._stopping.is_set():
@@ -231,12 +232,14 @@ class ClaimLoop:
             wakes = time.monotonic() >= self._wake_at
             asked = wakes or not self._plenty
             if asked and (wakes or free > 0):
-                due = await self._engine.read(self._engine.outage.heard_soon(self._engine.store.due, names))
+                due = await self._engine.read(
+                    self._engine.outage.tracked_quick(self._engine.store.due, names)
+                )
                 next_in = IDLE_INTERVAL if due.next_in is None else due.next_in
                 if wakes:
                     self._wake_at = time.monotonic() + IDLE_INTERVAL
                     if await wake_parents(self._engine, due.to_wake):
-                        self._wake_at = 0.0  # There may be more.
+                        self._wake_at = 0.0  # More runs may need waking.
                         continue
                 if not due.now:
                     break
@@ -245,18 +248,18 @@ class ClaimLoop:
             limit = min(free, CLAIM_LIMIT)
             claimed = await self._claim_some(tasks, limit)
             self._plenty = claimed == limit
-            # Due, but not to be had: a limit or a suspect keeps it waiting, and its end will wake us.
+            # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
             if asked and claimed == 0:
                 break
             if not self._plenty:
-                next_in = _NEXT_LOOK  # What was claimed begins at once, and is not kept waiting by a look.
+                next_in = _NEXT_LOOK  # Start the claimed runs now rather than after another poll.
                 break
         self.looked_at = self._engine.store.clock.wall()
         self.looked.set()
         return next_in
 
     def _executed(self, _: object) -> None:
-        self._wake_at = 0.0  # Somebody may have waited for its end, or it for others' ends.
+        self._wake_at = 0.0  # Another run may await this run, or this run may now await others.
         self.poke()
 
     async def _claim_some(self, tasks: Mapping[str, TaskSpec], limit: int) -> int:
@@ -267,7 +270,7 @@ class ClaimLoop:
         (outcome,) = await self._engine.commit(claim)
         if not isinstance(outcome, c.Claimed):
             return 0
-        declared = self._tasks() if outcome.runs else {}  # It may have been declared anew meanwhile.
+        declared = self._tasks() if outcome.runs else {}  # A task may have been redeclared meanwhile.
         for run in outcome.runs:
             task = declared.get(run.row.task) or tasks[run.row.task]
             execution = self._executor.start(run, task, sent)

@@ -1,13 +1,13 @@
-"""Whether a run that loses its process again and again has to end: only if it gets nowhere in between.
+"""Decides whether a run has crashed too often without making progress.
 
-A script may be killed and started again any number of times, as long as it gets on. That is told by records
-that no later attempt has to make again:
+A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
+record that no later attempt has to write again:
 
-- An effect that was completed, or that failed for good. A request that was only started counts for nothing.
-  Nor does an effect that an earlier attempt has completed under another key, with the same arguments: a task
-  whose keys change with each attempt would otherwise send the same for ever.
-- A timer, a passed deadline, a fact, the end of an awaited run. What others send doesn't count, nor what is
-  recorded each time that a doubt is looked up or a person is asked.
+- An effect that completed or failed permanently. A request that only started is not progress. Nor is an
+  effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
+  whose keys change with each attempt would repeat the same request forever.
+- A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
+  progress, and neither are the marks written for each look-up or question.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ _OWN_MARKS = (MarkKind.TIMER, MarkKind.OVER, MarkKind.FACT, MarkKind.RESULT)
 
 
 def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
-    """Whether the attempts before the claimed one have used up the run's crashes.
+    """Whether the run's earlier attempts have reached the task's crash limit.
 
-    A worker that didn't know the task may have taken it over, and so not have known its limit.
+    The takeover can't always check this, because that worker may not know the task or its limit.
     """
     row = claimed.row
     return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
-        crashes_in_place(claimed, row.attempt - 1)
+        crashes_without_progress(claimed, row.attempt - 1)
     )
 
 
-def crashes_in_place(run: StoredRun, last: int) -> int:
-    """How many of the attempts up to ``last`` have crashed since one recorded something new, itself included.
+def crashes_without_progress(run: StoredRun, last: int) -> int:
+    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
 
-    One without an outcome counts as crashed: the caller is about to record that.
+    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
     """
-    got_on = max(_attempts_that_got_on(run), default=0)
+    got_on = max(_attempts_with_progress(run), default=0)
     return sum(
         got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
         for attempt in run.attempts
     )
 
 
-def _attempts_that_got_on(run: StoredRun) -> Iterator[int]:
+def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
     first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
     for effect in run.effects:
         if effect.settled_for_good:
@@ -62,16 +62,16 @@ def _attempts_that_got_on(run: StoredRun) -> Iterator[int]:
 
 
 def _settled_in(run: StoredRun, effect: EffectRow) -> int:
-    """The attempt that made the request, or a later one that has looked up what became of it."""
+    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
     if effect.resolved_by is None or effect.finished_at is None:
         return effect.attempt
     return max(effect.attempt, _under_way_at(run, effect.finished_at))
 
 
 def _under_way_at(run: StoredRun, moment: float) -> int:
-    """The attempt that was under way at this time, and 0 for none.
+    """Return the number of the attempt that was running at this time, or 0 if none was.
 
-    The first of several, where the clock was set back: a later one must not get on by an old record.
+    If the clock was set back and several match, the first wins, so old records don't count as new progress.
     """
     for attempt in run.attempts:
         if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):

@@ -1,8 +1,8 @@
-"""How a worker ends what it executes: bodies get a limited time, and after it only their requests go on.
+"""Drains a worker: task bodies get a time limit, after which only their requests may finish.
 
-A request that is interrupted leaves its effect in doubt, and the next worker sends it again. So the order is,
-once the time is over: all runs under way are marked as being released; no effect begins; each body is
-interrupted once no request of it is under way; requests are awaited.
+An interrupted request leaves its effect in doubt, and the next worker resends it. At the time limit, the
+worker therefore marks its runs as being released and blocks new effects. It then waits for requests in
+flight, and interrupts each body once that body has none left.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 MARK_AFTER = 8.0
-"""Seconds of a drain after which, at the latest, a kill counts as no crash: Docker kills after ten."""
-TELL_INTERVAL = 10.0
-"""Seconds between two log lines about the requests that are awaited."""
+"""Seconds into a drain by which a kill stops counting as a crash. Docker kills after ten seconds."""
+LOG_INTERVAL = 10.0
+"""Seconds between log lines about requests that are still in flight."""
 REMIND_INTERVAL = 60.0
-"""Seconds between two about runs that may take as long as they like."""
+"""Seconds between log lines about unfinished runs, in a drain without a time limit."""
 _LOOK = 0.1
-"""Seconds between two looks whether requests are under way."""
+"""Seconds between checks for requests in flight."""
 
 
 class Drain:
-    """One drain. ``limit``: the seconds that bodies have; None for as long as they take."""
+    """Drains running attempts. Task bodies get ``limit`` seconds to finish, or unlimited time if None."""
 
     def __init__(self, engine: Engine, running: RunningAttempts, limit: float | None) -> None:
         self._engine = engine
@@ -49,12 +49,12 @@ class Drain:
         self._telling: asyncio.Task[None] | None = None
         self._lock = threading.Lock()
         self._too_long = False
-        """Something was still being executed when the time was over."""
+        """Whether an attempt was still running when the time limit expired."""
 
     def begin(self) -> concurrent.futures.Future[None]:
-        """Count the time from the first call, on any thread. The future is done once it is over.
+        """Start the countdown if it hasn't started, and return a future that completes when it expires.
 
-        Raises StoreClosed.
+        Thread-safe. Raises StoreClosed if the log is closed.
         """
         with self._lock:
             if self._counting is None:
@@ -62,50 +62,50 @@ class Drain:
             return self._counting
 
     async def _count_down(self) -> None:
-        """Runs on the engine's loop, because user code may block its own."""
+        """Enforce the time limit on the engine's loop, because user code may block the worker's loop."""
         limit, running = self._limit, self._running
         await asyncio.sleep(MARK_AFTER if limit is None else min(limit, MARK_AFTER))
         await running.mark_releasing()
         if limit is None:
-            await self._tell_unfinished()
+            await self._log_unfinished()
         await asyncio.sleep(limit - MARK_AFTER)
         late = named(running.attempts)
         self._too_long = bool(late)
         running.end_effects()
         if late:
             logger.warning(
-                "effectlog: %s: its time to drain is over (%g s): no effect begins any more, and these runs are "
+                "effectlog: %s: its time to drain is over (%g s): no new effect starts, and these runs are "
                 "released as soon as their requests have returned; no attempt is used up: %s",
                 *(running.owner.name, limit, late),
             )
-            self._telling = asyncio.create_task(self._tell_awaited())
+            self._telling = asyncio.create_task(self._log_awaited())
 
-    async def _tell_unfinished(self) -> NoReturn:
+    async def _log_unfinished(self) -> NoReturn:
         while True:
             if left := named(self._running.attempts):
                 logger.info(
-                    "effectlog: %s finishes its runs before it ends, for as long as they take; a second signal "
-                    "releases them, and leaves their requests in doubt: %s",
+                    "effectlog: %s waits for its runs before it exits, for as long as they take; a second "
+                    "signal releases them, and leaves their requests in doubt: %s",
                     *(self._running.owner.name, left),
                 )
             await asyncio.sleep(REMIND_INTERVAL)
 
-    async def _tell_awaited(self) -> None:
+    async def _log_awaited(self) -> None:
         while True:
-            await asyncio.sleep(TELL_INTERVAL)
+            await asyncio.sleep(LOG_INTERVAL)
             busy = _busy(self._running)
             if not busy:
                 return
             logger.warning(
-                "effectlog: %s still awaits requests, whose effects would be in doubt if it went now: %s",
+                "effectlog: %s still awaits requests, whose effects would be in doubt if it exited now: %s",
                 *(self._running.owner.name, named(busy)),
             )
 
     async def finish(self, patience: float | None) -> bool:
-        """Wait for what is being executed, and once the time is over for its requests alone.
+        """Wait for running attempts until the time limit, and after that only for their requests.
 
-        ``patience``: seconds for which a request without a ``timeout=`` is awaited then; None to await each
-        for as long as it takes. True if everything was finished in time.
+        After the limit, a request without ``timeout=`` gets ``patience`` seconds. If ``patience`` is None,
+        all requests are awaited indefinitely. Returns True if every attempt finished in time.
         """
         finished = asyncio.ensure_future(self._running.wait())
         counting = asyncio.ensure_future(self._counted())
@@ -120,19 +120,19 @@ class Drain:
             counting.cancel()
 
     async def _counted(self) -> None:
-        with contextlib.suppress(EffectLogError):  # Without the engine nothing can be recorded or begin.
+        with contextlib.suppress(EffectLogError):  # Without the engine, no effect can start or be recorded.
             await asyncio.wrap_future(self.begin())
 
 
 def _busy(running: RunningAttempts) -> list[Attempt]:
-    """Those that have a request under way, or another part of an effect call."""
+    """Return the attempts that are in a request or in another phase of an effect call."""
     return [attempt for attempt in running.attempts if attempt.under_way]
 
 
 async def _finish_requests(
     running: RunningAttempts, finished: asyncio.Future[bool], patience: float | None
 ) -> None:
-    """Wait until no effect call is under way, or until all have used up their time."""
+    """Wait until every effect call has finished or run out of time."""
     at_most = math.inf if patience is None else time.monotonic() + patience
     while busy := _busy(running):
         due_at = max(attempt.requests_due_at(at_most) for attempt in busy)
@@ -142,9 +142,9 @@ async def _finish_requests(
 
 
 async def finish_alone(running: RunningAttempts, patience: float) -> None:
-    """Release what its caller has left, once the requests under way have returned or used up their time.
+    """Release attempts that their caller abandoned, once their requests have returned or timed out.
 
-    No effect begins meanwhile.
+    No new effect starts meanwhile.
     """
     running.end_effects()
     finished = asyncio.ensure_future(running.wait())
@@ -158,7 +158,7 @@ async def finish_alone(running: RunningAttempts, patience: float) -> None:
 
 
 async def abandon(engine: Engine, running: RunningAttempts, patience: float) -> None:
-    """Drain, without a moment for bodies, what ``log.run`` executes, on whatever loop that is."""
+    """Drain the attempts of ``log.run`` on their own event loop, with no grace period for task bodies."""
 
     async def drain() -> None:
         try:
@@ -167,13 +167,13 @@ async def abandon(engine: Engine, running: RunningAttempts, patience: float) -> 
             await running.release()
 
     if running.loop is None:
-        running.end_effects()  # It still waits for its run to be due.
+        running.end_effects()  # ``log.run`` is still waiting for its run to become due.
     else:
         await on_loop(running.loop, drain)
 
 
 async def on_loop(loop: asyncio.AbstractEventLoop, drain: Callable[[], Coroutine[Any, Any, object]]) -> None:
-    """Drain on the loop that executes. One of another thread may end meanwhile, and take all that along."""
+    """Run ``drain`` on ``loop``. Return early if that loop is on another thread and stops meanwhile."""
     if loop is asyncio.get_running_loop():
         await drain()
         return

@@ -1,4 +1,4 @@
-"""Executes one attempt on the caller's loop: the body, its timeout, its interruption, its recorded end."""
+"""Executes one attempt on the caller's loop, enforces its timeout and records how it ended."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ from effectlog import context as here
 from effectlog import telemetry
 from effectlog.attempt.in_flight import contained
 from effectlog.attempt.stop_reason import StopReason
-from effectlog.decorators.child_processes import tell_children
+from effectlog.decorators.child_processes import publish_task_status
 from effectlog.decorators.task_arguments import call_arguments
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.model import RunState
 from effectlog.store import commands as c
@@ -32,9 +32,9 @@ from effectlog.worker.outcome import (
     end_of,
     is_control,
     report_left_behind,
-    report_unasked,
     report_unclaimed,
-    report_unheard,
+    report_unused_marks,
+    report_unused_signals,
     unreadable_arguments,
 )
 from effectlog.worker.parents import break_ring
@@ -49,11 +49,11 @@ logger = logging.getLogger("effectlog")
 OVERRUN_GRACE = 0.5
 """Seconds that interrupted code may take to stop before it is reported."""
 LINGERS_AFTER = 5.0
-"""Seconds that a body may take to leave, once its run waits or is held, before it is reported."""
+"""Seconds that a body may keep running after its run is parked or held, before a warning is logged."""
 
 
 class AttemptExecutor:
-    """One attempt being executed. ``threaded`` is true while its sync body has a thread."""
+    """Executes one attempt. ``threaded`` is true while a sync body is running on its thread."""
 
     def __init__(self, attempt: Attempt) -> None:
         self.attempt = attempt
@@ -64,23 +64,23 @@ class AttemptExecutor:
         self._disturbed = False
         self._lingers: asyncio.TimerHandle | None = None
         self._error: BaseException | None = None
-        """What left the body, or broke the attempt, for the log."""
+        """The exception raised by the body or by the executor, kept for logging."""
         attempt.interrupt = self._interrupt_soon
 
     async def run(self) -> c.Outcome | None:
-        """Execute to the recorded end. Returns how the run moved on, None if ownership was lost.
+        """Execute the attempt and record its end. Return the store's outcome, or None if the run was lost.
 
-        The caller's cancellation releases the run; the body is then interrupted and waited for.
+        If the caller is cancelled, the body is interrupted and awaited, and the run is released.
         """
         here.running_attempts += 1
-        tell_children(load=True)
-        # This task's own context: the body, its threads and the log lines about it inherit what is set there.
+        publish_task_status(load=True)
+        # Set in this asyncio task's context, which the body, its threads and its log lines inherit.
         self.attempt.observer = telemetry.observe(self.attempt)
         try:
             return await self._run()
         finally:
             here.running_attempts -= 1
-            tell_children()
+            publish_task_status()
             self.attempt.observer.over()
             self.attempt.let_go()
             self._error = None
@@ -89,12 +89,12 @@ class AttemptExecutor:
         try:
             command = await self._attempted()
         except Exception as error:
-            # A codec of somebody's own, or a defect of ours: the run must not wait for its lease to end.
+            # A custom codec or effectlog itself failed. End the attempt now rather than at lease expiry.
             self._error = error
             command = broken(self.attempt, error)
         self._discard_unawaited()
         if command is None:
-            self._tell_lost()
+            self._log_lost()
             return None
         return await self._record(command)
 
@@ -114,19 +114,19 @@ class AttemptExecutor:
         self._error = body.error
         await self._report_overrun(time.monotonic() - began)
         if body.error is None and self.attempt.resting.others_bind(None):
-            self.attempt.leave_resting("its body ended without a call that waits for an answer")
+            self.attempt.leave_resting("its body ended while a call was still waiting for a decision")
         self.attempt.end(StopReason.OVER)
         await self._until_quiet()
         if body.error is None and self.attempt.stop_reason is StopReason.OVER:
             report_left_behind(self.attempt)
             report_unclaimed(self.attempt)
-            report_unasked(self.attempt)
-            report_unheard(self.attempt)
+            report_unused_marks(self.attempt)
+            report_unused_signals(self.attempt)
         return end_of(self.attempt, body)
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> BodyResult:
         if self.attempt.stop_reason is not None:
-            return BodyResult(error=self.attempt.signal(), disturbed=True)  # It ended before it began.
+            return BodyResult(error=self.attempt.signal(), disturbed=True)  # Stopped before the body began.
         context = contextvars.copy_context()
         context.run(here.place.set, self.attempt)
         function = self.attempt.task.function
@@ -139,15 +139,15 @@ class AttemptExecutor:
         return self._body_end()
 
     async def _own_task(self, body: Coroutine[Any, Any, Any]) -> Any:
-        """Run a body, and note that this task is its own.
+        """Run an async body, and record the current asyncio task as the body's task.
 
-        From inside: a loop with eager tasks begins it before anybody else has the task.
+        The task records itself because an eager task starts running before ``create_task`` returns.
         """
         self.attempt.waits.body = asyncio.current_task()
         return await contained(body, "task")
 
     def _start_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
-        """Run a sync body on a daemon thread of its own: one that never returns must not keep the process."""
+        """Run a sync body on its own daemon thread, so that a hung body can't block process exit."""
         done: asyncio.Future[Any] = self._loop.create_future()
         self.threaded = True
 
@@ -155,7 +155,7 @@ class AttemptExecutor:
             self.threaded = False
             if done.cancelled():
                 return
-            if isinstance(error, StopIteration):  # A future can't carry it.
+            if isinstance(error, StopIteration):  # A future can't hold StopIteration.
                 error = RuntimeError(f"the task raised StopIteration: {error}")
             if error is not None:
                 done.set_exception(error)
@@ -183,12 +183,12 @@ class AttemptExecutor:
         timer = None if timeout is None else self.attempt.timer(timeout, self._time_out)
         self.body.add_done_callback(lambda _: _set_done(self._over))
         try:
-            # Not by asyncio.wait, which costs as much as a whole effect.
+            # Avoid asyncio.wait, which costs as much as a whole effect call.
             while not self.body.done():
                 try:
                     await self._over
                 except asyncio.CancelledError:
-                    # Our caller goes away: release the run, but not before the body has stopped.
+                    # The caller was cancelled. Release the run, but only after the body has stopped.
                     self.attempt.end(StopReason.RELEASED)
                     if self.threaded:
                         raise
@@ -215,7 +215,7 @@ class AttemptExecutor:
         return BodyResult(value=value, disturbed=self._disturbed or self.attempt.refused)
 
     def _interrupt_soon(self, stop_reason: StopReason) -> None:
-        """Called on any thread."""
+        """Schedule the body's interruption from any thread."""
         try:
             self._loop.call_soon_threadsafe(self._interrupt, stop_reason)
         except RuntimeError:
@@ -223,7 +223,7 @@ class AttemptExecutor:
 
     def _interrupt(self, stop_reason: StopReason) -> None:
         body = self.body
-        # These leave by a signal of their own; what else is under way in the body may finish first.
+        # These stop reasons raise a control exception in the body, so its other work may finish first.
         gentle = stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.UNABLE)
         if body is None or body.done():
             return
@@ -234,17 +234,17 @@ class AttemptExecutor:
         if stop_reason is StopReason.LOST and not self.attempt.when_quiet(
             lambda: self._interrupt_soon(stop_reason)
         ):
-            return  # What a request under way returns is evidence, and the only one there may ever be.
+            return  # Let the request finish: its response may be the only evidence of its outcome.
         self._disturbed = True
         body.cancel(f"effectlog: {stop_reason}")
 
     def _report_lingering(self) -> None:
-        if self.attempt.under_way:  # The body may be waiting for just that.
+        if self.attempt.under_way:  # The body may only be waiting for an effect call to finish.
             self._lingers = self._loop.call_later(LINGERS_AFTER, self._report_lingering)
             return
         logger.warning(
-            "effectlog: the body of task %s goes on %.0f s after its attempt was over (run %s: %s), and keeps its "
-            "place in the worker; let it end, and catch Exception instead of BaseException around waits",
+            "effectlog: the body of task %s is still running %.0f s after its attempt ended (run %s: %s), "
+            "and uses worker capacity; let it end: catch Exception instead of BaseException around waits",
             self.attempt.task.name,
             LINGERS_AFTER,
             self.attempt.run_id,
@@ -267,22 +267,22 @@ class AttemptExecutor:
         warn(message, self.attempt.task.function, **self.attempt.extra)
 
     async def _until_quiet(self) -> None:
-        """Wait for requests that the body left under way, unless ownership is lost.
+        """Wait for requests that the body left in flight, unless the run was lost.
 
-        Each has the time of its ``timeout``, or else one lease.
+        Each request gets its ``timeout``, or one lease period if it has none.
         """
         at_most = time.monotonic() + self.attempt.runtime.lease
         while self.attempt.under_way and self.attempt.stop_reason is not StopReason.LOST:
             if self.attempt.interrupted or time.monotonic() > self.attempt.requests_due_at(at_most):
-                self.attempt.cancel_requests()  # Those of tasks that the body made and did not take along.
+                self.attempt.cancel_requests()  # Requests of asyncio tasks that outlived the body.
             quiet = self._loop.create_future()
-            if self.attempt.when_quiet(lambda quiet=quiet: self._tell(quiet)):  # type: ignore[misc]
+            if self.attempt.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
                 return
             await asyncio.wait({quiet}, timeout=0.1)
 
-    def _tell(self, quiet: asyncio.Future[None]) -> None:
-        """Called on any thread."""
-        with contextlib.suppress(RuntimeError):  # The loop is closed: nobody waits any more.
+    def _notify_quiet(self, quiet: asyncio.Future[None]) -> None:
+        """Complete the future from any thread."""
+        with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
             self._loop.call_soon_threadsafe(_set_done, quiet)
 
     def _discard_unawaited(self) -> None:
@@ -296,7 +296,7 @@ class AttemptExecutor:
                 command, until=self.attempt.lease_until, insist=True, chain=self.attempt.chain
             )
         except EffectLogError as error:
-            told = is_away(error) and self.attempt.engine.outage.took_a_run(error)
+            told = is_unavailable(error) and self.attempt.engine.outage.count_lost_run(error)
             logger.log(
                 logging.DEBUG if told else logging.ERROR,
                 "effectlog: the end of run %s, attempt %s could not be recorded; it is taken over when its "
@@ -309,17 +309,17 @@ class AttemptExecutor:
             return None
         if isinstance(outcome, c.Refused):
             self.attempt.end(StopReason.LOST)
-            self._tell_lost()
+            self._log_lost()
             return None
         self.attempt.observer.ended(command, outcome)
         if isinstance(outcome, c.RunMoved):
             report_end(self.attempt, command, outcome, self._error)
             if outcome.state is RunState.WAITING and command.wait is not None and command.wait.runs:
-                with contextlib.suppress(StoreError):  # 'effectlog doctor' names the ring.
+                with contextlib.suppress(StoreError):  # 'effectlog doctor' reports a remaining cycle.
                     await break_ring(self.attempt.engine, self.attempt.run_id, command.wait.runs)
         return outcome
 
-    def _tell_lost(self) -> None:
+    def _log_lost(self) -> None:
         level = logging.DEBUG if self.attempt.lost_to_store else logging.WARNING
         logger.log(level, "effectlog: %s", self.attempt.signal(), extra=self.attempt.extra)
 

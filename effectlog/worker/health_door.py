@@ -1,10 +1,9 @@
-"""The health door: a worker's state over HTTP, for supervisors, load balancers and Prometheus.
+"""Serves a worker's health over HTTP for supervisors, load balancers and Prometheus.
 
-``/live`` says that the engine's own loop turns, and waits neither for the store nor for user code: a database
-that is down must not get workers killed in the middle of their requests. ``/ready`` says that the worker
-claims and the store takes writes. The door has threads of its own, so that nothing that a task does keeps it
-shut, and is open to sixteen requests at a time, so that no crowd before it takes threads or descriptors from
-the runs.
+``/live`` reports whether the engine's loop is responsive. It waits for neither the store nor user code, so a
+database outage doesn't get workers killed mid-request. ``/ready`` reports whether the worker is claiming and
+the store accepts writes. The server has its own threads, so tasks can't block it. It handles at most sixteen
+requests at a time, so a flood of clients can't exhaust threads or file descriptors.
 """
 
 from __future__ import annotations
@@ -37,36 +36,36 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 PATIENCE = 0.5
-"""Seconds that an answer waits for news at most: supervisors give a probe one second."""
+"""Maximum seconds that a response waits for a fresh check. Supervisors give a probe one second."""
 MOST = 16
-"""Requests at a time."""
+"""The maximum number of concurrent HTTP requests."""
 IN_TIME = 5.0
-"""Seconds within which a request has to be there, and its answer to be taken."""
+"""Seconds that a client gets to send its request, and again to read the response."""
 _LONGEST = 16_384
 _TEXT = "text/plain; charset=utf-8"
 
 
 def _silent_for(question: SharedRead[Any]) -> float | None:
-    """Seconds since the last answer, after a moment's wait for a new one; None if there never was one."""
+    """Wait briefly for a new check, then return the seconds since the last success, or None if none yet."""
     wait([question.latest()], PATIENCE)
     return None if question.answered_at is None else time.monotonic() - question.answered_at
 
 
 class Health:
-    """What can be said of one worker: an empty text is good news, any other says what is wrong."""
+    """A worker's health checks. Each returns a description of the problem, or an empty string if healthy."""
 
     def __init__(self, runtime: Runtime, owner: str, claims: Callable[[], bool]) -> None:
         engine, self._lease = runtime.engine, runtime.lease
         self.store = engine.store.name
         self._claims = claims
-        # It renews nothing, but the store has to take a write for it.
+        # An empty renewal changes no lease, but tests that the store accepts writes.
         write = c.Renew(owner, self._lease, ())
         self._loop = SharedRead(lambda: engine.call(_turn()))
         self._store = SharedRead(lambda: engine.call(engine.commit(write)))
         self._born_at = time.monotonic()
 
     def not_live(self) -> str:
-        """Why the process should be ended. One that begins or drains has limits of its own."""
+        """Return why the process should be killed. Startup and draining pass: they have their own limits."""
         if not self._claims():
             return ""
         silent = _silent_for(self._loop)
@@ -75,9 +74,9 @@ class Health:
         return "" if silent < self._lease else f"the engine's loop has not turned for {silent:.0f} s"
 
     def not_ready(self) -> str:
-        """Why nobody should count on it for new work."""
+        """Return why the worker can't accept new work."""
         if not self._claims():
-            return "it claims nothing: it begins, or drains"
+            return "the worker is not claiming runs: it is starting or draining"
         silent = _silent_for(self._store)
         if silent is None:
             return "the store has not answered yet"
@@ -85,11 +84,11 @@ class Health:
 
 
 async def _turn() -> None:
-    """Done once the loop has turned."""
+    """Do nothing. Completing this coroutine proves that the loop is responsive."""
 
 
-class HealthDoor:
-    """Answers at HOST:PORT, within ``with``. Raises ConfigurationError where nothing can listen there."""
+class HealthEndpoint:
+    """Serves health checks at HOST:PORT inside ``with``. Raises ConfigurationError if binding fails."""
 
     def __init__(self, address: str, health: Health) -> None:
         self._health = health
@@ -101,7 +100,7 @@ class HealthDoor:
             raise ConfigurationError(f"health={address!r}: nothing can listen there: {why}") from error
         _open.add(self)
 
-    def __enter__(self) -> HealthDoor:
+    def __enter__(self) -> HealthEndpoint:
         self._counts = telemetry.scrape(self._health.store, lambda: not self._health.not_ready())
         serve = threading.Thread(
             target=self._server.serve_forever, args=(0.2,), name="effectlog-health", daemon=True
@@ -121,12 +120,12 @@ class HealthDoor:
         self.close()
 
     def close(self) -> None:
-        """Let the port go, and nothing else: in a forked child nobody serves it."""
+        """Close only the listening socket, because a forked child has no server thread to stop."""
         self._server.socket.close()
         _open.discard(self)
 
     def answer(self, path: str, accept: str) -> tuple[int, str, bytes]:
-        """Status, content type and body."""
+        """Return the response's status, content type and body."""
         match path.partition("?")[0]:
             case "/live":
                 return _said(self._health.not_live(), "live")
@@ -147,23 +146,23 @@ def _parsed(address: str) -> tuple[str, int]:
     host, colon, port = address.rpartition(":")
     if not (colon and host and port.isascii() and port.isdigit()):
         raise ConfigurationError(
-            f"health={address!r}: write HOST:PORT, as in 127.0.0.1:8081, or 0.0.0.0:8081 where another "
-            "machine or the kubelet asks"
+            f"health={address!r}: write HOST:PORT, as in 127.0.0.1:8081, or 0.0.0.0:8081 if another machine "
+            "or the kubelet connects"
         )
     return host.strip("[]"), int(port)
 
 
 class _Server(ThreadingHTTPServer):
-    """A thread for each request: one that waits for the store keeps no other waiting.
+    """Handles each request on its own thread, so a request that waits for the store blocks no other.
 
-    Where there are too many, the connection that has been silent for longest has to go: a probe sends its
-    request at once.
+    At capacity, the server drops the connection that has been silent longest, because real probes send their
+    request immediately.
     """
 
     request_queue_size = 128
-    """Who comes in a crowd waits in the kernel, and takes nothing from the process."""
+    """Excess connections wait in the kernel's backlog, where they use none of the process's resources."""
 
-    def __init__(self, host: str, port: int, door: HealthDoor) -> None:
+    def __init__(self, host: str, port: int, door: HealthEndpoint) -> None:
         if ":" in host:
             self.address_family = AF_INET6
         self.door = door
@@ -183,7 +182,7 @@ class _Server(ThreadingHTTPServer):
     def get_request(self) -> tuple[socket, Any]:
         try:
             return super().get_request()
-        except OSError:  # No descriptor is left, and whoever comes would be looked at again and again.
+        except OSError:  # Out of file descriptors. Sleep to avoid spinning on the pending connection.
             time.sleep(0.1)
             raise
 
@@ -198,7 +197,7 @@ class _Server(ThreadingHTTPServer):
             raise
 
     def _make_room(self) -> bool:
-        """Get the place of one that has sent no request, or that is answered by now."""
+        """Get a handler slot by dropping a silent connection or waiting for a request to finish."""
         until = time.monotonic() + PATIENCE
         while time.monotonic() < until:
             with self._one_at_a_time:
@@ -221,7 +220,7 @@ class _Server(ThreadingHTTPServer):
             self._places.release()
 
     def heard(self, connection: socket) -> None:
-        """It has sent its request, or is about to be closed: from now on nobody hangs up on it."""
+        """Exempt a connection from being dropped, because it has sent its request or is about to close."""
         with self._one_at_a_time:
             self._silent.pop(connection, None)
 
@@ -230,14 +229,14 @@ class _Server(ThreadingHTTPServer):
         super().shutdown_request(request)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """Whoever asked has gone."""
+        """Ignore the error, which means that the client has disconnected."""
 
 
 class _Handler(BaseHTTPRequestHandler):
     server: _Server
 
     def setup(self) -> None:
-        """Take the whole request, within the time for it."""
+        """Read the request line and all headers within ``IN_TIME`` seconds."""
         super().setup()
         until, head = time.monotonic() + IN_TIME, b""
         while b"\r\n\r\n" not in head and b"\n\n" not in head and len(head) < _LONGEST:
@@ -263,18 +262,18 @@ class _Handler(BaseHTTPRequestHandler):
     do_HEAD = do_GET  # noqa: N815 - as above
 
     def version_string(self) -> str:
-        """The ``Server`` header: no versions for strangers."""
+        """Return the ``Server`` header without disclosing version numbers."""
         return "effectlog"
 
     def log_message(self, *_: Any) -> None:
-        """Probes come every few seconds, and are no news."""
+        """Log nothing, because probes arrive every few seconds."""
 
 
 def _close_in_child() -> None:
     for door in list(_open):
-        door.close()  # Else a child that outlives us would keep the port from our successor.
+        door.close()  # Otherwise a child that outlives this worker would block the port for the next one.
 
 
-_open: WeakSet[HealthDoor] = WeakSet()
+_open: WeakSet[HealthEndpoint] = WeakSet()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_close_in_child)

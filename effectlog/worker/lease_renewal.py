@@ -1,9 +1,9 @@
-"""Keeping what is owned: one owner object, its heartbeat, and its own earlier end of trust.
+"""Renews an owner's leases with a heartbeat, and stops attempts whose lease is lost.
 
-Runs on the engine's loop, so that nothing user code does to its loop can starve it. The invariant: a
-lease ends for its holder before it ends for others. Trust ends at the time just before the
-renewal was sent, plus the lease, less a margin (as in river's leadership leases). A renewal that
-fails is no loss; only the store's "not yours" or the local deadline is.
+The heartbeat runs on the engine's loop, so user code can't starve it. An owner stops trusting its lease
+before the lease expires in the store. This local deadline is the time just before the renewal was sent, plus
+the lease period, minus a margin (as in river's leadership leases). A failed renewal doesn't lose the run. The
+run is lost only when the store reports it lost or the local deadline passes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from weakref import WeakSet
 from effectlog.attempt.lease_loss import trusted_until
 from effectlog.attempt.pauses import INTERVAL, PauseDetector
 from effectlog.attempt.stop_reason import StopReason
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.printable import counted
 from effectlog.store import commands as c
@@ -35,11 +35,11 @@ logger = logging.getLogger("effectlog")
 
 
 SHORTEST_LEASE = 0.05
-"""Seconds. Real ones are far longer; this only keeps out those that can't work anywhere."""
+"""The minimum lease in seconds. It only excludes unworkable values; practical leases are far longer."""
 
 
 def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, float]:
-    """The lease and the seconds between two renewals. Raises ConfigurationError for what can't work."""
+    """Return the lease and heartbeat interval in seconds. Raises ConfigurationError for unworkable values."""
     held = seconds(lease, "EffectLog(lease", positive=True)
     if held < SHORTEST_LEASE:
         raise ConfigurationError(
@@ -58,20 +58,20 @@ def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, f
 
 _owners: WeakSet[Owner] = WeakSet()
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_owners.clear)  # What goes on in the parent is not under way here.
+    os.register_at_fork(after_in_child=_owners.clear)  # A forked child doesn't run its parent's attempts.
 
 
 def attempts_at(run_id: str) -> list[Attempt]:
-    """The attempts at a run that are under way in this process."""
+    """Return the run's attempts that are executing in this process."""
     found = (owner.attempt_of(run_id) for owner in list(_owners))
     return [attempt for attempt in found if attempt is not None]
 
 
 def why_lapsed(owner_id: str) -> str:
-    """Why this process let its owner's lease run out, as the end of a sentence; empty if not known."""
+    """Return a clause that explains why this process let the owner's lease expire, or "" if unknown."""
     for owner in [owner for owner in list(_owners) if owner.id == owner_id]:
         if owner.paused_for:
-            return f" while its process stood still for {owner.paused_for:.1f} s"
+            return f" while its process was suspended for {owner.paused_for:.1f} s"
         if trouble := owner.store_trouble():
             return f" because the store did not renew it ({trouble})"
     return ""
@@ -85,7 +85,7 @@ class Owner:
         self.name = name
         self.lease = runtime.lease
         self.leaves_code_behind = False
-        """Something of its attempts would not stop, and may still act until the process is gone."""
+        """Whether an attempt's code failed to stop, and may keep running until the process exits."""
         self._engine = runtime.engine
         self._heartbeat = runtime.heartbeat
         self._attempts: dict[str, Attempt] = {}
@@ -94,18 +94,18 @@ class Owner:
         self._beat_now: asyncio.Event | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self.pause_credit = 0.0
-        """Seconds for which the process stood still and which timers counted, since this owner began."""
+        """The total seconds of process suspension that timers have counted since this owner started."""
         self._pulse = PauseDetector()
         self._still = self._still_until = 0.0
         self._looked_at = time.monotonic()
-        self._asked_at: float | None = None
-        """When the renewal was sent that the store has not answered yet."""
+        self._renewal_sent_at: float | None = None
+        """When the renewal that is still in flight was sent."""
         self._refused, self._refused_until = "", 0.0
         """The store's error for a renewal, and the monotonic time until which it can explain a lost lease."""
         _owners.add(self)
 
     async def start(self) -> None:
-        """Begin to be alive; on return others can see it. May be called again, from any loop."""
+        """Register this owner as alive, visibly to other processes. May be called again from any loop."""
         await self._engine.read(self._start())
 
     async def _start(self) -> None:
@@ -118,10 +118,7 @@ class Owner:
         await asyncio.shield(self._starting)
 
     async def stop(self) -> None:
-        """End the heartbeat.
-
-        The sign of life of one that leaves code behind stays until the process is gone.
-        """
+        """Stop the heartbeat. If task code is still running, the owner counts as alive until process exit."""
         with contextlib.suppress(EffectLogError):
             await self._engine.read(self._stop())
 
@@ -133,19 +130,17 @@ class Owner:
             await self._engine.store.liveness.drop(self.id)
 
     def add(self, attempt: Attempt) -> None:
-        """Keep this attempt's lease from now on."""
+        """Start renewing this attempt's lease."""
         attempt.want_renewal = self.beat
         attempt.notice_pause = self.notice_pause
         attempt.store_trouble = self.store_trouble
         self._attempts[attempt.run_id] = attempt
 
     def remove(self, attempt: Attempt) -> None:
-        """Let this attempt's lease be; it has ended."""
         if self._attempts.get(attempt.run_id) is attempt:
             del self._attempts[attempt.run_id]
 
     def attempt_of(self, run_id: str) -> Attempt | None:
-        """The owner's attempt at the run, while it is under way."""
         return self._attempts.get(run_id)
 
     def beat(self) -> None:
@@ -156,17 +151,17 @@ class Owner:
 
     @property
     def paused_for(self) -> float:
-        """Seconds of the last standstill that ended no longer ago than a lease; 0 without one."""
+        """The length in seconds of the last process suspension, or 0 if none ended within a lease period."""
         return self._still if time.monotonic() < self._still_until else 0.0
 
     def store_trouble(self) -> str:
-        """What keeps the store from renewing leases; empty if nothing does, or if this process is late."""
+        """Return why the store isn't renewing leases, or "" if it is or if this process caused the delay."""
         now = time.monotonic()
         if now - self._looked_at > self._heartbeat:
             return ""
         if now < self._refused_until:
             return self._refused
-        waited = 0.0 if self._asked_at is None else now - self._asked_at
+        waited = 0.0 if self._renewal_sent_at is None else now - self._renewal_sent_at
         return (
             f"{self._engine.store.name} has not answered for {waited:.1f} s"
             if waited > self._heartbeat / 2
@@ -174,16 +169,16 @@ class Owner:
         )
 
     def _look(self) -> float:
-        """The time; what was late because nobody looked is no fault of the store."""
+        """Return the monotonic time. If the heartbeat itself ran late, stop blaming the store for delays."""
         now = time.monotonic()
         if now - self._looked_at > self._heartbeat:
             self._refused_until = 0.0
-            self._asked_at = self._asked_at and now
+            self._renewal_sent_at = self._renewal_sent_at and now
         self._looked_at = now
         return now
 
     async def notice_pause(self) -> None:
-        """Look whether the process stood still, and let every attempt know; on the engine's loop."""
+        """Detect a process suspension and credit it to every attempt. Runs on the engine's loop."""
         pause_credit, seconds = self._pulse.look()
         if not seconds:
             return
@@ -195,9 +190,9 @@ class Owner:
             attempt.paused_for += seconds
         if attempts:
             logger.warning(
-                "effectlog: the process of %s stood still for %.1f s while it had %s under way: it "
-                "was stopped, its host was, or some code kept the interpreter lock and slept. No timeout "
-                "counts that time; leases do",
+                "effectlog: the process of %s was suspended for %.1f s while it had %s under way: it or "
+                "its host was stopped, or some code slept while holding the interpreter lock. That time "
+                "counts against leases, but not against timeouts",
                 self.name,
                 seconds,
                 counted(len(attempts), "run"),
@@ -215,43 +210,43 @@ class Owner:
             now = self._look()
             due = self._beat_now.is_set() or now - last >= self._heartbeat
             self._beat_now.clear()
-            # A renewal that the store answers late must not keep the deadlines from being watched.
+            # Renew in a separate task, so that a slow store doesn't delay the deadline checks.
             if due and self._attempts and (renewing is None or renewing.done()):
                 last = now
                 renewing = asyncio.create_task(self._renew())
             self._end_expired(now)
 
     def _end_expired(self, now: float) -> None:
-        """Apart from ``_keep``, whose loop variable would keep the last attempt in memory."""
+        """Stop attempts whose lease expired. Inside ``_keep``, the loop variable would leak an attempt."""
         for attempt in list(self._attempts.values()):
             if attempt.lease_until <= now:
                 attempt.end(StopReason.LOST)
 
     async def _renew(self) -> None:
         attempts = dict(self._attempts)
-        sent = self._asked_at = time.monotonic()
+        sent = self._renewal_sent_at = time.monotonic()
         command = c.Renew(self.id, self.lease, tuple(attempt.fence for attempt in attempts.values()))
         try:
             outcome = await self._engine.renew(command, until=sent + self._heartbeat)
         except EffectLogError as error:
-            level = logging.DEBUG if is_away(error) else logging.WARNING  # The engine has said it, for all.
+            level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
             logger.log(level, "effectlog: a heartbeat of %s failed and is tried again: %s", self.name, error)
-            # A renewal that succeeds too late for its holder lengthens the lease once more for others.
+            # Two lease periods: a renewal that commits too late for the owner still extends the stored lease.
             self._refused, self._refused_until = str(error), time.monotonic() + 2 * self.lease
             self._beat_soon()
             return
         finally:
-            self._asked_at = None
+            self._renewal_sent_at = None
         if not isinstance(outcome, c.Renewed):
             return
         if outcome.blocked:
             self._beat_soon()
         for run_id, attempt in attempts.items():
             if run_id in outcome.lost:
-                self._tell_lost(attempt)
+                self._end_as_lost(attempt)
                 continue
             if run_id in outcome.blocked:
-                continue  # Somebody else's transaction keeps it: neither renewed nor lost.
+                continue  # Another transaction has locked the run, so it is neither renewed nor lost.
             attempt.lease_until = trusted_until(sent, self.lease)
             if run_id in outcome.cancelling:
                 attempt.end(StopReason.CANCELLED)
@@ -260,7 +255,7 @@ class Owner:
         if self._loop is not None and self._beat_now is not None:
             self._loop.call_later(self._heartbeat / 4, self._beat_now.set)
 
-    def _tell_lost(self, attempt: Attempt) -> None:
-        # An attempt that ended while the renewal was on its way is no loss.
+    def _end_as_lost(self, attempt: Attempt) -> None:
+        # An attempt that ended while the renewal was in flight has not lost its run.
         if self._attempts.get(attempt.run_id) is attempt and attempt.stop_reason is not StopReason.OVER:
             attempt.end(StopReason.LOST)

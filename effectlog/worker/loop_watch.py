@@ -1,6 +1,6 @@
-"""Notices user code that blocks its loop, and says which task and effect it was and for how long.
+"""Warns when user code blocks its event loop, naming the task, the effect and the duration.
 
-Watches from the engine's thread, which no blocked loop can stop. It only warns: leases are kept elsewhere.
+The watcher runs on the engine's thread, which a blocked loop can't stall. It plays no part in lease renewal.
 """
 
 from __future__ import annotations
@@ -22,30 +22,30 @@ logger = logging.getLogger("effectlog")
 
 
 _REMEMBERED = 1_000
-"""Culprits that are reported once: an attempt and the effect in it."""
+"""How many blocking (attempt, effect) pairs are remembered, so that each is reported only once."""
 
 
 class LoopWatch:
-    """Asks a loop for signs of life, and warns if one takes a third of the lease."""
+    """Pings an event loop, and warns if the loop takes a third of the lease period to respond."""
 
     def __init__(self, runtime: Runtime, executor: RunningAttempts) -> None:
         self._engine = runtime.engine
         self._executor = executor
         self._lease = runtime.lease
-        # Asked so often that what blocks for a third of the lease has been asked in time.
+        # Ping often enough to catch any code that blocks for a third of the lease period.
         self._pause = runtime.lease / 30
         self._limit = runtime.lease / 3 - self._pause
-        self._told: deque[str] = deque(maxlen=_REMEMBERED)
+        self._reported: deque[str] = deque(maxlen=_REMEMBERED)
         self._loop: asyncio.AbstractEventLoop | None = None
         self._task: asyncio.Task[None] | None = None
 
     def start(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Watch this loop, from any thread."""
+        """Start watching this loop. Thread-safe."""
         self._loop = loop
         self._engine.call(self._begin())
 
     def stop(self) -> None:
-        """Stop watching, from any thread."""
+        """Stop watching. Thread-safe."""
         self._loop = None
 
     async def _begin(self) -> None:
@@ -59,26 +59,26 @@ class LoopWatch:
             except RuntimeError:
                 return  # The loop is closed.
             blocked = time.monotonic() - asked - (await self._excused() - pause_credit)
-            # Measured as well as timed out: what holds the interpreter lock stops this thread's timers too.
+            # Check the elapsed time too, because code that holds the GIL also stalls this thread's timers.
             if blocked > self._limit and self._loop is not None:
                 culprits = culprits or self._executor.doing(watched)
-                self._tell(watched, culprits, blocked)
+                self._report(watched, culprits, blocked)
             await asyncio.sleep(self._pause)
 
-    def _tell(self, watched: asyncio.AbstractEventLoop, culprits: str, blocked: float) -> None:
-        if culprits not in self._told:
-            self._told.append(culprits)
+    def _report(self, watched: asyncio.AbstractEventLoop, culprits: str, blocked: float) -> None:
+        if culprits not in self._reported:
+            self._reported.append(culprits)
             with contextlib.suppress(RuntimeError):
                 watched.call_soon_threadsafe(_warn, culprits, blocked, self._lease)
 
     async def _excused(self) -> float:
-        """Seconds for which the whole process stood still, which is nobody's blocking code."""
+        """Return the seconds for which the whole process was suspended, which don't count as blocking."""
         owner = self._executor.owner
         await owner.notice_pause()
         return owner.pause_credit
 
     async def _await_answer(self, watched: asyncio.AbstractEventLoop) -> str | None:
-        """Wait for the sign of life; who was at work where it took too long."""
+        """Ping the loop and wait. If it responds too slowly, return a description of the running code."""
         here = asyncio.get_running_loop()
         answered = asyncio.Event()
 
@@ -93,7 +93,7 @@ class LoopWatch:
         if await self._excused() > pause_credit and await _is_set_within(answered, self._limit):
             return None
         culprits = self._executor.doing(watched)
-        if culprits not in self._told:
+        if culprits not in self._reported:
             logger.warning(
                 "effectlog: the event loop has been blocked for %.2f s by %s", self._limit, culprits
             )

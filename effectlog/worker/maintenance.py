@@ -1,6 +1,6 @@
-"""A worker's side work: it reports that it is alive, clears away what dead workers left, purges by age.
+"""Runs a worker's maintenance: status reports, cleanup after dead workers and purging.
 
-None of it decides anything about runs that have not ended.
+Maintenance never changes the state of an unfinished run.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog import telemetry
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import reported_tasks
-from effectlog.store.rules.rate_limits import last_use, stands_idle
+from effectlog.store.rules.rate_limits import is_idle, last_use
 from effectlog.worker.takeover import forget_owners
 
 if TYPE_CHECKING:
@@ -33,36 +33,36 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 PURGE_BATCH = 500
-"""Runs removed in one transaction at most."""
+"""The maximum number of runs deleted in one transaction."""
 _SMALLEST_BATCH = 20
 _BATCH_SECONDS = 0.05
-"""Seconds that a batch should take, as a claim may wait for it. Runs with many effects make it smaller."""
+"""Target seconds per purge batch, since claims may wait for it. Runs with many effects shrink the batch."""
 _REST = 3
 FIRST_LOOK = 1.0
-"""Seconds that the first sign of life waits for the first look for work."""
+"""Seconds that the worker's first status report waits for the first poll for work."""
 BEAT_INTERVAL = 20.0
-"""Seconds between two signs of life at most, however rare heartbeats are."""
+"""Maximum seconds between status reports, even if the heartbeat interval is longer."""
 SILENT_AFTER = 60.0
-"""Seconds without a sign of life after which a worker counts as stopped or blocked; its process may live."""
+"""Seconds without a status report until a worker counts as stopped or blocked, even if its process lives."""
 UPKEEP_INTERVAL = 60.0
-"""Seconds between two rounds of clearing away and purging."""
+"""Seconds between rounds of cleanup and purging."""
 DEAL_INTERVAL = 5.0
-"""Seconds between two looks for limits that stand idle while runs wait for them."""
+"""Seconds between checks for rate limits that are idle while runs wait for them."""
 AWAY_INTERVAL = 1.0
-"""Seconds between two tries while the store is away: its return, and that the worker is alive, show soon."""
+"""Seconds between retries during a store outage, so that the worker notices recovery and reports in soon."""
 FORGOTTEN_AFTER = 86_400.0
-"""Seconds after which a worker is no longer shown that never left, and whose death nothing can prove."""
+"""Seconds until a silent worker is unlisted, if it never deregistered and can't be proven dead."""
 ENDED = tuple(state for state in RunState if state.ended)
 
 
 async def purge(
     engine: Engine, older_than: float, states: tuple[RunState, ...] = ENDED
 ) -> AsyncIterator[int]:
-    """Remove runs that ended ``older_than`` seconds ago, each whole; yields how many each batch removed.
+    """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
 
-    Between two batches others get three times as long for their writes as the batch took: who waits for the
-    write lock looks for it now and then, and must not find it taken again and again. It may be stopped or
-    killed at any time: the next one goes on where it was.
+    After each batch, the purge sleeps three times as long as the batch took. Other writers poll for the write
+    lock and would otherwise starve. A purge can safely be interrupted at any time: each run is deleted
+    atomically, and the next purge deletes the rest.
     """
     limit = PURGE_BATCH
     while True:
@@ -78,7 +78,7 @@ async def purge(
 
 
 class Upkeep:
-    """The side work of one worker, on its loop, until it is stopped."""
+    """Runs one worker's periodic maintenance on the worker's loop until stopped."""
 
     def __init__(
         self,
@@ -106,12 +106,11 @@ class Upkeep:
         await asyncio.wait(self._tasks)
 
     async def beat(self) -> None:
-        """Say that this worker is alive, what it can execute, and when it last looked for work."""
+        """Report that this worker is alive, which tasks it can execute, and when it last polled for work."""
         telemetry.serves(tuple(self._claim_loop.limits))
         with contextlib.suppress(TimeoutError):
-            # The first beat should not have to say that it never looked, unless it can't.
-            # Not ``wait_for``: up to Python 3.11 it swallows a cancellation that comes together with the
-            # answer.
+            # Wait briefly, so that the first report can include a poll time. Avoid ``wait_for``: up to Python
+            # 3.11, it swallows a cancellation that coincides with the result.
             async with asyncio.timeout(FIRST_LOOK):
                 await self._claim_loop.looked.wait()
         host, pid = socket.gethostname(), os.getpid()
@@ -129,17 +128,17 @@ class Upkeep:
                 pass
 
     async def _deal(self) -> None:
-        """Let no limit stand idle beside a queue, and keep none that nobody uses any more."""
+        """Reassign the slots of idle rate limits that have queued runs, and delete unused rate limits."""
         store = self._engine.store
         for limit in await self._engine.read(store.limits()):
             now = store.clock.monotonic() if limit.clock == store.clock.identity else store.clock.wall()
-            if stands_idle(limit, now):
+            if is_idle(limit, now):
                 await self._engine.commit(c.DealPlaces(limit.name))
             elif last_use(limit) < now - FORGOTTEN_AFTER:
                 await self._engine.commit(c.ForgetLimit(limit.name, FORGOTTEN_AFTER))
 
     async def _gone(self) -> list[str]:
-        """Workers that are gone and own nothing any more; runs on the engine's loop."""
+        """Return the dead or long-silent workers that own no runs. Runs on the engine's loop."""
         store = self._engine.store
         owners = await store.owners()
         idle = {row.owner: row for row in await store.workers() if row.owner not in owners}
@@ -156,12 +155,12 @@ class Upkeep:
                 return
             except EffectLogError as error:
                 if isinstance(error, StoreError) and error.reason is StoreTrouble.STORE_GONE:
-                    return  # The claim loop reports it.
-                if is_away(error):
+                    return  # The claim loop reports this error.
+                if is_unavailable(error):
                     pause = min(seconds, AWAY_INTERVAL)  # An idle worker has nothing else to write.
                 level = (
-                    logging.DEBUG if is_away(error) else logging.WARNING
-                )  # The engine has said it, for all.
+                    logging.DEBUG if is_unavailable(error) else logging.WARNING
+                )  # The engine has already logged the outage.
                 logger.log(
                     level, "effectlog: upkeep of %s failed and is tried again: %s", self._owner.name, error
                 )

@@ -1,10 +1,10 @@
-"""SIGTERM and SIGINT while a worker serves: the loop gets each, and the second starts the last countdown.
+"""Handles SIGTERM and SIGINT for a worker: the first drains it and the second forces an exit.
 
-Handlers are set by ``signal.signal``, because not every loop has ``add_signal_handler``: Windows' has none. A
-blocked event loop gets no signal, and the system hands it to whichever thread it likes. So a thread of its
-own reads what Python's signal handler writes, counts, and wakes the loop. The invariant: after a second
-signal the process ends within ``LEAVE_WITHIN`` seconds, unless it was left in order. A SIGTERM that would end
-it by the signal while the log still closes is taken until the log is closed.
+Handlers are installed with ``signal.signal``, because Windows loops lack ``add_signal_handler``. A blocked
+event loop handles no signals, and the OS may deliver a signal to any thread. A dedicated thread therefore
+reads Python's wakeup socket, counts the signals and wakes the loop. After a second signal, the process exits
+within ``LEAVE_WITHIN`` seconds unless the worker shut down cleanly. SIGTERM stays handled until the log has
+closed, so that its default action can't kill the process during the close.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ if TYPE_CHECKING:
     from types import FrameType, TracebackType
 
 LEAVE_WITHIN = 1.2
-"""Seconds after a second signal at which the process is ended, whatever code would not stop."""
+"""Seconds after a second signal until the process is forced to exit, even if code is still running."""
 _GIVE_BACK_WITHIN = 0.4
-"""Seconds for the store to hear of it before that."""
+"""Seconds allowed for marking the runs as released in the store before a forced exit."""
 _NUMBERS = [signal.SIGTERM, signal.SIGINT]
 if sys.platform == "win32":
-    _NUMBERS.append(signal.SIGBREAK)  # What another process can send there; SIGTERM it can't.
+    _NUMBERS.append(signal.SIGBREAK)  # On Windows, other processes can send SIGBREAK but not SIGTERM.
 
 
 class Signals:
-    """Takes SIGTERM and SIGINT, within ``with``, on the running loop.
+    """A context manager that handles SIGTERM and SIGINT for the running loop.
 
-    ``await next()`` returns them one by one. ``drain`` is called at the first, whatever blocks the loop, and
-    ``give_back`` before the process is ended, each on another thread.
+    ``await next()`` returns the next signal. ``drain`` is called on the first signal, even if the loop is
+    blocked. ``give_back`` is called before a forced exit. Both callbacks run on other threads.
 
-    Where a SIGTERM ended ``with`` and nobody else has a handler for it, those that follow are taken until
-    ``let_go(engine)``. Raises ConfigurationError outside the main thread, where Python handles no signals, and
-    for a second one at a time: a signal has one handler.
+    If SIGTERM ended the block and has no other handler, it stays handled until ``let_go(engine)``. Raises
+    ConfigurationError outside the main thread, because Python handles signals only on that thread. Also
+    raises it if another instance is active, because a signal has only one handler.
     """
 
     taking: Signals | None = None
@@ -58,15 +58,15 @@ class Signals:
         self._earlier: dict[int, Any] = {}
         self._loops_fd = -1
         self._end_at: float | None = None
-        self._told_twice = self._left = self._in_order = self._terminated = False
+        self._signalled_twice = self._left = self._in_order = self._terminated = False
 
     def __enter__(self) -> Signals:
         if Signals.taking is not None and not Signals.taking.serving:
             Signals.taking.close()
         if Signals.taking is not None or threading.current_thread() is not threading.main_thread():
             raise ConfigurationError(
-                "serve() takes the signals of its process: only one worker at a time can, on the main "
-                "thread; let that one serve, and put 'async with log.worker():' around it for every other"
+                "serve() handles the process's signals, so only one worker at a time can call it, on the "
+                "main thread; wrap that call in 'async with log.worker():' for each additional worker"
             )
         with contextlib.ExitStack() as undo:
             self._reads, self._written = socket.socketpair()
@@ -78,7 +78,7 @@ class Signals:
             self._loops_fd = signal.set_wakeup_fd(self._written.fileno())
             undo.callback(signal.set_wakeup_fd, self._loops_fd)
             threading.Thread(target=self._watch, name="effectlog-signals", daemon=True).start()
-            # All of it succeeded: a failure leaves nothing behind that keeps the next one out.
+            # Setup succeeded. After a failure, the stack undoes it so that another worker can serve.
             undo.pop_all()
         Signals.taking = self
         self.serving = True
@@ -97,20 +97,20 @@ class Signals:
             self.close()
 
     def closed(self) -> None:
-        """The log is closed, and the process was not ended for it."""
+        """Stop handling signals after the log has closed without a forced exit."""
         if self._in_order:
             self.left()
         self.close()
 
     def close(self) -> None:
-        """Put back what was there before."""
+        """Restore the previous signal handlers and wakeup descriptor."""
         Signals.taking = None
         signal.set_wakeup_fd(-1 if self._loop.is_closed() else self._loops_fd)
         self._restore_all()
         self._written.close()
 
     def leave_to_the_parent(self) -> None:
-        """Let go in a forked child: its signals are not for the parent's worker, whose socket it shares."""
+        """Restore the handlers in a forked child, so its signals don't reach the parent's shared socket."""
         Signals.taking = None
         signal.set_wakeup_fd(-1)
         self._restore_all()
@@ -119,7 +119,7 @@ class Signals:
         for number in _NUMBERS:
             self._earlier[number] = signal.signal(number, self._handle)
             if sys.platform != "win32":
-                signal.siginterrupt(number, False)  # As asyncio has it: code that is no Python's goes on.
+                signal.siginterrupt(number, False)  # Like asyncio, restart interrupted system calls.
 
     def _restore_all(self) -> None:
         for number in list(self._earlier):
@@ -127,7 +127,7 @@ class Signals:
 
     def _restore(self, number: int) -> None:
         handler = self._earlier.pop(number)
-        # One that was not installed by Python, which can't put it back, is None.
+        # None means that the handler was installed outside Python and can't be restored.
         signal.signal(number, signal.SIG_DFL if handler is None else handler)
 
     def _handle(self, number: int, _frame: FrameType | None) -> None:
@@ -143,8 +143,8 @@ class Signals:
         return number
 
     def left(self) -> None:
-        """Nothing is left behind: the process may take its time, unless a thread keeps an impatient one."""
-        self._left = not self._told_twice or not _others_keep_the_process()
+        """Cancel the forced exit, unless a second signal arrived and a non-daemon thread is still alive."""
+        self._left = not self._signalled_twice or not _others_keep_the_process()
 
     def _watch(self) -> None:
         count = 0
@@ -153,14 +153,14 @@ class Signals:
             while (received := self._receive()) != b"":
                 before, count = count, count + sum(number in _NUMBERS for number in received)
                 if count > before:
-                    self._told_twice = count > 1
-                    if self._told_twice:
+                    self._signalled_twice = count > 1
+                    if self._signalled_twice:
                         self._count_down()
                     else:
-                        with contextlib.suppress(EffectLogError):  # The engine has ended, so nothing begins.
+                        with contextlib.suppress(EffectLogError):  # A stopped engine starts no effects.
                             self._drain()
                 self._wake(received)
-        # Code that will not end would keep the interpreter, so the process ends without waiting for it.
+        # Code that doesn't stop would block interpreter shutdown, so exit without waiting for it.
         if self._end_at is not None and not self._left:
             time.sleep(max(0.0, self._end_at - time.monotonic()))
             last = threading.Thread(target=self._give_back, daemon=True)
@@ -170,21 +170,20 @@ class Signals:
 
     def _count_down(self) -> None:
         if self._end_at is None or self._left:
-            # A signal that comes while the log closes finds nothing left behind any more, but closing may
-            # hang.
+            # While the log closes, no task code is left, but the countdown is needed as closing may hang.
             self._left = self._left and self.serving
             self._end_at = time.monotonic() + LEAVE_WITHIN
 
     def _wake(self, received: bytes) -> None:
-        """Let the main thread run its handlers, and the loop its own handlers of other signals."""
+        """Wake the main thread to run its handlers, and forward other signals to the event loop."""
         with contextlib.suppress(RuntimeError):  # The loop is closed.
             self._loop.call_soon_threadsafe(_nothing)
         others = received.translate(None, bytes(_NUMBERS))
-        with contextlib.suppress(OSError):  # The loop has none, or more than it can take to wake up for.
+        with contextlib.suppress(OSError):  # The loop's wakeup descriptor is missing or full.
             os.write(self._loops_fd, others)
 
     def _receive(self) -> bytes:
-        """The numbers of the next signals; empty at the end, or once the process's time is over."""
+        """Return the next signal numbers, or no bytes once the socket closes or the countdown expires."""
         while True:
             left = None if self._end_at is None else max(0.001, self._end_at - time.monotonic())
             self._reads.settimeout(left)
@@ -210,7 +209,7 @@ if hasattr(os, "register_at_fork"):
 
 
 def let_go(engine: object) -> None:
-    """The log of this engine is closed: a signal ends the process again as it did before."""
+    """Restore the original signal handlers after this engine's log has closed."""
     signals = Signals.taking
     if signals is None or signals.engine is not engine or signals.serving:
         return
@@ -219,6 +218,6 @@ def let_go(engine: object) -> None:
 
 
 def _others_keep_the_process() -> bool:
-    """Whether a thread is alive that the interpreter would wait for, such as one of ``asyncio.to_thread``."""
+    """Whether a live thread would delay interpreter exit, such as a thread of ``asyncio.to_thread``."""
     here = (threading.main_thread(), threading.current_thread())
     return any(not thread.daemon and thread not in here for thread in threading.enumerate())

@@ -1,6 +1,6 @@
-"""How an attempt ended, as the command that records it: the engine's decision, from its own state.
+"""Decides how an attempt ended, and builds the command that records the end.
 
-What left the body does not decide alone, because user code may have swallowed or wrapped it.
+The decision uses the attempt's own state too, because user code may swallow or wrap exceptions.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from effectlog.attempt.stop_reason import StopReason
-from effectlog.clients.retry_after import pause_asked_by, slow_down_asked_by
+from effectlog.clients.retry_after import retry_delay_of, slow_down_delay_of
 from effectlog.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog.errors import (
     ConfigurationError,
@@ -45,7 +45,7 @@ from effectlog.model import (
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.user_warnings import warn
-from effectlog.worker.own_transaction import ends_with_it, shut_out_by
+from effectlog.worker.own_transaction import lock_ends_with_body, shut_out_by
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -59,17 +59,17 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 MAX_DEPTH = 100
-"""How long a chain of runs that make runs may grow."""
+"""The maximum length of a chain of runs in which each run creates the next."""
 _MOST_NAMED = 5
-"""Effects that one warning names."""
+"""The maximum number of effects named in one warning."""
 GIVE_BACK_DELAY = 5.0
-"""Seconds before a run that this process could not go on with is offered again."""
+"""Seconds until a run that this process couldn't continue becomes due again."""
 LOSSES_OF_THE_STORE = 3
-"""Attempts in a row that may lose the connection of an effect's transaction before the effect is to blame."""
+"""How many consecutive attempts may lose an effect's database connection before it counts as a task error."""
 
 
 class BodyResult(Struct, frozen=True):
-    """What left the body: a value, or an exception. ``disturbed``: the body was interrupted or refused."""
+    """The body's return value or exception. ``disturbed``: it was interrupted or had a call refused."""
 
     value: Any = None
     error: BaseException | None = None
@@ -77,7 +77,7 @@ class BodyResult(Struct, frozen=True):
 
 
 def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
-    """The command that ends this attempt; None where it has nothing to say any more."""
+    """Return the command that ends this attempt, or None if the attempt has lost its run."""
     stop_reason = attempt.stop_reason
     if stop_reason is StopReason.LOST:
         return None
@@ -104,12 +104,12 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
         )
     left = [] if body.error is None else list(_leaves(body.error))
     if (shut_out := shut_out_by(attempt, left)) is not None:
-        if not ends_with_it(attempt, [shut_out, *left]):
+        if not lock_ends_with_body(attempt, [shut_out, *left]):
             return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
         told = replace(describe(shut_out), type=SHUT_OUT)
         if attempt.run.ended_in_a_row(SHUT_OUT):
             return _after_error(attempt, told, AttemptOutcome.ERROR, give_up=False)
-        # Another one's transaction may have ended in this very moment.
+        # Don't blame the task the first time: another caller's transaction may have just ended.
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=told)
     undisturbed = body.error is None and not body.disturbed
     if stop_reason in (None, StopReason.OVER) or undisturbed:
@@ -126,19 +126,19 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
     message = f"attempt {attempt.fence.attempt} took longer than timeout={attempt.task.timeout:g} s"
     if attempt.paused_for:
-        message += f", apart from {attempt.paused_for:.1f} s for which its process stood still"
+        message += f", apart from {attempt.paused_for:.1f} s for which its process was suspended"
     timeout = ErrorInfo("TimeoutError", message)
     return _after_error(attempt, timeout, AttemptOutcome.TIMED_OUT, give_up=False)
 
 
 def _is_held(attempt: Attempt) -> bool:
-    """Whether a call was left that needs a person: whatever left the body then came after that."""
+    """Whether an unfinished call needs a person's decision. If so, any error from the body came later."""
     left = attempt.resting.doubts or attempt.resting.questions
     return bool(left) and attempt.stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.TIMED_OUT)
 
 
 def _recorded_effects(attempt: Attempt) -> bool:
-    """Whether this attempt has completed an effect, or had one fail for good."""
+    """Whether an effect completed or failed permanently in this attempt."""
     mine = attempt.fence.attempt
     return any(effect.attempt == mine and effect.settled_for_good for effect in attempt.journal.values())
 
@@ -149,11 +149,11 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         return _success(attempt, body.value)
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
         return _after_store_trouble(attempt, error)
-    if attempt.waits.slowed and (pause := slow_down_asked_by(error)) and not _waits_for_a_person(attempt):
-        # Whoever goes on waits for the destination's limit, as everybody does.
+    if attempt.waits.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
+        # The next attempt waits for the destination's rate limit like any other caller.
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error), delay=pause)
     if (unfit := attempt.waits.unfit) is not None and unfit is error:
-        # Another attempt would read the same; a person may send another value.
+        # A retry would read the same unusable signal, but an operator can send a new value.
         told = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, told, AttemptOutcome.ERROR, give_up=True)
     pointless: tuple[type[BaseException], ...] = (
@@ -165,19 +165,19 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     )
     give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
     return _after_error(
-        attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=pause_asked_by(error)
+        attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
 
 
 def _waits_for_a_person(attempt: Attempt) -> bool:
-    """An effect of it is in doubt that must not be sent again: a person should learn of it now."""
+    """Whether an effect is in doubt and must not be resent, so that an operator should be notified now."""
     return any(effect.unsettled and effect.policy is Policy.HOLD for effect in attempt.journal.values())
 
 
 def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt:
-    """The store's trouble is not the task's: the run goes back and no attempt is used.
+    """Release the run after a store error, without using up one of the task's attempts.
 
-    But where one transaction after the other loses its connection, what the effect does there breaks it.
+    If consecutive transactions lose their connection, the effect is the likely cause and the attempt counts.
     """
     told = describe(error)
     if any(getattr(leaf, "reason", None) is StoreTrouble.TRANSACTION_LOST for leaf in _leaves(error)):
@@ -188,7 +188,7 @@ def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt
 
 
 def _is_unstorable(error: BaseException) -> bool:
-    """An effect has happened and its result can't be kept: another attempt would fail the same."""
+    """Whether an effect completed but its result can't be stored, so a retry would fail the same way."""
     return isinstance(error, EncodingError) and error.effect_key is not None
 
 
@@ -197,7 +197,7 @@ def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
         {
             name
             for name, coroutine in list(attempt.unawaited.values())
-            # One that was closed, or cancelled before its first step, was not forgotten.
+            # A coroutine that was closed, or cancelled before it started, was not forgotten.
             if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
         }
     )
@@ -210,7 +210,7 @@ def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
 
 
 def _how_to_wait(name: str, task: TaskSpec) -> str:
-    """What to write in place of a call that was not awaited; that of a wait has its arguments."""
+    """Return advice for fixing a call that wasn't awaited. For a wait, ``name`` includes the arguments."""
     call = name if name.endswith(")") else f"{name}(...)"
     if task.is_async:
         return f"write 'await {call}'"
@@ -257,30 +257,30 @@ def _end(attempt: Attempt, outcome: AttemptOutcome, state: RunState, **more: Any
 
 
 def unreadable_arguments(attempt: Attempt, error: DecodingError | TypeError) -> c.EndAttempt:
-    """End a run whose stored arguments this process can't use: a dead letter until somebody retries it."""
+    """Make the run a dead letter because this process can't use its stored arguments."""
     return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
 
 
 def damaged(attempt: Attempt, damage: str) -> c.EndAttempt:
-    """End a run of which something can't be read: without it, the run could send again what is recorded."""
+    """Fail a run that has unreadable records, because executing it could resend completed effects."""
     error = ErrorInfo(DAMAGED, storable(damage))
     return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
 
 
 def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:
-    """End an attempt that could not be executed or decided as it should; it counts as an error."""
+    """End an attempt after an unexpected failure outside the task body. The failure counts as an error."""
     return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=False)
 
 
 def crashed_too_often(attempt: Attempt) -> c.EndAttempt:
-    """End a run that was taken over by a worker which did not know the task, and so not its limit."""
+    """Fail a run that reached its crash limit but was taken over by a worker that didn't know the limit."""
     crashes = attempt.run.row.crashes
     error = ErrorInfo(WORKER_LOST, f"worker lost: {crashes} attempt(s) did not end by themselves")
     return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
 
 
 def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Codec) -> NewRun | None:
-    """The run of the task's ``on_dead``, to be created in the transaction that makes the dead letter."""
+    """Build the task's ``on_dead`` run, which is created in the transaction that fails the original run."""
     if task.on_dead is None:
         return None
     if run.depth >= MAX_DEPTH:
@@ -307,12 +307,11 @@ def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Cod
 
 
 def is_control(error: BaseException | None) -> bool:
-    """Whether an exception is one of our control signals, alone or inside a group."""
+    """Whether the exception is an ``EffectLogControl``, or is a group that contains one."""
     return error is not None and any(isinstance(leaf, EffectLogControl) for leaf in _leaves(error))
 
 
 def _leaves(error: BaseException) -> Iterator[BaseException]:
-    """The exception, or those that a group of them holds."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _leaves(inner)
@@ -321,37 +320,35 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 
 
 def report_left_behind(attempt: Attempt) -> None:
-    """Warn of effects that the body called and did not wait for, and that were too late to be sent."""
+    """Warn about effects that were never sent because the body ended without waiting for them."""
     if attempt.cut_off:
         warn(
-            f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) was over "
-            f"before effect {', '.join(sorted(attempt.cut_off))} could begin, so nothing was sent; wait for "
-            "the task or thread that calls it, or cancel it",
+            f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) ended before "
+            f"effect {', '.join(sorted(attempt.cut_off))} could begin, so nothing was sent; wait for or "
+            "cancel the task or thread that calls the effect",
             attempt.task.function,
             **attempt.extra,
         )
 
 
-def report_unasked(attempt: Attempt) -> None:
-    """Warn of recorded timers and facts that this attempt did not come to: a renamed key is a new wait."""
-    left = [
-        f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_asked_for(MarkKind.TIMER, MarkKind.FACT)
-    ]
+def report_unused_marks(attempt: Attempt) -> None:
+    """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
+    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT)]
     if left:
         warn(
             f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not ask "
             f"for what an earlier attempt recorded: {', '.join(left)}; a renamed key is a new wait, and "
-            "begins anew",
+            "starts from the beginning",
             attempt.task.function,
             **attempt.extra,
         )
 
 
-def report_unheard(attempt: Attempt) -> None:
-    """Say which signals were sent for nothing: a typing error in a key must not stay unnoticed."""
-    for mark in attempt.waits.not_asked_for(MarkKind.SIGNAL):
+def report_unused_signals(attempt: Attempt) -> None:
+    """Warn about signals that the run never waited for, so that a mistyped key is noticed."""
+    for mark in attempt.waits.not_reached(MarkKind.SIGNAL):
         logger.warning(
-            "effectlog: run %s of %s is over and never asked for signal %r, which %s sent",
+            "effectlog: run %s of %s has ended and never asked for signal %r, which %s sent",
             attempt.run_id,
             attempt.task.name,
             mark.key,
@@ -370,7 +367,7 @@ def report_unclaimed(attempt: Attempt) -> None:
     for effect in left[:_MOST_NAMED]:
         part = f"{effect.key!r} ({effect.name})"
         for other in new:
-            # Other arguments are another operation, and no sign of a changed template.
+            # Different arguments mean a different operation, not a changed key template.
             if (other.name, other.fingerprints) == (effect.name, effect.fingerprints):
                 part += (
                     f", while the same effect was requested as {other.key!r}: a changed key template makes a "

@@ -1,7 +1,7 @@
-"""Whether an attempt was kept from the store by a transaction that its own body had open.
+"""Detects that an attempt was locked out of the store by its own body's open transaction.
 
-Seen from the end: with the body its transaction is gone. Where others can write now, it was this one's; where
-they still can't, the attempt was as innocent as they are.
+The check runs after the body has ended, which also ends the body's transaction. If the store is writable
+again, the body held the lock. If the store is still locked, other code holds the lock.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
-    """The error of a call that waited for such a transaction; ``left`` are the errors that left the body."""
+    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
     return attempt.shut_out or next(filter(_is_shut_out, left), None)
 
 
@@ -27,10 +27,10 @@ def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
     return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
 
 
-def ends_with_it(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
-    """Let go of what the body has left open. Returns whether others can write again."""
+def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
+    """Free any connection that the body left open. Return whether the store is writable again."""
     for error in errors:
-        traceback.clear_frames(error.__traceback__)  # They hold the body's variables, and so its connection.
+        traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
     transactions = attempt.engine.own_transactions
     if transactions.still_open():
         gc.collect()

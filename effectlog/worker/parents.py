@@ -1,4 +1,4 @@
-"""Waking runs that wait for others: whoever ends a run leaves a note, and whoever finds it looks."""
+"""Wakes runs whose awaited runs have ended, and breaks cycles of waiting runs."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ if TYPE_CHECKING:
 
 
 async def wake_parents(engine: Engine, run_ids: Sequence[str]) -> bool:
-    """Let those of these runs go on whose wait is over; True if there was one.
+    """Resume each of these runs whose wait has ended. Return True if any run was resumed.
 
-    Several workers may look at one moment: where another one does, or a run is being changed, this one lets
-    it be, and the note is there for the next look.
+    A run is skipped if another worker is checking or changing it. Its wait stays flagged for the next check.
     """
     if not run_ids:
         return False
@@ -32,10 +31,10 @@ async def wake_parents(engine: Engine, run_ids: Sequence[str]) -> bool:
 
 
 async def break_ring(engine: Engine, run_id: str, awaited: Sequence[str]) -> None:
-    """Wake one of the runs that wait for each other, now that this one is parked; its wait is then refused.
+    """If this newly parked run is in a wait cycle, wake one run in the cycle so that its wait is refused.
 
-    Two that park at one moment don't see each other before. Whoever is the last to look sees both, and all
-    wake the same one.
+    Two runs that park simultaneously can't detect the cycle beforehand. The last worker to check sees both
+    waits, and all workers choose the same run to wake.
     """
     ring = await engine.read(ring_of(engine.store, run_id, awaited))
     if ring:

@@ -1,7 +1,7 @@
-"""Makes the runs of schedules: any worker that declares a task does so when its time has come.
+"""Creates the runs of scheduled tasks when their ticks are due.
 
-There is no leader and no thread. All of them look, each sends what it would do, and the store takes the
-first: see ``store/rules/schedules``.
+There is no leader and no scheduler thread. Every worker that declares the task submits the tick, and the
+store accepts only the first submission.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 MakeRun: TypeAlias = "Callable[[TaskSpec, datetime], c.CreateRuns]"
-"""The command that makes the run of one tick."""
+"""A function that builds the command to create one tick's run."""
 
 INTERVAL = 1.0
-"""Seconds after which it looks again, because a schedule may have been changed, or a clock stepped."""
+"""Maximum seconds between schedule checks, because a schedule or the clock may have changed."""
 _AGAIN = 0.02
-"""Seconds until the next look where somebody else was faster."""
+"""Seconds until the next check after another worker took a tick first."""
 
 
 class Ticker:
-    """The schedules of one worker's tasks."""
+    """Ticks the schedules of one worker's tasks."""
 
     def __init__(self, engine: Engine, make_run: MakeRun) -> None:
         self.next_look = 0.0
-        """When to look again, by the monotonic clock."""
+        """The monotonic time of the next schedule check."""
         self._engine = engine
         self._make_run = make_run
         self._declared: dict[str, c.Schedule | None] = {}
         self._unreadable: set[tuple[str, str]] = set()
 
     async def declare(self, tasks: Mapping[str, TaskSpec]) -> None:
-        """Store the schedules of these tasks in the place of those that they had; durable on return."""
+        """Replace the stored schedules of these tasks. The change is durable on return."""
         declared = {name: spec.schedule for name, spec in tasks.items()}
         if declared == self._declared:
             return
@@ -54,11 +54,11 @@ class Ticker:
         self._declared = declared
 
     async def tick(self, tasks: Mapping[str, TaskSpec]) -> bool:
-        """Make the runs whose time has come; True if this worker made one."""
+        """Create the runs for due ticks. Return True if this worker created any."""
         if time.monotonic() < self.next_look:
             return False
         self.next_look = time.monotonic() + INTERVAL
-        await self.declare(tasks)  # A module may have been imported since.
+        await self.declare(tasks)  # A newly imported module may have declared more tasks.
         if not any(self._declared.values()):
             return False
         store = self._engine.store
@@ -67,7 +67,7 @@ class Ticker:
         ticks = [tick for row in rows if (tick := self._due(row, tasks[row.task], now)) is not None]
         outcomes = await self._engine.commit(*ticks) if ticks else []
         for tick, outcome in zip(ticks, outcomes, strict=True):
-            _tell(tick, outcome, now)
+            _log_tick(tick, outcome, now)
         self._set_next_look(rows, ticks, outcomes, now)
         return any(isinstance(outcome, c.Ticked) and outcome.run_ids for outcome in outcomes)
 
@@ -78,7 +78,7 @@ class Ticker:
                 return None
             where = zone(row.timezone)
             runs = tuple(self._make_run(spec, datetime.fromtimestamp(tick, where)) for tick in due.ticks)
-        except ConfigurationError as error:  # Another release declared it, or another machine.
+        except ConfigurationError as error:  # Another release or machine declared this schedule.
             if row.seen[1:] not in self._unreadable:
                 self._unreadable.add(row.seen[1:])
                 logger.error("effectlog: the schedule of %s makes no runs here: %s", row.task, error)  # noqa: TRY400
@@ -96,8 +96,8 @@ class Ticker:
         self.next_look = time.monotonic() + min([INTERVAL, *ahead])
 
 
-def _tell(tick: c.Tick, outcome: c.Outcome, now: float) -> None:
-    """Say of ticks why they have no run, or came late."""
+def _log_tick(tick: c.Tick, outcome: c.Outcome, now: float) -> None:
+    """Log a warning if a tick was skipped or missed."""
     if not isinstance(outcome, c.Ticked):
         return
     first, _, timezone = tick.seen

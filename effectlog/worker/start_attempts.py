@@ -1,4 +1,4 @@
-"""Turns claimed runs into executing attempts of one owner; shared by workers and ``log.run``."""
+"""Starts and tracks the attempts of one owner, for workers and for ``log.run``."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 STOP_GRACE = 0.7
-"""Seconds that interrupted code gets to stop before it is left behind."""
+"""Seconds that interrupted code gets to stop before the worker stops waiting for it."""
 _MARK_WITHIN = 2.0
-"""Seconds that a store which does not answer may keep a release waiting."""
+"""Maximum seconds that a release waits for an unresponsive store."""
 _NAMED = 5
 
 
@@ -43,27 +43,27 @@ class RunningAttempts:
         self._executions: dict[asyncio.Task[c.Outcome | None], AttemptExecutor] = {}
         self._effects_ended = False
         self.loop: asyncio.AbstractEventLoop | None = None
-        """The loop that executes them, once there was one."""
+        """The loop that executes the attempts, or None before the first attempt."""
 
     def __len__(self) -> int:
         return len(self._executions)
 
     @property
     def attempts(self) -> list[Attempt]:
-        """What is being executed now; may be asked on any thread."""
+        """The attempts that are currently executing. Thread-safe."""
         return [execution.attempt for execution in list(self._executions.values())]
 
     @property
     def has_suspect(self) -> bool:
-        """Whether a run that has crashed before, and may take the process along, is being executed."""
+        """Whether an executing run has crashed repeatedly before, and so may crash this process."""
         return any(attempt.run.row.crashes >= c.SUSPECT_CRASHES for attempt in self.attempts)
 
     def room(self, concurrency: int) -> int:
-        """How many more may be executed, of so many at a time; none once effects have ended."""
+        """Return how many more attempts ``concurrency`` allows, or 0 after ``end_effects``."""
         return 0 if self._effects_ended else concurrency - len(self._executions)
 
     def doing(self, loop: asyncio.AbstractEventLoop) -> str:
-        """Describe the code at work on the loop; callable from any thread."""
+        """Describe the code that is running on the loop. Thread-safe."""
         current = asyncio.current_task(loop)
         executions = list(self._executions.values())
         attempts = [e.attempt for e in executions if e.body is current] or [e.attempt for e in executions]
@@ -94,13 +94,13 @@ class RunningAttempts:
     def _ended(self, running: asyncio.Task[c.Outcome | None]) -> None:
         execution = self._executions.pop(running)
         if running.cancelled():
-            self.owner.leaves_code_behind = True  # Its thread goes on, and no end was recorded.
+            self.owner.leaves_code_behind = True  # The body's thread is still running; no end was recorded.
         else:
-            running.exception()  # Retrieved here; it was logged where it could be answered.
+            running.exception()  # Mark any exception as retrieved. It was logged where it occurred.
         self.owner.remove(execution.attempt)
 
     async def wait(self, timeout: float | None = None) -> bool:
-        """Wait until nothing is being executed; False after ``timeout`` seconds."""
+        """Wait until no attempt is executing. Return False if ``timeout`` seconds pass first."""
         deadline = None if timeout is None else time.monotonic() + timeout
         while self._executions:
             left = None if deadline is None else deadline - time.monotonic()
@@ -110,15 +110,15 @@ class RunningAttempts:
         return True
 
     def end_effects(self) -> None:
-        """Let no effect begin, and release what has none under way; callable from any thread."""
-        self._effects_ended = True  # Before the look: what is claimed meanwhile begins none either.
+        """Block new effects, and release the attempts that have no effect in flight. Thread-safe."""
+        self._effects_ended = True  # Set first, so that runs claimed meanwhile start no effects either.
         for attempt in self.attempts:
             attempt.drain()
 
     async def mark_releasing(self) -> None:
-        """Mark what is being executed as released: should this process die, it counts as no crash.
+        """Mark the executing runs as being released, so that this process's death won't count as a crash.
 
-        A store that is away gets the marks when it is back, within a lease.
+        If the store is unavailable, the write is retried for up to one lease period.
         """
         if marks := self._marks():
             try:
@@ -127,13 +127,13 @@ class RunningAttempts:
                         await self._engine.commit(*marks, until=time.monotonic() + self.owner.lease)
             except EffectLogError as error:
                 name = self.owner.name
-                logger.warning("effectlog: what %s releases could not be marked: %s", name, error)
+                logger.warning("effectlog: %s could not mark its runs as released: %s", name, error)
 
     async def release(self) -> bool:
-        """Release everything. False if code is left behind that would not stop.
+        """Release all runs. Return False if some task code failed to stop.
 
-        What has stopped can be claimed by others at once; what has not, when this process is gone or
-        its lease has ended.
+        Other workers can claim a stopped run immediately. A run whose code is still running can be claimed
+        only after this process exits or the lease expires.
         """
         for attempt in self.attempts:
             attempt.end(StopReason.RELEASED)
@@ -146,7 +146,7 @@ class RunningAttempts:
         return False
 
     def mark_left(self) -> None:
-        """Mark what is being executed as released; blocks. For a process that is about to end."""
+        """Mark the executing runs as being released, with a blocking write just before the process exits."""
         if marks := self._marks():
             with contextlib.suppress(EffectLogError):
                 self._engine.commit_sync(*marks)
@@ -156,13 +156,12 @@ class RunningAttempts:
 
 
 def named(attempts: Sequence[Attempt]) -> str:
-    """What these attempts are busy with, for people; of many the first few."""
+    """Describe the current activity of the first few attempts, for a log line."""
     more = f" and {len(attempts) - _NAMED} more" if len(attempts) > _NAMED else ""
     return "; ".join(attempt.doing() for attempt in attempts[:_NAMED]) + more
 
 
 def task_limits(tasks: Mapping[str, TaskSpec]) -> tuple[c.TaskLimit, ...]:
-    """The tasks as a claim names them, each once."""
     specs = {spec.name: spec for spec in tasks.values()}
     return tuple(
         c.TaskLimit(spec.names, spec.concurrency, spec.concurrency_key is not None) for spec in specs.values()

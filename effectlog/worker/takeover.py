@@ -1,4 +1,4 @@
-"""Finding runs whose owner is gone, and deciding what becomes of them."""
+"""Takes over runs whose owner has died or whose lease has expired."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from msgspec import Struct
 
 from effectlog import telemetry, user_warnings
 from effectlog.engine.queue import is_busy
-from effectlog.engine.store_outage import is_away
+from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog.store import commands as c
 from effectlog.worker.attempt_log import retry_advice
-from effectlog.worker.crashes import crashes_in_place
+from effectlog.worker.crashes import crashes_without_progress
 from effectlog.worker.lease_renewal import why_lapsed
 from effectlog.worker.outcome import dead_letter_run
 
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 PROMPT = 0.3
-"""Seconds that a round of the claim loop waits for what it takes over, in order to claim it at once."""
+"""Seconds that the claim loop waits for a takeover, so that it can claim the runs in the same round."""
 _AGAIN = 30.0
-"""Seconds before a run is tried again that the store refused to change, such as one whose row is damaged."""
+"""Seconds before retrying a takeover that the store refused, for example because of a damaged row."""
 _BECAME = {
     RunState.FAILED: (logging.ERROR, "; it is a dead letter"),
     RunState.HELD: (logging.WARNING, "; an effect is in doubt, and it is held for a decision"),
@@ -43,16 +43,16 @@ _BECAME = {
 
 
 class Abandoned(Struct, frozen=True):
-    """A run whose owner is gone, why, and the command that ends its attempt."""
+    """A run that has lost its owner, with the reason and the command that ends its attempt."""
 
     run: RunRow
     reason: str
     command: c.EndAttempt
     whole: StoredRun | None = None
-    """All of it, where its crashes may end it."""
+    """The complete run, loaded only if it may have reached its crash limit."""
 
     def tell(self, moved: c.RunMoved, store: str) -> None:
-        """Say that it was taken over; by this process, if several found it."""
+        """Log the takeover. If several processes found the run, only the one that took it over logs."""
         level, became = _BECAME.get(moved.state, (logging.INFO, ""))
         run, whole = self.run, self.whole
         key = None if whole is None else whole.idempotency_key
@@ -80,9 +80,9 @@ class Abandoned(Struct, frozen=True):
 
 
 async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[str]:
-    """End abandoned attempts, but for those that somebody else has ended meanwhile.
+    """End abandoned attempts, except those that another process has already ended.
 
-    Returns the ids of runs whose row another transaction holds.
+    Returns the ids of runs whose row is locked by another transaction.
     """
     try:
         outcomes = await engine.read(engine.commit_beside(*(one.command for one in gone)))
@@ -100,7 +100,7 @@ async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[
 
 
 async def _trace(engine: Engine, gone: Abandoned) -> None:
-    """Write the span of an attempt that was taken over: the process that had it could not."""
+    """Emit the span of an attempt that was taken over, because its own process could not."""
     run, dead = gone.run, gone.run.owner in gone.command.dead_owners
     with contextlib.suppress(EffectLogError):
         stored = await engine.read(engine.store.get(run.id))
@@ -109,9 +109,9 @@ async def _trace(engine: Engine, gone: Abandoned) -> None:
 
 
 async def forget_owners(engine: Engine, dead: Iterable[str]) -> None:
-    """Remove what dead owners left: their workers' rows first, then the proof that they are dead.
+    """Delete dead owners' worker rows, and then the liveness records that prove them dead.
 
-    A row without its proof would show a killed worker as alive.
+    In the opposite order, a killed worker could be shown as alive.
     """
     if owners := sorted(dead):
         await engine.commit(*map(c.RemoveWorker, owners))
@@ -119,15 +119,15 @@ async def forget_owners(engine: Engine, dead: Iterable[str]) -> None:
 
 
 async def _forget(engine: Engine, owners: Iterable[str]) -> None:
-    """Runs on the engine's loop: one hop for all of them."""
+    """Delete the owners' liveness records. Runs on the engine's loop to avoid a thread switch per owner."""
     for owner in owners:
         await engine.store.liveness.forget(owner)
 
 
 class Takeovers:
-    """Ends the attempts of gone owners; what can't be ended keeps neither other takeovers nor claims waiting.
+    """Ends abandoned attempts. An attempt that can't be ended delays neither other takeovers nor claims.
 
-    ``over`` is called after a takeover that took longer than its caller waited for.
+    ``over`` is called when a takeover finishes after its caller has stopped waiting.
     """
 
     def __init__(self, engine: Engine, over: Callable[[], None]) -> None:
@@ -140,11 +140,11 @@ class Takeovers:
 
     @property
     def unfinished(self) -> bool:
-        """There are runs of gone owners that could not be ended yet."""
+        """Whether any abandoned attempt has not been ended yet."""
         return bool(self._under_way or self._locked or self._refused)
 
     async def end(self, gone: Sequence[Abandoned]) -> bool:
-        """Begin to end those that are not under way, and wait for a moment; True if some were ended."""
+        """Start any takeovers not yet in progress and wait briefly. Return True if an attempt was ended."""
         now = time.monotonic()
         self._refused = {run_id: again for run_id, again in self._refused.items() if again > now}
         new = [one for one in gone if one.run.id not in self._under_way.keys() | self._refused.keys()]
@@ -163,7 +163,7 @@ class Takeovers:
         runs = {one.run.id for one in gone}
         try:
             locked = await end_abandoned(self._engine, gone)
-            self._tell_locked(one for one in gone if one.run.id in locked - self._locked)
+            self._log_locked(one for one in gone if one.run.id in locked - self._locked)
             self._locked = (self._locked - runs) | locked
             return len(locked) < len(gone)
         except StoreError as error:
@@ -173,14 +173,14 @@ class Takeovers:
                 or isinstance(error, StoreClosed)
                 or reason in (StoreTrouble.TAKES_NO_WRITES, StoreTrouble.STORE_GONE)
             ):
-                raise  # It is the store's trouble, and no run's.
+                raise  # The error concerns the whole store, not one run.
             return await self._end_apart(gone, error)
         finally:
             for run_id in runs:
                 self._under_way.pop(run_id, None)
 
     async def _end_apart(self, gone: Sequence[Abandoned], error: StoreError) -> bool:
-        """Something was refused for good, such as a damaged row: the others must not stay with it."""
+        """Retry each takeover separately after a permanent error, so one damaged row can't block the rest."""
         if len(gone) > 1:
             return any([await self._end([one]) for one in gone])
         run = gone[0].run
@@ -188,11 +188,11 @@ class Takeovers:
         self._refused[run.id] = time.monotonic() + _AGAIN
         return False
 
-    def _tell_locked(self, gone: Iterable[Abandoned]) -> None:
+    def _log_locked(self, gone: Iterable[Abandoned]) -> None:
         for one in gone:
             logger.warning(
-                "effectlog: run %s of %s can't be taken over yet: its row is kept locked by somebody "
-                "else's open transaction; find the session that is idle in a transaction and end it",
+                "effectlog: run %s of %s can't be taken over yet: its row is locked by another session's "
+                "open transaction; find the session that is idle in a transaction and end it",
                 one.run.id,
                 one.run.task,
                 extra={"run_id": one.run.id, "task": one.run.task},
@@ -202,19 +202,19 @@ class Takeovers:
         if task.cancelled():
             return
         if (error := task.exception()) is not None:
-            level = logging.DEBUG if is_away(error) else logging.WARNING  # The engine has said it, for all.
+            level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
             logger.log(level, "effectlog: a takeover failed and is tried again: %s", error)
         elif task.result():
             self._over()
 
     def stop(self) -> None:
-        """Stop waiting; what was handed in is done all the same."""
+        """Stop waiting for takeovers. Commands that were already submitted are still applied."""
         for task in set(self._under_way.values()):
             task.cancel()
 
 
 async def dead_owners(store: Store, owners: Mapping[str, str]) -> frozenset[str]:
-    """Those of the owners (each with the clock of its lease) that are known to be gone."""
+    """Return the owners that are known to be dead. ``owners`` maps each owner to its lease clock."""
     here = store.clock.identity
     same = frozenset(owner for owner, clock in owners.items() if clock == here)
     other = frozenset(owners) - same
@@ -225,11 +225,11 @@ async def dead_owners(store: Store, owners: Mapping[str, str]) -> frozenset[str]
 async def expire(
     store: Store, run: RunRow, tasks: Mapping[str, TaskSpec], codec: Codec, dead: frozenset[str]
 ) -> Abandoned:
-    """What ends a gone owner's attempt: another attempt, or a dead letter after too many."""
+    """Build the takeover of an abandoned run: a retry, or a dead letter after too many crashes."""
     fence = c.Fence(run.id, run.attempt)
     how = "its process died" if run.owner in dead else "its lease ran out"
     how += why_lapsed(run.owner or "")
-    if run.releasing:  # No crash: its worker was told to stop, and could not interrupt the task's code.
+    if run.releasing:  # Not a crash: the worker was shutting down and couldn't interrupt the task's code.
         message = (
             f"attempt {run.attempt} was given back by its worker, which stopped before the task did ({how})"
         )
@@ -246,8 +246,8 @@ async def expire(
     task = tasks.get(run.task)
     whole = None
     if task is not None and task.retry.ends_after_crash(crashes):
-        whole = await store.get(run.id)  # It may have got on in between.
-    in_place = 0 if whole is None else crashes_in_place(whole, run.attempt)
+        whole = await store.get(run.id)  # The run may have made progress between crashes.
+    in_place = 0 if whole is None else crashes_without_progress(whole, run.attempt)
     how += f"; crash {crashes}"
     if 0 < in_place < crashes:
         how += f", {in_place} since it last recorded something new"
@@ -270,5 +270,4 @@ async def expire(
 async def find_abandoned(
     store: Store, tasks: Mapping[str, TaskSpec], codec: Codec, dead: frozenset[str]
 ) -> list[Abandoned]:
-    """What ends every attempt whose owner is gone."""
     return [await expire(store, run, tasks, codec, dead) for run in await store.lapsed(dead)]

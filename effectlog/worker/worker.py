@@ -1,7 +1,7 @@
-"""One worker: executes runs until it is drained or released. ``claim_loop`` does the claiming.
+"""Defines ``Worker``, which executes runs until it is drained or released.
 
-The invariant: when it has left, whatever of it still runs is marked as its own, and nobody else gets it
-before this process is gone or the lease has ended.
+If task code is still running after the worker stops, the worker remains the owner of that run. No other
+worker can claim the run until this process exits or the lease expires.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
 from effectlog.user_warnings import users_line, warn_if_silenced
-from effectlog.validation import seconds, wait_limit
+from effectlog.validation import seconds, timeout_seconds
 from effectlog.worker.claim_loop import ClaimLoop
 from effectlog.worker.drain import Drain, on_loop
-from effectlog.worker.health_door import Health, HealthDoor
+from effectlog.worker.health_door import Health, HealthEndpoint
 from effectlog.worker.lease_renewal import Owner
 from effectlog.worker.loop_watch import LoopWatch
 from effectlog.worker.maintenance import Upkeep
@@ -74,11 +74,11 @@ class Worker:
         self._left: asyncio.Future[bool] | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
         self._pid = os.getpid()
-        self._asked_for_at = users_line()
+        self._created_at_line = users_line()
         self._entered = False
 
     def __del__(self) -> None:
-        """As Python does of a coroutine that was never awaited."""
+        """Warn if the worker was never entered, as Python does for a coroutine that was never awaited."""
         if vars(self).get("_entered", True) or self.inherited or sys.is_finalizing():
             return
         warnings.warn_explicit(
@@ -86,7 +86,7 @@ class Worker:
             "log.worker(...):' or 'await log.worker(...).serve()', and 'with log.sync.worker(...):' where no event "
             "loop runs",
             RuntimeWarning,
-            *self._asked_for_at,
+            *self._created_at_line,
         )
 
     def __repr__(self) -> str:
@@ -96,18 +96,18 @@ class Worker:
 
     @property
     def inherited(self) -> bool:
-        """Whether this is a forked child's copy: what it would wait for goes on in its parent alone."""
+        """Whether this worker is a copy in a forked child. Its attempts run only in the parent process."""
         return os.getpid() != self._pid
 
     # --- life ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Worker:
-        """Begin to claim. Raises StoreClosed if the log is not open, ConfigurationError for a second time."""
+        """Start claiming runs. Raises StoreClosed if the log isn't open, and ConfigurationError on reuse."""
         self._entered = True
         if self._claim_loop is not None:
-            raise ConfigurationError(f"worker {self.name} was used before; ask log.worker(...) for a new one")
+            raise ConfigurationError(f"worker {self.name} was used before; call log.worker() for a new one")
         self._check_process()
-        warn_if_silenced(self._asked_for_at)
+        warn_if_silenced(self._created_at_line)
         await self._prepare()
         await self._ticker.declare(self._tasks())
         await self._owner.start()
@@ -130,22 +130,22 @@ class Worker:
     ) -> None:
         """Drain, within ``worker(drain=)``; on an exception release instead. A forked child does neither."""
         if self._loop is None or self.inherited:
-            return  # Its log was closed under it, or the worker is its parent's.
+            return  # The log was already closed, or the worker belongs to the parent process.
         if kind is None:
             await self.drain(self._drain)
         else:
             await self.release()
 
     async def drain(self, timeout: Duration | None = None) -> bool:
-        """Claim nothing more and wait for what is being executed; after ``timeout`` seconds release the rest.
+        """Stop claiming and wait for executing runs. Release any that remain after ``timeout`` seconds.
 
-        Then no effect begins, and each body is interrupted once no request of it is under way. Requests are
-        awaited and recorded: to the end of their ``timeout=``, or for one lease where they have none.
+        After the timeout no new effect starts, and each body is interrupted once it has no request in flight.
+        A request gets its own ``timeout=``, or else one lease period, to return and be recorded.
 
-        True if everything was finished in time. A cancellation of the caller releases at once. Raises
-        ConfigurationError in a forked child.
+        Returns True if every run finished in time. Cancelling the caller releases the runs immediately.
+        Raises ConfigurationError in a forked child.
         """
-        limit = wait_limit(timeout, "drain(timeout")
+        limit = timeout_seconds(timeout, "drain(timeout")
         self._check_process()
         return await self._finish(Drain(self._engine, self._executor, limit), self._runtime.lease)
 
@@ -158,10 +158,10 @@ class Worker:
             await self.release()
 
     async def release(self) -> bool:
-        """Release everything at once. False if code is left behind that would not stop.
+        """Release all runs immediately. Return False if some task code failed to stop.
 
-        No attempt is used up. A request under way is interrupted, and its effect is in doubt. What is left
-        behind stays this worker's until the process is gone or its lease has ended. Raises
+        No attempt is used up. A request in flight is interrupted, which leaves its effect in doubt. If a
+        run's code doesn't stop, this worker owns the run until the process exits or the lease expires. Raises
         ConfigurationError in a forked child.
         """
         self._check_process()
@@ -170,11 +170,11 @@ class Worker:
         return await asyncio.shield(self._left)
 
     async def abandon(self) -> None:
-        """Drain without a moment for bodies, from whatever loop, where the worker has not left yet.
+        """Drain a still-active worker because its log is closing, with no grace period for task bodies.
 
-        Its log is closed under it.
+        May be called from any event loop.
         """
-        if self._loop is not None and not self.inherited:  # Else it has left, or is the parent's.
+        if self._loop is not None and not self.inherited:  # Skip a stopped worker or a forked copy.
             await on_loop(self._loop, lambda: self.drain(0))
 
     async def _release(self) -> bool:
@@ -209,40 +209,40 @@ class Worker:
         health: str | None = None,
         ready: Callable[[], object] | None = None,
     ) -> None:
-        """Work until SIGTERM or SIGINT, then drain; a second signal releases.
+        """Execute runs until SIGTERM or SIGINT, then drain. A second signal releases the runs.
 
-        ``drain``: seconds (or a timedelta) that runs get to finish, by default those of
-        ``worker(drain=)``, or else as long as they take. Then no effect begins, and what still runs is
-        released once its requests have returned and are recorded; it uses up no attempt. From 8 seconds
-        after the signal on, a SIGKILL counts as no crash.
-        ``health``: HOST:PORT at which it answers to /live, /ready and /metrics meanwhile. ``ready`` is
-        called once, when others can see the worker and it claims.
+        ``drain`` is the time that runs get to finish, in seconds or as a timedelta. It defaults to
+        ``worker(drain=)``, or else no limit. After that time no new effect starts. Each remaining run is
+        released, without using up an attempt, once its requests have returned and are recorded. A SIGKILL 8
+        seconds or more after the signal doesn't count as a crash.
+        ``health`` is the HOST:PORT on which to serve /live, /ready and /metrics. ``ready`` is called once,
+        when the worker is claiming runs and is visible to other processes.
 
-        The second signal interrupts requests too, which leaves their effects in doubt, and the process ends
-        within 2 seconds. A further SIGTERM while the log closes does not end the process by the signal,
-        unless closing takes longer than that.
+        A second signal also interrupts requests, which leaves their effects in doubt, and the process exits
+        within 2 seconds. Another SIGTERM while the log is closing ends the process only if closing exceeds
+        that time.
 
-        Raises StoreError, and releases everything, once the store is not the one that was opened (its file
-        was deleted, moved or replaced), or the log's thread has ended.
+        Releases all runs and raises StoreError if the store's file was deleted, moved or replaced, or if the
+        log's thread has ended.
         """
         self._entered = True
         limit = self._drain if drain is None else seconds(drain, "serve(drain")
         draining = Drain(self._engine, self._executor, limit)
-        door = contextlib.nullcontext() if health is None else HealthDoor(health, self._health())
+        door = contextlib.nullcontext() if health is None else HealthEndpoint(health, self._health())
         with door, Signals(draining.begin, self._executor.mark_left, self._engine) as signals:
             try:
                 await self.__aenter__()
                 if ready is not None:
                     ready()
-                number = await self._until_told(signals)
+                number = await self._first_signal(signals)
             except BaseException:
                 if await self.release():
                     signals.left()
                 raise
             most = "" if limit is None else f" for at most {limit:g} s"
             logger.info(
-                "effectlog: %s: signal %s, draining%s: no run begins, and those under way are finished; a second "
-                "signal releases them at once",
+                "effectlog: %s: signal %s, draining%s: no run begins, and runs in progress may finish; a "
+                "second signal releases them at once",
                 *(self.name, number, most),
             )
             await self._drain_or_release(signals, draining)
@@ -254,11 +254,8 @@ class Worker:
             lambda: self._claim_loop is not None and self._claim_loop.at_work,
         )
 
-    async def _until_told(self, signals: Signals) -> int:
-        """The first signal.
-
-        Raises StoreError where the worker can claim nothing more: no signal is needed then.
-        """
+    async def _first_signal(self, signals: Signals) -> int:
+        """Wait for the first signal and return it. Raises StoreError if the store is lost before then."""
         assert self._claim_loop is not None  # noqa: S101 - it was just entered
         signal, gone = asyncio.ensure_future(signals.next()), self._claim_loop.store_gone
         either: tuple[asyncio.Future[Any], ...] = (signal, gone)

@@ -100,7 +100,7 @@ def asks_on_own_loop() -> None:
 async def test_a_loop_of_its_own_is_not_taken_for_work(
     log: EffectLog, reached: Reached, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(concurrent_work, "STANDSTILL", 300.0)
+    monkeypatch.setattr(concurrent_work, "STALLED_AFTER", 300.0)
     async with log.worker():
         await reached(await log.enqueue(asks_on_own_loop), "held")
 

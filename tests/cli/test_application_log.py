@@ -54,7 +54,7 @@ def test_an_option_that_contradicts_the_log_is_refused(terminal, options, told):
     ("address", "told"),
     [
         ("built_shop", "write MODULE:LOG"),
-        ("built_shop:built", "built_shop:built is no EffectLog"),
+        ("built_shop:built", "built_shop:built is not an EffectLog"),
         ("built_shop:Shop", "module built_shop has log at its top level"),
         ("built_shop:nothing", "module built_shop has log at its top level"),
         ("shop_app:greet", "module shop_app has none at its top level"),

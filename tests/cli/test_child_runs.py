@@ -73,8 +73,7 @@ async def test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_i
 
         cancelled = there.inside("cancel", run.id, "--tree")
         assert (
-            cancelled.out.strip()
-            == f"run {run.id} with all that it made: 3 runs cancelled, 1 had ended before"
+            cancelled.out.strip() == f"run {run.id} and its descendants: 3 runs cancelled, 1 had ended before"
         )
         assert not await log.list_runs(state=RunState.PENDING)
 

@@ -167,8 +167,10 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
         assert pauses[3] > 2 * pauses[1] > 4 * 0.1, pauses
 
         assert examined.code == 1
-        problem, *_ = (line for line in examined.json["problems"] if "can't go on" in line)
-        assert f"1 pending run can't go on in any worker that tried, such as {run.id} of ships" in problem
+        problem, *_ = (line for line in examined.json["problems"] if "could not be read by" in line)
+        assert (
+            f"1 pending run could not be read by any worker that tried, such as {run.id} of ships" in problem
+        )
         assert "no class 'labels_of_before:Label' is known" in problem
         listed = stored.inside("runs").out
         assert re.search(r"pending +ships .* given back: a stored", listed), listed

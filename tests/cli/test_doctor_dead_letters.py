@@ -58,7 +58,10 @@ async def test_a_retry_that_sends_a_mail_again_is_recommended_as_harmless(there)
             with pytest.raises(RunFailed):
                 await run.result(timeout=20)
     found = there.inside("doctor")
-    assert "not sent again, but 1 effect is in doubt and may be: see 'effectlog doubts' first" in found.out
+    assert (
+        "not sent again, but 1 effect is in doubt and may be resent: see 'effectlog doubts' first"
+        in found.out
+    )
     assert "'effectlog doubts' first" in found.err, "a timer may keep standard error alone"
     once = "effect is in doubt and may be"
     terminal = subprocess.run(

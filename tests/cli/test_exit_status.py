@@ -45,7 +45,7 @@ REFUSALS = {
     ): "it has fails, fails_thrice, greet, sell, total, waits, waits_kindly",
     ("worker", "nosuchmodule"): "No module named 'nosuchmodule'",
     ("worker", "shop_app.py"): "shop_app.py is a file; give the module's name, as in shop_app",
-    ("worker", "shop_app:fulfil"): "names a part of a module; give the module alone, as in shop_app:",
+    ("worker", "shop_app:fulfil"): "names a part of a module; give the module alone, as in shop_app,",
     ("enqueue", "./app/shop.py:sell", "[]"): "give the module's name, as in app.shop",
     ("emit", "nobody.listens", "1"): "no task is subscribed",
     ("show", "no-such-run"): "no run no-such-run",

@@ -156,7 +156,7 @@ def test_no_store_is_made_under_a_name_from_a_broken_env_file(terminal, monkeypa
     broken, literal = Terminal(terminal.folder, name), terminal.folder / name.removeprefix("sqlite:///")
     for command in ("migrate", "runs", "check-store", "worker shop_app", "enqueue shop_app:fails [1]"):
         done = broken.inside(*command.split())
-        assert (done.code, cause in done.err, "lies 'orders.db'" in done.err) == (1, True, True), done.err
+        assert (done.code, cause in done.err, "has 'orders.db'" in done.err) == (1, True, True), done.err
     with pytest.raises(ConfigurationError, match="no store was made"):
         EffectLog(os.environ["EFFECTLOG_STORE"])
     assert not literal.exists()
@@ -174,7 +174,7 @@ def test_ambiguous_json_is_refused(terminal):
     run, twice = held(terminal), '{"cents": 1205, "cents": 120500}'
     for text, cause in (
         (twice, "'cents' twice"),
-        *((n, "no finite") for n in ("NaN", "[Infinity]", "1e400")),
+        *((n, "not a finite") for n in ("NaN", "[Infinity]", "1e400")),
     ):
         assert cause in terminal.inside("resolve", run, "charge:A-1", "--applied", text, "--by=me").err
         assert cause in terminal.inside("send", run, "key", text, "--by=me").err

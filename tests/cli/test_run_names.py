@@ -93,7 +93,7 @@ def test_a_task_that_nobody_knows_is_told_with_near_names(shop, runs):
     assert shop.inside("runs", "--task", "shop_app.fails").err == "", "this process declares it"
     far = shop.inside("runs", "--task", "qqq.xyzzy_42", "--json")
     assert far.json == []
-    assert "no run and no worker knows a task 'qqq.xyzzy_42'; known are " in far.err
+    assert "no run and no worker knows a task 'qqq.xyzzy_42'; known tasks: " in far.err
 
 
 async def test_a_running_run_says_since_when_where_and_in_what(terminal, monkeypatch):

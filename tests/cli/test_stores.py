@@ -48,7 +48,7 @@ async def test_a_password_is_neither_shown_nor_suggested(terminal, postgres_data
 
 
 def test_a_migration_that_did_nothing_is_told_from_one_that_made_the_store(terminal, postgres_database):
-    assert "the store is made" in terminal.inside("migrate").out
+    assert "the store was created" in terminal.inside("migrate").out
     for there in (terminal, dataclasses.replace(terminal, url=postgres_database)):
         assert "the schema was up to date" in there.inside("migrate").out
         assert there.inside("migrate", "--json").json["migrated"] == []

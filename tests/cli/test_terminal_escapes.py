@@ -155,6 +155,6 @@ def test_a_look_ups_error_reaches_a_log_spelled_out(tmp_path, capsys):
     told = capsys.readouterr().err
     assert harmless(told)
     assert r"\x1b]0;owned" in told
-    assert "can't tell" in told, "the look-up's error was not told, so nothing was tried"
+    assert "stays in doubt" in told, "the look-up's error was not told, so nothing was tried"
     assert "\nWARNING effectlog: the run was resolved" not in told, "an error forged a line of the log"
     assert "WARNING effectlog: a clean line of words ()\n" in told

@@ -39,7 +39,7 @@ async def test_a_healthy_wait_is_shown_sent_to_and_nothing_to_look_after(there, 
         assert "signal 1\n" in doctor.out
         assert doctor.code == 0
         misspelt = there.inside("send", run.id, "delivry:A", '"UPS"', "--by", "me").out
-        assert "delivry:A: kept, and not asked for yet" in misspelt
+        assert "delivry:A: stored, but not awaited yet" in misspelt
         assert "waits for signal delivery:A" in misspelt
         assert f"effectlog send {run.id} delivery:A JSON --by YOU" in there.inside("show", run.id).out
         sent = there.inside("send", run.id, "delivery:A", '"UPS"', "--by", "me", "--evidence", "evt_1")
@@ -146,7 +146,7 @@ async def test_what_is_asked_is_shown_whole_and_answered_by_the_printed_commands
                 await asyncio.sleep(0.01)
         assert (await first.result(), await second.result()) == ("paid DE1", "YOU: WHY")
     assert "rejected" in there.inside("show", second.id).out
-    assert there.inside("questions").out.strip() == "nobody is asked anything"
+    assert there.inside("questions").out.strip() == "no open questions"
 
 
 def commands(there: Any, run: Run[Any]) -> list[list[str]]:

@@ -68,9 +68,12 @@ REFUSED: dict[str, tuple[Callable[[], object], str]] = {
     "task timeout endless": (declared(timeout=math.inf), "timeout=.*seconds"),
     "concurrency as text": (declared(concurrency=ANY), "concurrency=.*from 1 on"),
     "concurrency as a yes": (declared(concurrency=True), "task never .concurrency=True.*from 1 on"),
-    "a destination as a number": (lambda: effect("k", destination=5)(send), "destination=5 is no contract"),  # type: ignore[arg-type]
-    "events as a number": (declared(on=5), "task never: on=5; give a text"),
-    "aliases of numbers": (declared(aliases=[5]), r"task never: aliases=\[5\]; give a text"),
+    "a destination as a number": (
+        lambda: effect("k", destination=5)(send),
+        "destination=5 is not a contract",
+    ),  # type: ignore[arg-type]
+    "events as a number": (declared(on=5), "task never: on=5; give a string"),
+    "aliases of numbers": (declared(aliases=[5]), r"task never: aliases=\[5\]; give a string"),
     "an effect without a name": (lambda: effect("k", name="")(send), "a name .*1 to 512 characters"),
     "a task without a name": (lambda: durable_task(name="")(send), "a name .*1 to 512 characters"),
     "no store": (lambda: EffectLog(None), "EffectLog.None.: give a path"),  # type: ignore[arg-type]

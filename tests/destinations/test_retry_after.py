@@ -13,7 +13,7 @@ import requests
 from support import peers
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
-from effectlog.clients.retry_after import pause_asked_by
+from effectlog.clients.retry_after import retry_delay_of
 from effectlog.model import AttemptOutcome
 
 if TYPE_CHECKING:
@@ -70,22 +70,22 @@ def in_an_hour() -> datetime:
     ),  # No time of day: all processes of a run collect the same.
 )
 def test_what_an_error_asks_for(said: Any, seconds: float) -> None:
-    assert pause_asked_by(BusyError(said)) == pytest.approx(seconds, abs=600.0 if seconds > 600 else 0.0)
+    assert retry_delay_of(BusyError(said)) == pytest.approx(seconds, abs=600.0 if seconds > 600 else 0.0)
 
 
 def test_what_is_raised_from_it_and_what_holds_it_ask_for_the_same() -> None:
     mine = ValueError("mine")
     mine.__cause__ = BusyError(7)
-    assert pause_asked_by(mine) == 7.0
-    assert pause_asked_by(ExceptionGroup("several", [ValueError(), BusyError(3), mine])) == 7.0
-    assert pause_asked_by(ValueError()) == 0.0
+    assert retry_delay_of(mine) == 7.0
+    assert retry_delay_of(ExceptionGroup("several", [ValueError(), BusyError(3), mine])) == 7.0
+    assert retry_delay_of(ValueError()) == 0.0
 
     class AngryError(Exception):
         @property
         def retry_after(self) -> float:
             raise RuntimeError("nobody reads this")
 
-    assert pause_asked_by(AngryError()) == 0.0
+    assert retry_delay_of(AngryError()) == 0.0
 
 
 def _by_httpx(url: str) -> None:
@@ -133,7 +133,7 @@ def test_the_answers_header_is_read_off_what_the_client_raises(
     with peers.answering(429, {"error": {"type": "x"}}, {"Retry-After": "42"}) as (url, _):
         with pytest.raises(Exception) as caught:
             CLIENTS[client](url)
-        assert pause_asked_by(caught.value) == 42.0
+        assert retry_delay_of(caught.value) == 42.0
 
 
 async def test_aiohttps_too_and_a_date_counts_by_the_clock_of_the_answer() -> None:
@@ -144,7 +144,7 @@ async def test_aiohttps_too_and_a_date_counts_by_the_clock_of_the_answer() -> No
         async with aiohttp.ClientSession() as session, session.post(url) as response:
             with pytest.raises(aiohttp.ClientResponseError) as caught:
                 response.raise_for_status()
-    assert pause_asked_by(caught.value) == 60.0
+    assert retry_delay_of(caught.value) == 60.0
 
 
 @pytest.fixture(params=["Asia/Tokyo", "America/New_York"])
@@ -168,7 +168,7 @@ def test_a_date_without_a_zone_is_no_local_time(sent: str, again: str) -> None:
     now = datetime.now(UTC)
     headers = {"Date": now.strftime(sent), "Retry-After": (now + timedelta(minutes=2)).strftime(again)}
     error.headers = headers  # type: ignore[attr-defined]
-    assert pause_asked_by(error) == 120.0
+    assert retry_delay_of(error) == 120.0
 
 
 @pytest.fixture(params=["sqlite", "postgres"])

@@ -9,7 +9,7 @@ import pytest
 
 from effectlog import EffectLog, durable_task
 from effectlog.doctor.notes import notes_about
-from effectlog.doctor.places import Places
+from effectlog.doctor.places import SlotUsage
 from effectlog.store import commands as c
 from effectlog.store.protocol import WorkerRow, reported_tasks
 from effectlog.store.sqlite import SqliteStore
@@ -39,9 +39,9 @@ async def free(customer: str) -> None:
 
 
 WAITS = {
-    limited: (5, "waits for a place: concurrency=1, run {} runs"),
-    keyed: (5, "waits for a place: another run with its concurrency_key= runs"),
-    free: (1, "waits for a place in a worker: the only one is taken"),
+    limited: (5, "waits for a slot: concurrency=1, run {} runs"),
+    keyed: (5, "waits for a slot: another run with its concurrency_key= runs"),
+    free: (1, "waits for a slot in a worker: the only one is taken"),
 }
 
 
@@ -92,6 +92,6 @@ async def test_a_worker_that_hangs_is_not_taken_for_one_that_is_about_to_begin(t
 
 
 def test_a_run_that_has_crashed_workers_is_said_to_wait_for_that() -> None:
-    places = Places(running=1, example="other", limit=None, workers=5, free=4)
+    places = SlotUsage(running=1, example="other", limit=None, workers=5, free=4)
     assert places.awaited() == ""
     assert places.awaited(crashes=2) == "waits to be tried alone, because 2 attempts lost their worker"

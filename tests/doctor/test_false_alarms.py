@@ -42,13 +42,13 @@ WELL = {
 }
 
 ILL = {
-    "and nobody executes any": HEALTH,
+    "and none is running": HEALTH,
     "alive but does not claim": replace(HEALTH, workers=(replace(WORKER, claimed_at=at(120)),)),
     "concurrency=1, run R runs; 'effectlog runs --state running' says since when": replace(
         HEALTH,
         pending=(
             replace(
-                QUEUE, due_at=at(700), executing=True, waits="waits for a place: concurrency=1, run R runs"
+                QUEUE, due_at=at(700), executing=True, waits="waits for a slot: concurrency=1, run R runs"
             ),
         ),
     ),

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.effects import after_error
 from effectlog.effects.doubt.doubt import in_flight_again
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
@@ -97,7 +97,7 @@ async def test_what_takes_too_long_is_given_back_and_goes_on_later(
 
 @effect(key="beside")
 async def beside() -> None:
-    while here_attempt().stop_reason is None:
+    while attempt_or_none().stop_reason is None:
         await asyncio.sleep(0.002)
     await asyncio.sleep(0.05)  # What interrupts it does so at once.
 

@@ -140,7 +140,7 @@ async def test_the_command_line_lists_them_with_what_show_prints(tmp_path: Path,
     rest = terminal.inside("doubts", "--after", doubts[0].place, "--json").json
     assert [doubt["effect"]["key"] for doubt in rest] == ["pay:1"]
     nothing = terminal.inside("doubts", "--effect", "mail").out
-    assert nothing.startswith("nothing of that is in doubt, but 2 of ")
+    assert nothing.startswith("no doubts match; other doubts: 2 of ")
     assert nothing.endswith(".pay at bank/v2/live\n"), "who has a name wrong must not take it for settled"
 
 

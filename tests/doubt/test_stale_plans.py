@@ -143,7 +143,7 @@ WRONG = {
     "half a time": (("--any-status", "--complete-from", "2026-01-01T00:00Z"), "go together"),
     "no offset": (
         ("--any-status", "--complete-from", "2026-01-01T00:00", "--complete-until", "2026-01-02T00:00Z"),
-        "no time with an offset",
+        "not a time with an offset",
     ),
     "backwards": (
         ("--any-status", "--complete-from", "2026-01-02T00:00Z", "--complete-until", "2026-01-01T00:00Z"),

@@ -181,7 +181,7 @@ async def test_an_answer_that_the_run_has_acted_on_stays(log: EffectLog) -> None
         while (last := (await run.record()).attempts[-1]).outcome != "released":
             await asyncio.sleep(0.01)
     assert last.error is not None
-    assert "Deploy a declaration that takes it in" in last.error.message
+    assert "Deploy a declaration that accepts it" in last.error.message
     assert (await run.record()).effects[0].result == 4711
 
 

@@ -78,7 +78,7 @@ async def test_who_may_not_wait_longer_is_told_what_to_do(
     async with EffectLog(store, check_store=False) as log:
         run = await log.enqueue(task, "a")
         store.busy = lambda command: isinstance(command, c.CancelRun)
-        with pytest.raises(StoreError, match=f"run {run.id} is kept locked by somebody else") as caught:
+        with pytest.raises(StoreError, match=f"run {run.id} is locked by another session") as caught:
             await asyncio.wait_for(run.cancel(), 10)
         assert caught.value.transient
 

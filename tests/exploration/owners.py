@@ -67,7 +67,7 @@ from effectlog.effects.call import perform
 from effectlog.effects.doubt import doubt as doubt_module
 from effectlog.effects.doubt import look_up as look_up_module
 from effectlog.effects.doubt import waits_in_doubt as waits_in_doubt_module
-from effectlog.effects.sync_or_async import AskDead, Commit, Invoke, ReadRun, _is_inquiry
+from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, ReadRun, _is_inquiry
 from effectlog.effects.waits import waits as waits_module
 from effectlog.engine.runtime import Runtime
 from effectlog.errors import StoreError
@@ -675,7 +675,7 @@ class _Driven:
         op = self.op
         waits_for = "over" if self.over else type(op).__name__.lower()
         frames = _frames(self.program)
-        asked = op.owners if isinstance(op, AskDead) else frozenset()
+        asked = op.owners if isinstance(op, FindDead) else frozenset()
         waits = attempt.waits
         proof = next((f["proof"] for f in frames.values if "proof" in f), None)
         row = attempt.journal.get(KEY)
@@ -703,7 +703,7 @@ class _Driven:
             (self.left, self.left_behind, self.free, self.cancelled),
             self.beside and self.beside.state(TIME.now),
         )
-        turns = any(code == "wait_for_turn" for code in frames.code)
+        turns = any(code == "wait_for_slot" for code in frames.code)
         return key, OwnerState(
             snapshot,
             history,

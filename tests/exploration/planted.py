@@ -33,7 +33,7 @@ PLANTED = {
     "_not_over: command.signal or '' → ''": "a short deadline",
     "_wake_if_awaited: if awaited is not None and (awaited.kind, awaited.key) == (sent.kind, sent.key): → if False:": "a signal",
     "_fact: post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence)) → nothing": "a fact",
-    "goes_on_soon: effect.policy is not Policy.HOLD → effect.policy is Policy.HOLD": "a doubt that parks",
+    "resumes_soon: effect.policy is not Policy.HOLD → effect.policy is Policy.HOLD": "a doubt that parks",
     "count: now >= free and (wasted or now >= max(ahead, default=0.0)) → wasted or now >= max(ahead, default=0.0)": "a limit",
     "parked: if wait.kind is MarkKind.RATE: → if False:": "a limit",
     "_expired: question.until is not None and question.until <= now → question.until is not None": "an approval that expires",
@@ -53,6 +53,6 @@ PLANTED = {
     "rest: if attempt.stop_reason is None: → if False:": "a question beside an effect",
     "_is_answered_in_place: if is_answered(): → if False:": "a question beside an effect",
     "_is_over: (kind, asked.key) in marks → (kind, asked.key) not in marks": "a question beside an effect",
-    "others_get_on: attempt.under_way > len(callers) → attempt.under_way >= len(callers)": "a question beside an effect",
-    "others_get_on: not is_stuck(attempt) → is_stuck(attempt)": "a question beside an effect",
+    "others_progressing: attempt.under_way > len(callers) → attempt.under_way >= len(callers)": "a question beside an effect",
+    "others_progressing: not is_stuck(attempt) → is_stuck(attempt)": "a question beside an effect",
 }

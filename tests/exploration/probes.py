@@ -333,7 +333,7 @@ class Probes:
                 return game.step(world, number, ("marks", game.ledger.rows.things[world.rows].marks))
             case "reread":
                 return game.step(world, number, ("row", game.fact(world.rows).frozen))
-            case "askdead":
+            case "finddead":
                 dead = state.asked & frozenset(map(owner_name, world.dead))
                 return game.step(world, number, ("dead", dead))
             case "ask":

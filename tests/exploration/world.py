@@ -478,7 +478,7 @@ class Game:
             case "reread":
                 row = self.fact(world.rows).frozen
                 yield Move(f"{who} reads the effect anew", self.step(world, number, ("row", row)))
-            case "askdead":
+            case "finddead":
                 dead = state.asked & frozenset(map(owner_name, world.dead))
                 yield Move(f"{who} asks who is dead", self.step(world, number, ("dead", dead)))
             case "ask":

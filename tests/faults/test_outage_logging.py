@@ -48,7 +48,7 @@ async def taken() -> None:
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_outage, "TOLD_AFTER", 0.3)
+    monkeypatch.setattr(store_outage, "WARN_AFTER", 0.3)
 
 
 def warned(caplog: pytest.LogCaptureFixture) -> list[str]:
@@ -125,7 +125,7 @@ async def test_an_idle_worker_says_that_its_store_does_not_answer(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A driver tries to reach its server for long, and reports nothing meanwhile."""
-    monkeypatch.setattr(store_outage, "SILENT_AFTER", 0.35)  # More than TOLD_AFTER, as it is.
+    monkeypatch.setattr(store_outage, "SILENT_AFTER", 0.35)  # More than WARN_AFTER, as it is.
     there = asyncio.Event()
     there.set()
 

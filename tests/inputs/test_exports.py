@@ -255,7 +255,7 @@ def test_a_file_that_begins_later_says_nothing_of_earlier_bills(outage):
         ),
         (WORDED + "tr_3;Bill {3:18} rent;9900;paid\n", "only in part"),
         (WORDED + f"tr_3;{'long text ' * 5};9900;paid\n", "longest text has none"),
-        (WHOLE.replace("{9}", "Invoice 9 {9:25}"), "is cut behind other words"),
+        (WHOLE.replace("{9}", "Invoice 9 {9:25}"), "truncated id after other text"),
     ],
 )
 def test_nothing_is_missing_from_a_file_that_cuts(outage, text, cause):
@@ -301,7 +301,7 @@ def test_the_encoding_is_named_and_can_be_chosen(outage):
     czech, match = outage.filled(CLEAN.replace("amount", "Částka")).encode("cp1250"), "--match=cents=Částka"
     assert "read as Windows-1252; --encoding" in outage.refusal(czech, match)
     assert outage.plan(czech, match, "--encoding", "cp1250")["applied"] == BOTH
-    assert "is no encoding" in outage.refusal(czech, "--encoding", "base64")
+    assert "is not an encoding" in outage.refusal(czech, "--encoding", "base64")
 
 
 def zipped(name):

@@ -64,7 +64,7 @@ async def test_who_waits_for_a_rate_holds_nothing(tmp_path: Path) -> None:
             assert "slow (live)" in listed.out
             assert "one in 3 s" in listed.out
             assert (
-                "waits for a place: rate slow (live) until"
+                "waits for a slot: rate limit slow (live) until"
                 in terminal.inside("runs", "--state", "waiting").out
             )
             for run in runs[1:]:

@@ -22,7 +22,7 @@ from effectlog.doctor.workers import workers_of
 from effectlog.errors import StoreError
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.schema import turn_key
+from effectlog.store.postgres.schema import claim_lock_key
 from effectlog.store.postgres.store import PostgresStore
 
 if TYPE_CHECKING:
@@ -304,7 +304,9 @@ async def test_a_stranger_who_takes_a_turn_is_named(postgres_database: str) -> N
     """That lock has a key which anybody can reckon: no run of the task is claimed as long as it is held."""
     async with EffectLog(postgres_database) as log, log.worker(), _stranger(postgres_database) as stranger:
         assert await (await log.enqueue(takes_turns)).result(10) is None
-        await stranger.execute(f"SELECT pg_advisory_lock({turn_key('effectlog', 'strangers.takes_turns')})")
+        await stranger.execute(
+            f"SELECT pg_advisory_lock({claim_lock_key('effectlog', 'strangers.takes_turns')})"
+        )
         while not await workers_of(log.run_service):
             await asyncio.sleep(0.01)
         (problem,) = (await examine(log.run_service, timedelta(days=7))).problems

@@ -53,7 +53,7 @@ async def test_other_runs_are_claimed_meanwhile(
                 took.append(time.monotonic() - began)
             assert sorted(took)[len(took) // 2] < 2.0, "it waited for the run that is locked"
             assert f"run {run.id} of" in caplog.text
-            assert "kept locked by somebody else" in caplog.text
+            assert "locked by another session" in caplog.text
             await somebody.execute("ROLLBACK")
             assert await run.result(timeout=10) == "B"
 

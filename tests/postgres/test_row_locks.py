@@ -48,7 +48,7 @@ async def test_a_command_alone_waits_a_little_and_then_names_its_run(
     (held,) = await running(store)
     async with psql(postgres_url) as somebody:
         await _keep_locked(somebody, postgres_schema, held.run_id)
-        with pytest.raises(StoreError, match=f"{held.run_id} is kept locked by somebody else") as caught:
+        with pytest.raises(StoreError, match=f"{held.run_id} is locked by another session") as caught:
             await do(store, start(held))
         assert caught.value.transient
         waiting = asyncio.ensure_future(do(store, start(held)))

@@ -127,7 +127,7 @@ async def charges(n: int) -> int:
 async def test_it_is_told_and_leaves_the_runs_to_others(
     postgres_database: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgres_session, "_TOLD_AFTER", 0.3)
+    monkeypatch.setattr(postgres_session, "_WARN_AFTER", 0.3)
     caplog.set_level(logging.INFO, "effectlog")
     parts = urlsplit(postgres_database)
     url = parts._replace(netloc=f"{ROLE}:s3cret@{parts.hostname}:{parts.port}").geturl()
@@ -164,7 +164,7 @@ async def test_it_is_told_and_leaves_the_runs_to_others(
                 waiting = await peers.enqueue(charges, 3)
                 await server.execute(f"ALTER ROLE {ROLE} LOGIN")
                 assert await waiting.result(10) == 3
-                assert told("the session is there again")
+                assert told("the session reconnected")
                 (only,) = (await waiting.record()).attempts
                 assert only.worker == "cut off"
                 assert (await examine(peers.run_service, timedelta(days=7))).problems == []

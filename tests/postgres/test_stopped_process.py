@@ -138,7 +138,7 @@ async def test_what_is_silent_for_a_good_reason_is_left_alone(
         await somebody.execute(f"SELECT 1 FROM {postgres_schema}.runs WHERE id = '{fence.run_id}' FOR UPDATE")
         await effect.connection.execute("SELECT 1")
         await asyncio.sleep(2 * KEEPS_A_RUN)
-        with pytest.raises(StoreError, match="kept locked by somebody else"):
+        with pytest.raises(StoreError, match="locked by another session"):
             await do(other, start(fence))
         assert await somebody.fetchval("SELECT 1") == 1
         await effect.commit()

@@ -31,7 +31,7 @@ async def log(tmp_path: Path) -> AsyncIterator[EffectLog]:
 REFUSED: dict[str, tuple[Callable[[EffectLog], Awaitable[Any]], str]] = {
     "purge of the future": (
         lambda log: log.purge(-1),
-        "older_than=.*seconds from 0 on, as a number or a timedelta",
+        "older_than=.*seconds from 0 onwards, as a number or a timedelta",
     ),
     "purge of a negative age": (lambda log: log.purge(timedelta(days=-1)), "older_than="),
     "purge of no number": (lambda log: log.purge(math.nan), "older_than="),

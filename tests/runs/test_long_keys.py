@@ -72,4 +72,4 @@ def test_the_command_line_cuts_it_as_well(tmp_path: Any) -> None:
     command = ["enqueue", f"{__name__}:refuses", '["a"]', "--key", LONG]
     first, second = (Terminal(tmp_path).inside(*command) for _ in range(2))
     assert first.code == second.code == 0, first.err
-    assert f"({len(LONG)} characters) had its run already" in second.err
+    assert f"({len(LONG)} characters) already has a run" in second.err

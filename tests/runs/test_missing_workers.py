@@ -89,7 +89,7 @@ async def test_it_is_said_once_a_task_at_the_line_that_waits(store: str) -> None
 async def test_live_workers_of_other_tasks_are_told_with_what_they_know(store: str) -> None:
     async with EffectLog(store) as log, log.worker(tasks=[other]):
         await reported(log)
-        assert "those that are alive know unserved.other" in str(
+        assert "the live workers know unserved.other" in str(
             (await told(await log.enqueue(wanted, 1))).message
         )
 

@@ -121,7 +121,7 @@ NO_ANSWER = {
     "a payment without an id of its own": (Told([f"{DOUBT},paid,1999,,"]), "id is empty"),
     "no column for what is returned": (
         Told([f"{DOUBT},paid,1999,p-2,"], wanted={"value_column": None}),
-        "no value can't be",
+        "has to return a value",
     ),
     # Sent again, though it is paid.
     "a wrong column": (Told([f"p-2,paid,1999,{DOUBT},"]), "outside of column 'reference'"),
@@ -146,7 +146,7 @@ NO_ANSWER = {
         Told(known=[known(), known(ALSO_PAID, at=19.5 * HOUR)]),
         "1 payment of 2 that are known",
     ),
-    "nobody said that it is complete": (Told(wanted={"window": None}), "nobody has said"),
+    "nobody said that it is complete": (Told(wanted={"window": None}), "no period was given"),
     "a request before the file begins": (Told(cases=[case(first=10 * HOUR + 5)]), "before the file begins"),
     "a request that shows after it ends": (Told(cases=[case(last=19 * HOUR + 1)]), "after the file ends"),
     "a destination that is slow to show": (Told(cases=[case(settle=8 * HOUR)]), "after the file ends"),
@@ -277,7 +277,7 @@ REFUSED = {
     "a quote that never ends": (PLAIN.encode() + b'"5e1f;x\n1;2\n', "can't be read"),
     "UTF-32 without a mark": (PLAIN.encode("utf-32-le"), "name its encoding"),
     "no ids at all": (b"Referenz;Zustand\n;paid\n", "no line with anything"),
-    "a picture": (codecs.BOM_UTF16_LE + b"\x00\xd8\x00", "save it anew"),
+    "a picture": (codecs.BOM_UTF16_LE + b"\x00\xd8\x00", "save it again"),
 }
 
 

@@ -212,8 +212,8 @@ async def test_who_waits_no_longer_leaves_nothing_behind(log: EffectLog) -> None
         Gate.event.set()
         assert await asyncio.wait_for(waiting[2], 20) == 1
     assert not waiters(log)
-    assert not waiters(log).take_asked(10)
-    await until(lambda: log._engine._ends._reader is None or log._engine.changes.tell_all())
+    assert not waiters(log).take_unread(10)
+    await until(lambda: log._engine._ends._reader is None or log._engine.changes.notify_all())
     assert not log._engine.changes._of_others
 
 
@@ -252,7 +252,7 @@ async def test_looks_at_many_that_wait_leave_time_for_others(
 
 
 async def _tell(log: EffectLog) -> None:
-    log._engine.changes.tell_all()
+    log._engine.changes.notify_all()
 
 
 # Danger: who waits for a run learns that it failed, and not in which line.

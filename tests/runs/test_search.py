@@ -82,7 +82,7 @@ async def test_a_key_that_no_run_has_is_told(log: EffectLog) -> None:
     ) as told:
         await log.find_run(pay, "order:1")
     assert (told.value.task, told.value.idempotency_key) == ("finding.pay", "order:1")
-    with pytest.raises(ConfigurationError, match="text of 1 to 512 characters"):
+    with pytest.raises(ConfigurationError, match="string of 1 to 512 characters"):
         await log.find_run(pay, "")
 
 

@@ -61,7 +61,7 @@ async def test_a_resume_loses_no_tick_that_is_due(days: Days, billing: Any) -> N
 
 async def test_a_task_without_a_schedule_can_not_be_paused(days: Days, billing: Any) -> None:
     await days.work(billing)
-    with pytest.raises(ConfigurationError, match=r"task biling has no schedule .* are: billing"):
+    with pytest.raises(ConfigurationError, match=r"task biling has no schedule .* tasks: billing"):
         await days.log.pause("biling")
 
 

@@ -82,5 +82,5 @@ def test_every_other_text_is_taken(good: str) -> None:
 
 @pytest.mark.parametrize("bad", ["", "x" * 513, 7, None])
 def test_a_length_that_cannot_be_is_told(bad: Any) -> None:
-    with pytest.raises(ConfigurationError, match="a key is a text of 1 to 512 characters"):
+    with pytest.raises(ConfigurationError, match="a key must be a string of 1 to 512 characters"):
         check_name("a key", bad)

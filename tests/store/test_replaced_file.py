@@ -88,7 +88,7 @@ def test_no_effect_starts_any_more(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         ("sqlite://", "names no file"),
         ("sqlite:///", "names no file"),
         ("sqlite:///orders.db?timeout=5", "write %3F"),
-        ("~/orders.db", "'~' stands for nothing here"),
+        ("~/orders.db", "'~' is not expanded automatically"),
         ("orders\0.db", "NUL"),
         ("a" * 300, "too long"),
     ],

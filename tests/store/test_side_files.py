@@ -85,7 +85,7 @@ async def test_an_owners_name_in_a_row_reaches_no_file(tmp_path: Path, owner: st
 
 
 def test_no_owner_begins_under_such_a_name(path: Path) -> None:
-    with pytest.raises(StoreError, match="no owner's name"):
+    with pytest.raises(StoreError, match="not a valid owner name"):
         hold(path, "../other")
 
 
@@ -163,7 +163,7 @@ def test_a_link_in_place_of_the_folder_is_refused(path: Path) -> None:
     folder(path).rename(path.with_name("elsewhere"))
     folder(path).symlink_to(path.with_name("elsewhere"))
     for use in (hold, is_dead):
-        with pytest.raises(StoreError, match="no folder, or a link"):
+        with pytest.raises(StoreError, match="not a folder, or is a symlink"):
             use(path)
 
 

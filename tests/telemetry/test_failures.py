@@ -110,7 +110,7 @@ async def result_traced_by(store: str, provider: ApiTracerProvider) -> int:
 async def test_a_tracer_that_raises(
     store: str, where: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(guard, "_told", set())
+    monkeypatch.setattr(guard, "_logged", set())
     assert await result_traced_by(store, Broken(where)) == 3
     told = [r for r in caplog.records if "telemetry failed" in r.getMessage()]
     assert told

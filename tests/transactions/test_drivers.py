@@ -58,7 +58,7 @@ def djangos_cursor(url: str) -> Iterator[Any]:
 @pytest.mark.parametrize("cursor", [drivers_cursor, alchemys_result, djangos_cursor])
 async def test_a_cursor_is_refused_in_words(store_url: str, cursor: Any) -> None:
     def pass_it() -> None:
-        with cursor(store_url) as given, pytest.raises(ConfigurationError, match="pass the connection that"):
+        with cursor(store_url) as given, pytest.raises(ConfigurationError, match="cursor's connection"):
             log.sync.within(given).enqueue(ship, "a")
 
     async with EffectLog(store_url) as log:
@@ -68,7 +68,7 @@ async def test_a_cursor_is_refused_in_words(store_url: str, cursor: Any) -> None
 
 async def test_an_awaited_cursor_as_well(sqlite_path: str) -> None:
     async with EffectLog(sqlite_path) as log, aiosqlite.connect(sqlite_path) as connection:
-        with pytest.raises(ConfigurationError, match="pass the connection that the cursor is of"):
+        with pytest.raises(ConfigurationError, match="pass the cursor's connection instead"):
             await log.within(await connection.cursor()).enqueue(ship, "a")
 
 
@@ -91,7 +91,7 @@ async def test_django_is_told_where_no_transaction_is_open(store_url: str) -> No
         made: list[Any] = []
 
         def after_the_commit() -> None:
-            with pytest.raises(ConfigurationError, match=r"log\.enqueue where that is over"):
+            with pytest.raises(ConfigurationError, match=r"log\.enqueue outside a transaction"):
                 log.sync.within(connection).enqueue(ship, "a")
             made.append(log.sync.enqueue(ship, "a"))
 

@@ -259,6 +259,6 @@ async def test_who_lacks_the_extra_is_told_how_to_install_it(tmp_path: Path) -> 
             sys.executable, *command, env={"PYTHONPATH": str(tmp_path)}, stderr=asyncio.subprocess.PIPE
         )
         _, told = await process.communicate()
-        assert b"the page needs the extra 'ui': pip install jinja2" in told
+        assert b"the web page needs the extra 'ui': pip install jinja2" in told
         assert process.returncode == 1
         (tmp_path / f"{missing}.py").unlink()

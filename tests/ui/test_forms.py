@@ -74,12 +74,12 @@ async def test_a_retry_of_one_cause_takes_that_of_another(log: EffectLog, desk: 
         assert "Retry 1 run?" in page.text
         assert "\n" not in str(page.url.params)
     kind, says = type(ERRORS[retried]), str(ERRORS[retried])[:10] or "</bdi>"
-    quoted = f"{kind.__module__}.{kind.__qualname__}</bdi></dd>\n<dt>One of them says</dt><dd><bdi>{says}"
+    quoted = f"{kind.__module__}.{kind.__qualname__}</bdi></dd>\n<dt>Example message</dt><dd><bdi>{says}"
     (page,) = [page for page in asked if quoted in page.text]
     done = await client.post(page.url, data=as_sent(page))
     assert "1 run done" in done.text
     assert await states(runs) == {why: "pending" if why == retried else "failed" for why in ERRORS}
-    assert "Nothing is left" in (await client.get(page.url)).text
+    assert "No runs match" in (await client.get(page.url)).text
 
 
 async def test_a_bookmark_of_before_finds_other_runs(log: EffectLog, desk: Desk) -> None:
@@ -175,7 +175,7 @@ async def test_the_page_reads_json_as_commands_do(log: EffectLog, desk: Desk) ->
     await finish(log, run)
     client = desk()
     page = await client.get(f"/runs/{run.id}/resolve", params={"key": "charge:A-1"})
-    for typed, cause in (('{"a": 1, "a": 2}', "twice"), ("NaN", "no finite number")):
+    for typed, cause in (('{"a": 1, "a": 2}', "twice"), ("NaN", "not a finite number")):
         done = await client.post(page.url, data=as_sent(page, choice="applied", value=typed))
         assert (done.status_code, cause in done.text) == (422, True)
     await client.post(page.url, data=as_sent(page, choice="applied", value="19.90"))

@@ -38,7 +38,7 @@ async def test_a_doubt_is_found_and_settled_from_the_first_screen(
     page = await visit(site)
     await page.get_by_role("link", name="Decide charge:A-42").click()
     await page.get_by_role("radio", name="It happened").check()
-    await page.get_by_label("its answer, as JSON").fill('"ch_123"')
+    await page.get_by_label("its result, as JSON").fill('"ch_123"')
     await page.get_by_label("Evidence").fill("the provider's dashboard")
     await page.get_by_role("button", name="Store the decision").click()
     assert "decided by ann" in await page.inner_text("main")
@@ -94,7 +94,7 @@ async def test_the_second_of_two_people_is_told_what_the_first_has_decided(
     pages = [await visit(f"{site}runs/{run.id}/resolve?key=charge%3AB-1", who) for who in ("ann", "eve")]
     for page, choice in zip(pages, ("It happened", "It did not happen"), strict=True):
         await page.get_by_role("radio", name=choice).check()
-        await page.get_by_label("its answer, as JSON").fill('"ch_1"')
+        await page.get_by_label("its result, as JSON").fill('"ch_1"')
         await page.get_by_role("button", name="Store the decision").click()
     told = await pages[1].inner_text("main")
     assert "resolved by ann" in told
@@ -129,7 +129,7 @@ async def test_an_answer_that_is_no_json_decides_nothing(log: EffectLog, site: s
     await page.get_by_role("radio", name="It happened").check()
     await page.get_by_label("Evidence").fill("the bank's list")
     for typed, told in (("", "or null if it returned nothing"), ("ch_123", "A text needs quotes")):
-        await page.get_by_label("its answer, as JSON").fill(typed)
+        await page.get_by_label("its result, as JSON").fill(typed)
         await page.get_by_role("button", name="Store the decision").click()
         assert told in await page.inner_text("[role=alert]")
         assert (await run.record()).effects[0].in_doubt
@@ -200,7 +200,7 @@ async def test_a_run_leads_to_what_made_it_and_to_what_it_made(
         await root.result(timeout=30)
     (child, _) = await log.list_runs(task="page.greet")
     page = await visit(f"{site}runs/{root.id}")
-    tree = page.get_by_role("region", name="What made it, and what it made")
+    tree = page.get_by_role("region", name="Parent and child runs")
     lines = ["This run page.greet_all", f"{child.id[-8:]} page.greet"]
     shown = await tree.get_by_role("listitem").all_inner_texts()
     assert len(shown) == 3

@@ -147,7 +147,7 @@ async def test_a_clients_keeper_does_not_hold_a_run_for_ever_and_is_named(
         (run,) = await log.list_runs()
         record = await (await log.get_run(run.id)).record()
     assert [attempt.outcome for attempt in record.attempts] == ["waited", "succeeded"]
-    assert "leaves behind what its body began: keeper" in caplog.text
+    assert "leaves behind asyncio tasks that its body started: keeper" in caplog.text
     (keeper,) = behind
     assert not keeper.done(), "it belongs to the user, and is not cancelled"
     keeper.cancel()
@@ -186,7 +186,7 @@ async def test_a_body_that_does_not_leave_is_named(
     monkeypatch.setattr(execute_attempt, "LINGERS_AFTER", 0.1)
     async with EffectLog(tmp_path / "runs.db") as log:
         assert await log.run(goes_on) == "woke"
-    assert "goes on" in caplog.text
+    assert "is still running" in caplog.text
     assert "it waits for timer 'nap'" in caplog.text
 
 

@@ -79,5 +79,5 @@ async def test_what_is_no_fact_is_refused(tmp_path: Path) -> None:
             with pytest.raises(RunFailed, match=message):
                 await log.run(misuses, what)
     assert fact("outside", lambda: 3) == 3
-    with pytest.raises(ConfigurationError, match="its key is no text"):
+    with pytest.raises(ConfigurationError, match="its key must be a string"):
         fact("", lambda: 1)

@@ -156,7 +156,7 @@ async def test_an_end_that_is_recorded_stands_whatever_newer_code_declares(
         before = (await run.record()).marks
         declared[0] = 7200.0
         movable_clock.advance(3601.0)
-        with pytest.warns(EffectLogWarning, match="its recorded end stands"):
+        with pytest.warns(EffectLogWarning, match="its recorded end is kept"):
             async with log.worker():
                 assert await run.result(10) == 7200.0
         assert (await run.record()).marks == before
@@ -298,8 +298,8 @@ async def refuses(what: str) -> None:
         ("in a task of its own", "beside the body"),
         ("under wait_for", "beside the body"),
         ("blocking on a loop", "await sleep"),
-        ("no key", "its key is no text"),
-        ("a naive time", "no datetime with a time zone"),
+        ("no key", "its key must be a string"),
+        ("a naive time", "not a datetime with a time zone"),
         ("a negative time", "from 0 on"),
         ("eleven years", "more than ten years"),
     ],

@@ -14,7 +14,7 @@ from worker_app import crawls, gets_stuck
 from effectlog import EffectLog, RunState
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
-from effectlog.worker.crashes import crashes_in_place
+from effectlog.worker.crashes import crashes_without_progress
 
 if TYPE_CHECKING:
     from support.worker_processes import Field
@@ -153,7 +153,7 @@ EACH = range(1, ATTEMPTS + 1)
 def test_crashes_count_from_the_last_new_record(
     effects: list[EffectRow], marks: list[MarkRow], crashes: int
 ) -> None:
-    assert crashes_in_place(_run(effects, marks), ATTEMPTS) == crashes
+    assert crashes_without_progress(_run(effects, marks), ATTEMPTS) == crashes
 
 
 def test_a_record_from_before_the_clock_was_set_back_is_not_new() -> None:
@@ -161,4 +161,4 @@ def test_a_record_from_before_the_clock_was_set_back_is_not_new() -> None:
     for attempt in run.attempts[1:]:
         attempt.started_at -= 1.0  # As if each had been under way when the fact was recorded.
         attempt.ended_at = 9.0
-    assert crashes_in_place(run, ATTEMPTS) == ATTEMPTS
+    assert crashes_without_progress(run, ATTEMPTS) == ATTEMPTS

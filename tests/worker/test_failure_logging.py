@@ -121,7 +121,7 @@ async def test_a_dead_letter_does_not_promise_that_a_doubt_is_not_sent_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (dead,) = await lines(tmp_path / "mails.db", caplog, mails)
-    told = "completed effects are not sent again, but 1 effect is in doubt and may be: see 'effectlog doubts --store"
+    told = "completed effects are not sent again, but 1 effect is in doubt and may be resent: see 'effectlog doubts --store"
     assert told in dead.getMessage()
     assert "effect 'mail' raised ConnectionError: no answer" in dead.getMessage()
     caplog.clear()

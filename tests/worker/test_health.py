@@ -23,7 +23,7 @@ from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog
 from effectlog.worker import health_door
-from effectlog.worker.health_door import Health, HealthDoor
+from effectlog.worker.health_door import Health, HealthEndpoint
 
 if TYPE_CHECKING:
     import subprocess
@@ -171,7 +171,7 @@ def door(tmp_path: Path) -> Iterator[Probes]:
     """The door of a worker that is well, in this process."""
     with EffectLog(tmp_path / "door.db") as log:
         port = free_port()
-        with HealthDoor(f"127.0.0.1:{port}", Health(log._runtime, "nobody", lambda: True)):
+        with HealthEndpoint(f"127.0.0.1:{port}", Health(log._runtime, "nobody", lambda: True)):
             yield Probes(port)
 
 
@@ -209,7 +209,7 @@ async def test_a_child_that_outlives_the_worker_does_not_keep_its_port(terminal:
             process.kill()
             process.wait()
         try:
-            HealthDoor(f"127.0.0.1:{probes.port}", None).close()  # type: ignore[arg-type]
+            HealthEndpoint(f"127.0.0.1:{probes.port}", None).close()  # type: ignore[arg-type]
         finally:
             os.kill(child, signal.SIGKILL)
 
@@ -217,7 +217,7 @@ async def test_a_child_that_outlives_the_worker_does_not_keep_its_port(terminal:
 @pytest.mark.parametrize("address", ["8081", "localhost", ":8081", "127.0.0.1:http", "127.0.0.1:99999"])
 def test_what_is_no_address_is_refused(address: str) -> None:
     with pytest.raises(ConfigurationError, match="health="):
-        HealthDoor(address, None)  # type: ignore[arg-type]
+        HealthEndpoint(address, None)  # type: ignore[arg-type]
 
 
 def test_a_port_that_is_taken_is_one_line(terminal: Terminal) -> None:

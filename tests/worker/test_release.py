@@ -629,7 +629,7 @@ async def test_the_log_names_what_is_awaited(
             await asyncio.sleep(0.002)
         answered.set()
 
-    monkeypatch.setattr(drain, "TELL_INTERVAL", 0.05)
+    monkeypatch.setattr(drain, "LOG_INTERVAL", 0.05)
     record = await released(log, waits_for_one_that_hangs, read)
     assert record.state is RunState.SUCCEEDED
     assert f"task released.hangs (run {record.id}, effect 'hangs')" in caplog.text

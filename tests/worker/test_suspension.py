@@ -66,7 +66,7 @@ async def test_what_takes_too_long_by_itself_still_does_and_the_record_tells_of_
         told = str(error)
     assert time.monotonic() - stopped < STOPPED + TIMEOUT + 1.0
     assert f"timeout={TIMEOUT:g} s, apart from 2." in told or f"timeout={TIMEOUT:g} s, apart from 3." in told
-    assert "its process stood still" in told
+    assert "its process was suspended" in told
     (attempt,) = (await run.record()).attempts
     assert attempt.outcome is AttemptOutcome.TIMED_OUT
 
@@ -84,7 +84,7 @@ async def test_a_standstill_past_the_lease_costs_one_attempt_and_is_told(
     first, second = (await run.record()).attempts
     assert (first.outcome, second.outcome) == (AttemptOutcome.EXPIRED, AttemptOutcome.SUCCEEDED)
     assert first.error is not None
-    assert "while its process stood still for" in first.error.message
+    assert "while its process was suspended for" in first.error.message
     assert sorted(field.whats()) == ["a:1", "a:2"]
     assert (await run.record()).state is RunState.SUCCEEDED
 

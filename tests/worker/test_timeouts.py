@@ -130,9 +130,9 @@ async def test_an_effect_waits_for_a_renewal_where_its_timeout_does_not_fit_the_
 
     @effect(key="needs time", timeout=0.5)
     async def needs_time() -> None:
-        from effectlog.context import here_attempt
+        from effectlog.context import attempt_or_none
 
-        attempt = here_attempt()
+        attempt = attempt_or_none()
         assert attempt is not None
         left.append(attempt.lease_until - time.monotonic())
 

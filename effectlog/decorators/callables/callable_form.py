@@ -1,4 +1,4 @@
-"""How a worker calls a decorated function: a class method is found again on its class."""
+"""Determines how a worker calls a task's function, including class methods."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signature, Callable[..., Any]]:
-    """The signature that callers see, and what a worker calls."""
+    """Return the signature that callers see and the callable that a worker invokes."""
     signature = signature_of(inner)
     first = next(iter(signature.parameters), None)
     qualified = getattr(inner, "__qualname__", "")
@@ -24,8 +24,8 @@ def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signatu
         return signature.replace(parameters=parameters), _on_its_class(inner)
     if first == "self" and in_class and not isinstance(function, staticmethod):
         raise ConfigurationError(
-            f"@durable_task can't decorate the instance method {name}: its object can't be stored; make it a "
-            f"function or static method that takes what identifies the object"
+            f"@durable_task can't decorate the instance method {name}: its object can't be stored; make it "
+            "a function or static method that takes the object's id"
         )
     return signature, inner
 
@@ -36,7 +36,7 @@ def _on_its_class(inner: Any) -> Callable[..., Any]:
         path = inner.__qualname__.split(".")[:-1]
         if "<locals>" in path:
             raise ConfigurationError(
-                f"{inner.__qualname__} is a class method inside a function; move its class out"
+                f"{inner.__qualname__} is a class method inside a function; move its class to module level"
             )
         for part in path:
             owner = getattr(owner, part)

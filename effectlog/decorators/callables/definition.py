@@ -1,8 +1,8 @@
-"""Which function a stored name means: where it was defined, and whether anybody still holds it.
+"""Tracks where a decorated function was defined and whether it is still referenced.
 
-A task's stored name finds one function. Two that share it would be executed for each other, so the second is
-refused, unless it is the same one again: reloaded, run again in a notebook, or imported beside the script
-that it stands in.
+Two tasks with the same stored name would execute each other's runs, so the second declaration is refused.
+Redefining the same function is allowed: after a reload, in a rerun notebook cell, or when a running script is
+also imported as a module.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from effectlog.user_warnings import users_frame
 
 
 class Definition:
-    """One decorated function, held by whatever was made of it: once nobody holds it, nobody can mean it."""
+    """The identity of a decorated function. It lives only as long as the function's wrappers do."""
 
     __slots__ = ("__weakref__", "code", "is_global", "where")
 
@@ -26,21 +26,20 @@ class Definition:
         code = getattr(inspect.unwrap(plain(function)), "__code__", None)
         frame = (
             users_frame() if code is None else None
-        )  # A partial, an object: it stands where it was decorated.
+        )  # For a partial or a callable object, use the location of the code that decorated it.
         self.code: object = code if frame is None else frame.f_code
-        """The same object for every function that one ``def`` makes, and another one after a reload."""
+        """The code object. All functions created by one ``def`` share it, and a reload creates a new one."""
         self.where = Place(qualified_name(function), *_position(self.code))
         self.is_global = "<" not in self.where.name if frame is None else frame.f_code.co_name == "<module>"
-        """A reload puts another function in its place. Others have ``<locals>`` or ``<lambda>`` in their
-        name."""
+        """Whether a reload replaces the function. False for local functions and lambdas."""
 
     def replaces(self, other: Definition) -> bool:
-        """Whether it is the other one reloaded, run again, or imported beside its script."""
+        """Whether this function redefines ``other`` because its source was reloaded, rerun or reimported."""
         return self.where.is_same(other.where) and self.is_global and self.code is not other.code
 
 
 class Place:
-    """Where a function stands, for people and for comparison."""
+    """A function's source location, used in messages and to compare definitions."""
 
     __slots__ = ("file", "line", "name")
 
@@ -57,11 +56,11 @@ class Place:
 
     @property
     def is_outermost(self) -> bool:
-        """It stands in no other function."""
+        """Whether the function is defined outside any other function."""
         return ".<locals>." not in self.name
 
     def is_beside(self, other: Place) -> bool:
-        """Both stand directly in one function."""
+        """Whether both functions are defined directly in the same enclosing function."""
         scope, inside, _ = self.name.rpartition(".<locals>.")
         return bool(inside) and (scope, inside, self.file) == (
             *other.name.rpartition(".<locals>.")[:2],
@@ -70,9 +69,9 @@ class Place:
 
 
 def _position(code: Any) -> tuple[str, int]:
-    """The file behind all links, and the line; none for what was typed in.
+    """Return the code's file, with symlinks resolved, and its line. Interactive code gives ``("", 0)``.
 
-    A notebook's kernel compiles every version of a cell under another file name, none of which exists.
+    A notebook kernel compiles each version of a cell under a different, nonexistent file name.
     """
     if not Path(code.co_filename).exists():
         return "", 0
@@ -80,7 +79,7 @@ def _position(code: Any) -> tuple[str, int]:
 
 
 class Known:
-    """What the registry keeps of a definition: enough to compare another one with it."""
+    """The registry's record of a definition: its location and a weak reference to it."""
 
     __slots__ = ("definition", "where")
 
@@ -89,19 +88,18 @@ class Known:
         self.where = definition.where
 
     def may_be_replaced(self, new: Definition) -> bool:
-        """Whether ``new`` is the same function again, or nobody holds the one that is known."""
+        """Whether ``new`` is the same function again, or replaces a function that was garbage-collected."""
         old = self.definition()
         return self.where.is_same(new.where) and (old is None or old is new or new.replaces(old))
 
     def conflict(self, stored: str, new: Definition) -> ConfigurationError:
-        """The error for a name that means two functions."""
         if not self.where.is_same(new.where):
             return ConfigurationError(
                 f"two functions are named {stored!r} as tasks, {self.where} and {new.where}; give one of "
                 "them another name="
             )
         return ConfigurationError(
-            f"two functions are named {stored!r} as tasks, both made at {new.where} and both in use, so one "
-            "would be executed for the other; give each another name=, and functools.wraps to a decorator "
-            "that returns a function of its own"
+            f"two functions are named {stored!r} as tasks, both made at {new.where} and both in use, so "
+            "they would execute each other's runs; give each another name=, and use functools.wraps in any "
+            "decorator that returns a wrapper function"
         )

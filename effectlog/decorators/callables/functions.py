@@ -1,4 +1,4 @@
-"""What a decorator may know of the callable it is given: its name, its kind, whether it is async."""
+"""Inspects a callable to find its name, its kind and whether it is async."""
 
 from __future__ import annotations
 
@@ -11,12 +11,11 @@ from effectlog.errors import ConfigurationError
 
 
 def plain(function: Any) -> Any:
-    """The function inside a classmethod or staticmethod."""
     return function.__func__ if isinstance(function, classmethod | staticmethod) else function
 
 
 def annotated(function: Any) -> Any:
-    """What carries a callable's annotations: a partial's function, an object's ``__call__``, else itself."""
+    """Return the function that has the callable's annotations, unwrapping partials and callable objects."""
     function = inspect.unwrap(function)
     while isinstance(function, functools.partial):
         function = inspect.unwrap(function.func)
@@ -26,24 +25,24 @@ def annotated(function: Any) -> Any:
 
 
 def short_name(function: Any) -> str:
-    """A callable's ``__name__``; else that of a partial's function, or of an object's class."""
+    """Return the callable's ``__name__``, unwrapping partials. For a callable object, use its class name."""
     while isinstance(function, functools.partial):
         function = function.func
     return getattr(function, "__name__", type(function).__name__)
 
 
 def is_async(function: Any) -> bool:
-    """Whether calling it returns a coroutine: also for partials and objects with an async ``__call__``."""
+    """Whether the callable is async. Also handles partials and objects with an async ``__call__``."""
     function = plain(function)
     while isinstance(function, functools.partial):
         function = function.func
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
-        getattr(function, "__call__", None)  # noqa: B004 - its kind is asked, not whether it can be called
+        getattr(function, "__call__", None)  # noqa: B004 - tests for async, not for callability
     )
 
 
 def refuse_generator(function: Any, decorator: str) -> None:
-    """Raise TypeError for what yields: its result would be the generator, not what it yields."""
+    """Raise TypeError for a generator function, whose yielded values can't be recorded as one result."""
     function = plain(function)
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise TypeError(
@@ -62,12 +61,12 @@ def refuse_uncallable(function: Any, decorator: str) -> None:
 
 
 def qualified_name(function: Any) -> str:
-    """``module.Qualified.name``; a script's functions carry the name that importing it would give them."""
+    """Return ``module.Qualified.name``. For a script, use the module name it would have if imported."""
     return all_names(function)[0]
 
 
 def all_names(function: Any) -> tuple[str, ...]:
-    """Its qualified name, and the others under which the same function may be stored."""
+    """Return the function's qualified name, followed by the other names under which it may be stored."""
     function = plain(function)
     while isinstance(function, functools.partial):
         function = function.func
@@ -84,7 +83,7 @@ def refuse_subclass(method: Any) -> None:
     declared_in = method.__qualname__.rpartition(".")[0]
     if owner.__qualname__ != declared_in:
         raise ConfigurationError(
-            f"{owner.__qualname__}.{method.__name__} is inherited: a run is stored by the task's name alone "
-            f"and would be executed on {declared_in}; declare the task in {owner.__qualname__}, or make it a "
-            "static method that takes what differs"
+            f"{owner.__qualname__}.{method.__name__} is inherited: a run is stored with only the task's "
+            f"name and would be executed on {declared_in}; declare the task in {owner.__qualname__}, or "
+            "make it a static method that takes the subclass-specific values as arguments"
         )

@@ -1,7 +1,7 @@
-"""What a script's module would be called if it were imported: ``python app/tasks.py`` runs ``app.tasks``.
+"""Derives a script's importable module name, such as ``app.tasks`` for ``app/tasks.py``.
 
-A task's runs and idempotency keys belong to its stored name, so a second name of one function is a second
-charge. What is stored under the names that earlier builds gave stays known: they are aliases.
+Runs and idempotency keys are scoped by task name, so a function with two names could run twice for one key.
+The names that earlier builds used are kept as aliases, so that their runs are still found.
 """
 
 from __future__ import annotations
@@ -12,50 +12,51 @@ from functools import lru_cache
 from pathlib import Path
 
 _MAIN = ("__main__", "__mp_main__")
-"""The module of a script: in its own process, and in those that ``multiprocessing`` spawns."""
+"""A script's module name in its own process, and in the processes that ``multiprocessing`` spawns."""
 _STARTED = "_EFFECTLOG_SCRIPT"
-"""Tells a spawned child in which folder its parent's script was started: it knows the whole path alone."""
-_OF_A_PROJECT = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt", "manage.py", ".git")
-"""A folder with one of these holds packages and is none, whatever else lies there."""
+"""An environment variable that passes the script's start directory to spawned children, which can't infer it.
+"""
+_PROJECT_MARKERS = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt", "manage.py", ".git")
+"""A directory that contains one of these entries is a project root, and is never treated as a package."""
 
 
 def module_names(module: str) -> tuple[str, ...]:
-    """The name that a module is stored under, and what else it may be stored as."""
+    """Return the name under which a module is stored, followed by its aliases."""
     found = sys.modules.get(module)
     file, spec = getattr(found, "__file__", None), getattr(found, "__spec__", None)
     if module not in _MAIN or spec is not None:
         name = module if spec is None or module not in _MAIN else str(spec.name)
-        # Imported from inside of its package, as by ``cd app && effectlog worker tasks``.
+        # The module may be imported from inside its package, as in ``cd app && effectlog worker tasks``.
         names = (name,) if file is None or "." in name else (name, *_from_outside(file, name))
     elif file is None:
         names = ("__main__",)
     else:
         names = _by_file(file, sys.argv[0] if sys.argv else "")
         names = names if len(names) > 1 else (*names, *_from_outside(file, names[0]))
-    # So earlier builds called it in a spawned child.
+    # Earlier builds used the name ``__main__`` in a spawned child.
     return (*names, "__main__") if module == "__mp_main__" else names
 
 
 @lru_cache(maxsize=256)
 def _from_outside(file: str, name: str) -> tuple[str, ...]:
-    """What those who start above its folder call a module that is imported by its file's name alone."""
+    """Return the dotted names that a top-level module would have if imported from a parent directory."""
     found = tuple(longer for longer in _by_file(file, "") if longer.endswith(f".{name}"))
     folder = Path(file).resolve().parent
-    if found or folder != Path.cwd() or not _may_be_a_part(folder) or (folder / folder.name).exists():
+    if found or folder != Path.cwd() or not _may_be_package(folder) or (folder / folder.name).exists():
         return found
     return (f"{folder.name}.{name}",)
 
 
-def _may_be_a_part(folder: Path) -> bool:
-    return folder.name.isidentifier() and not any((folder / name).exists() for name in _OF_A_PROJECT)
+def _may_be_package(folder: Path) -> bool:
+    return folder.name.isidentifier() and not any((folder / name).exists() for name in _PROJECT_MARKERS)
 
 
 @lru_cache(maxsize=256)
 def _by_file(file: str, typed: str) -> tuple[str, ...]:
-    """The names by which a file can be imported, the whole one first.
+    """Return the module names under which a file can be imported, longest first.
 
-    A folder is a part of it where it is a package. Without ``__init__.py`` that is known only of those that
-    were ``typed`` on the way from the current folder, as for ``python -m``.
+    Each enclosing package adds a part to the name. A directory without ``__init__.py`` counts as a package
+    only if it is part of the relative path on the command line (``typed``), as with ``python -m``.
     """
     path, here = Path(file).resolve(), Path.cwd()
     below = bool(typed) and not Path(typed).is_absolute() and (here / typed).resolve() == path
@@ -64,7 +65,7 @@ def _by_file(file: str, typed: str) -> tuple[str, ...]:
     elif os.environ.get(_STARTED, "").endswith(f"{os.pathsep}{path}"):
         here, below = Path(os.environ[_STARTED].partition(os.pathsep)[0]), True
     names, folder = [path.stem], path.parent
-    while _may_be_a_part(folder):
+    while _may_be_package(folder):
         if not ((folder / "__init__.py").exists() or (below and here in folder.parents)):
             break
         names.append(f"{folder.name}.{names[-1]}")

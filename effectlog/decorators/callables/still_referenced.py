@@ -1,7 +1,7 @@
-"""Whether anything but the registry holds a declaration, so that it outlives the registry's own hold.
+"""Checks whether anything other than the registry still references a declaration.
 
-Nothing is taken out of the registry to find out, so other threads look names up meanwhile. Where it can't
-tell, it says that something does.
+The check removes nothing from the registry, so other threads can keep looking up names. If the result is
+uncertain, the declaration counts as referenced.
 """
 
 from __future__ import annotations
@@ -28,20 +28,19 @@ _LINKS = (
     functools.partial,
     property,
 )
-"""Besides our own objects, what leads from a function to what it closes over."""
+"""The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
 
 
 def would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
-    """Whether the target lives on without the registry's one reference to each of ``registered``.
+    """Whether ``target`` would stay alive if the registry dropped its references to ``registered``.
 
-    The collector's own way: what is referred to more often than from inside the graph is held from outside
-    it.
+    As in the garbage collector, a refcount above the references within the graph proves an outside reference.
     """
     gc.collect()
     found = _reachable(registered)
     held = {key: sys.getrefcount(found[key]) - _OWN_REFERENCES for key in found}
     for root in registered:
-        held[id(root)] -= 2  # The registry's, and the list's.
+        held[id(root)] -= 2  # Subtract the references from the registry and from the ``registered`` list.
     for key in found:
         for other in gc.get_referents(found[key]):
             if id(other) in held:
@@ -68,11 +67,11 @@ def _reachable(roots: list[Any]) -> dict[int, Any]:
         found[id(one)] = one
         if isinstance(one, types.FunctionType):
             shared |= {id(one.__globals__), id(getattr(one, "__builtins__", None))}
-        waiting += [other for other in gc.get_referents(one) if _leads_on(other)]
+        waiting += [other for other in gc.get_referents(one) if _is_followed(other)]
     return found
 
 
-def _leads_on(one: Any) -> bool:
+def _is_followed(one: Any) -> bool:
     kind = type(one)
     if kind in _LINKS or kind.__module__.startswith(("effectlog.decorators.", "effectlog.keys.")):
         return True
@@ -80,7 +79,7 @@ def _leads_on(one: Any) -> bool:
 
 
 def _own_references() -> int:
-    """How many references this module's way of counting adds by itself."""
+    """Return the number of references that the counting itself adds to each object."""
     alone = {0: object()}
     return sys.getrefcount(alone[0])
 

@@ -1,8 +1,8 @@
-"""The base classes of both decorators: wrapt's wrappers, which bind and introspect as the function would.
+"""Provides wrapt-based wrappers that bind and introspect like the function they wrap.
 
-wrapt's own types describe one call signature and no subclass; the decorators declare their own, so a type
-checker sees plain bases here. Wrapped functions and their bound forms copy and pickle as undecorated ones do:
-a function is its own copy and pickles by reference, a method as its object and its name.
+Type checkers see plain base classes, because wrapt's type hints don't allow subclasses with their own call
+signatures. Wrappers copy and pickle like undecorated functions. Copying a function returns the same object. A
+function pickles by reference, and a method pickles as its object and its name.
 """
 
 from __future__ import annotations
@@ -17,8 +17,6 @@ import wrapt
 if TYPE_CHECKING:
 
     class _BoundWrapper:
-        """What a class or instance gets of a wrapped function."""
-
         __wrapped__: Any
         _self_parent: Any
 
@@ -33,13 +31,13 @@ else:
 
 
 class BoundFunctionWrapper(_BoundWrapper):
-    """A wrapped function as its class or an instance hands it out."""
+    """A wrapped function that was accessed through its class or an instance."""
 
     def __repr__(self) -> str:
         bound_to = getattr(self.__wrapped__, "__self__", None)
-        # Not its own text, which may show this method.
+        # Avoid the instance's ``repr``, which may include this method and recurse.
         to = "" if bound_to is None or isinstance(bound_to, type) else f", of a {type(bound_to).__qualname__}"
-        return f"<{self._self_parent._self_described()}{to}>"  # noqa: SLF001 - wrapt's way to a name of one's own
+        return f"<{self._self_parent._self_described()}{to}>"  # noqa: SLF001 - wrapt's attribute prefix
 
     def __str__(self) -> str:
         return repr(self)
@@ -57,17 +55,17 @@ class BoundFunctionWrapper(_BoundWrapper):
         bound_to = getattr(self.__wrapped__, "__self__", None)
         if bound_to is None or isinstance(bound_to, type):
             return self
-        twin = deepcopy(bound_to, memo)  # Half made still, where the object holds this method.
+        twin = deepcopy(bound_to, memo)  # The copy is still incomplete if the object refers to this method.
         return self._self_parent.__get__(twin, type(twin))
 
     def _owner(self) -> Any:
-        """The object or class that it is bound to; a static method's is found by its name."""
+        """Return the object or class that the method is bound to. Look up a static method's class by name."""
         bound_to = getattr(self.__wrapped__, "__self__", None)
         return by_reference(self.__wrapped__, enclosing=True) if bound_to is None else bound_to
 
 
 class FunctionWrapper(_Wrapper):
-    """A function with another way to be called, otherwise itself."""
+    """A wrapper that intercepts calls and otherwise behaves like the wrapped function."""
 
     if not TYPE_CHECKING:
         __bound_function_wrapper__ = BoundFunctionWrapper
@@ -79,7 +77,7 @@ class FunctionWrapper(_Wrapper):
         return repr(self)
 
     def _self_described(self) -> str:
-        """What it is, with its stored name."""
+        """Describe the task or effect for ``repr``, including its stored name."""
         raise NotImplementedError
 
     def __reduce__(self) -> Any:
@@ -99,15 +97,15 @@ def _qualified(function: Any) -> str:
     name = getattr(function, "__qualname__", None)
     if name is None:
         raise pickle.PicklingError(
-            f"can't pickle {function!r} once it is decorated: no import finds it by a name"
+            f"can't pickle {function!r} once it is decorated: it has no importable name"
         )
     return str(name)
 
 
 def by_reference(function: Any, *, enclosing: bool = False) -> Any:
-    """What stands at a function's module and name, or what encloses that.
+    """Look up the object at the function's module and qualified name, or with ``enclosing`` its parent.
 
-    Raises PicklingError if nothing does.
+    Raises PicklingError if there is no such object.
     """
     path = _qualified(function).split(".")
     found: Any = sys.modules.get(function.__module__)
@@ -116,6 +114,6 @@ def by_reference(function: Any, *, enclosing: bool = False) -> Any:
             found = getattr(found, part)
     except AttributeError:
         raise pickle.PicklingError(
-            f"can't pickle {function.__module__}.{function.__qualname__}: no import finds it by that name"
+            f"can't pickle {function.__module__}.{function.__qualname__}: that name is not importable"
         ) from None
     return found

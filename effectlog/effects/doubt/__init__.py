@@ -1,4 +1,4 @@
-"""What answers a doubt: the declared policy, within what the destination's contract allows.
+"""Handles an effect in doubt by its declared policy, within the destination's contract.
 
-``doubt`` decides, pure; ``look_up`` asks the destination; ``waits_in_doubt`` spreads the questions over time.
+``decide`` chooses the action, ``look_up`` queries the destination, and ``wait`` spaces out the look-ups.
 """

@@ -1,7 +1,7 @@
-"""What to do about an effect in doubt: send again, wait, ask, or hold. Pure.
+"""Decides, without I/O, whether to resend, wait for, look up or hold an effect in doubt.
 
-The contract's limits come before the declared policy: no resend past the send horizon, none before an
-earlier owner's request had time to settle, and no look-up's miss counts while it may still land.
+The contract overrides the declared policy. Nothing is resent past the send horizon, or before an earlier
+owner's request has had time to settle. A "not found" look-up is ignored while a request may still arrive.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, RequestClock
 
 DEFAULT_SETTLE = 1.0
-"""Seconds before a miss counts where no contract says how long the destination's index may lag."""
+"""Seconds before a "not found" look-up is trusted, if no contract states how far the destination may lag."""
 _SHORTEST_WAIT = 0.05
 _FIRST_WAIT = 0.5
 _LONGEST_WAIT = 60.0
@@ -34,17 +34,17 @@ class Resend(Struct, frozen=True):
 
 
 class Wait(Struct, frozen=True):
-    """Look again after this many seconds."""
+    """Decide again after this many seconds."""
 
     seconds: float
 
 
 class LookUp(Struct, frozen=True):
-    """Ask the destination."""
+    """Query the destination for the operation."""
 
 
 class Hold(Struct, frozen=True):
-    """Leave it to a person or a program; ``reason`` is for people."""
+    """Leave the decision to a person or a program. ``reason`` is shown to operators."""
 
     reason: str
 
@@ -53,10 +53,10 @@ Decision: TypeAlias = Resend | Wait | LookUp | Hold
 
 
 def age(first: RequestClock, clock: Clock) -> float:
-    """Seconds since the first request, by whichever clock saw more of them pass.
+    """Return the seconds since the first request, by the wall clock or the boot clock, whichever is more.
 
-    A wall clock that stands before the first request has been stepped back, so nothing it says
-    can be trusted: the age is then infinite.
+    If the wall clock shows a time before the first request, it was set back and can't be trusted. The age is
+    then infinite.
     """
     wall = clock.wall() - first.wall
     if wall < 0:
@@ -72,7 +72,7 @@ def past_horizon(effect: EffectRow, destination: Destination | None, clock: Cloc
 
 
 def horizon_left(effect: EffectRow, destination: Destination | None, clock: Clock) -> float:
-    """Seconds for which the destination certainly knows the first request's key; infinite if for ever."""
+    """Return the seconds until the destination may forget the first request's key, or infinity if never."""
     horizon = None if destination is None else destination.send_horizon()
     if horizon is None or effect.first_request is None:
         return float("inf")
@@ -80,9 +80,9 @@ def horizon_left(effect: EffectRow, destination: Destination | None, clock: Cloc
 
 
 def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: float) -> Decision:
-    """The declared answer to this doubt, within the contract's limits.
+    """Choose the action for an effect in doubt, following its policy as far as the contract allows.
 
-    ``settle_left``: seconds until a request of an earlier owner must have shown at the destination.
+    ``settle_left`` is the seconds until an earlier owner's request must be visible at the destination.
     """
     if effect.policy is Policy.HOLD and effect.error is not None and effect.error.type == UNFIT_ANSWER:
         return Hold(effect.error.message)
@@ -96,7 +96,7 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
         return LookUp()
     contract = contract_of(effect, spec)
     if effect.policy is Policy.LOOK_UP and contract is not None and contract.after_5xx == "unknown":
-        return Hold(_why_held(contract))  # Its look-up would have answered, and this release has none.
+        return Hold(_why_held(contract))  # The effect needs a look-up, which the code no longer has.
     if past_horizon(effect, contract, clock):
         return Hold("the destination may have forgotten the key of the first request (send horizon passed)")
     if settle_left > 0 and contract is not None:
@@ -106,20 +106,20 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
 
 def _why_held(contract: Destination | None) -> str:
     if contract is None or contract.after_5xx == "resend":
-        return "it was held before and nobody has decided"
+        return "it was held before and has not been resolved"
     return (
-        f"{contract.name} may have answered with a 5xx after it was done, and keeps no key then, so a resend "
-        "may be a second effect; a look-up (in_doubt=) would answer it"
+        f"{contract.name} may have returned a 5xx after applying the request, and keeps no key then, so a "
+        "resend may cause a second effect; a look-up (in_doubt=) would resolve the doubt"
     )
 
 
 def contract_of(effect: EffectRow, spec: EffectSpec) -> Destination | None:
-    """The contract that binds a resend: the declared one, or else that of the first request."""
+    """Return the contract for a resend: the declared contract, or else the first request's contract."""
     return spec.destination or stored_contract(effect)
 
 
 def _moved(effect: EffectRow, spec: EffectSpec) -> str | None:
-    """Another account knows neither the key nor the operation: neither a resend nor a miss is safe there."""
+    """Return a reason to hold if the account changed: resends and look-ups can't find the first request."""
     sent_under, declared = stored_contract(effect), spec.destination
     if sent_under is None or declared is None or declared.shares_keys_with(sent_under):
         return None
@@ -127,18 +127,18 @@ def _moved(effect: EffectRow, spec: EffectSpec) -> str | None:
 
 
 def named(contract: Destination) -> str:
-    """A contract as people are told of it: its name, and the account."""
+    """Return a contract's display name, including its account."""
     return contract.name if contract.account is None else f"{contract.name} (account {contract.account})"
 
 
 @lru_cache
 def _contract(stored: str) -> Destination:
-    """Cached, because a scan meets the same few texts in every row."""
+    """Parse a stored contract. Cached, because the rows of a scan share only a few contracts."""
     return Destination.from_json(json.loads(stored))
 
 
 def stored_contract(effect: EffectRow) -> Destination | None:
-    """The contract that the first request was sent under. Raises DecodingError for one that can't be read."""
+    """Return the contract that the first request was sent under. Raise DecodingError if it is damaged."""
     if effect.destination is None:
         return None
     try:
@@ -153,10 +153,10 @@ def stored_contract(effect: EffectRow) -> Destination | None:
 
 
 def look_up_again(asked: int, retry_after: float | None = None, *, since: float = 0.0) -> float:
-    """Seconds before the destination is asked for the ``asked + 1``-th time in this attempt.
+    """Return the seconds before the next look-up, after ``asked`` look-ups in this attempt.
 
-    ``since``: for how long it has been asked, over all attempts. Half of that again is soon enough, and 15
-    minutes at most.
+    ``since`` is the seconds since the first look-up in any attempt. Unless ``retry_after`` is given, the
+    delay is at least half of ``since``, capped at 15 minutes.
     """
     if retry_after is not None:
         return max(_SHORTEST_WAIT, retry_after)
@@ -164,7 +164,7 @@ def look_up_again(asked: int, retry_after: float | None = None, *, since: float 
 
 
 def in_flight_again(answers: int, first: float) -> float:
-    """Seconds to wait after the ``answers``-th answer that another request is in flight."""
+    """Return the seconds to wait after ``answers`` responses that another request is in flight."""
     return max(first, _SHORTEST_WAIT, _grown(first, answers))
 
 

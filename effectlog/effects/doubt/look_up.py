@@ -1,4 +1,4 @@
-"""Asking the destination about an effect in doubt, and recording what it answers."""
+"""Looks up an effect in doubt at its destination and records the result."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
-from effectlog.clients.retry_after import pause_asked_by
+from effectlog.clients.retry_after import retry_delay_of
 from effectlog.codec import convert
 from effectlog.effects.doubt import doubt
 from effectlog.effects.doubt.waits_in_doubt import LONGEST_OUTAGE, wait
 from effectlog.effects.rate_limits import count_look_up, note_slow_down
-from effectlog.effects.sync_or_async import Ask, AskDead, Commit
+from effectlog.effects.sync_or_async import Ask, Commit, FindDead
 from effectlog.error_info import describe
 from effectlog.errors import ConfigurationError, DecodingError, EncodingError
 from effectlog.model import Applied, NotApplied, Unknown
@@ -32,29 +32,29 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 _SHORTEST_ANSWER, _LONGEST_ANSWER = 1.0, 60.0
-"""Seconds that one answer may take, within the budget."""
+"""Bounds, in seconds, on the timeout of one look-up. Between them, the timeout is the look-up budget."""
 
 
 class Proof(Struct, frozen=True):
-    """What a miss of the coming look-up will prove: nothing yet, or nothing while an owner may be alive."""
+    """The conditions for trusting a "not found" look-up: requests have settled, earlier owners are dead."""
 
     left: float
-    """Seconds until earlier requests must have shown."""
+    """Seconds until earlier requests must be visible at the destination."""
     owner_dead: bool
 
 
 def look_up(state: CallState, effect: EffectRow) -> Operations:
-    """Ask once; settle the effect, wait before the next question, or hold."""
+    """Run one look-up. Then resolve the effect, wait for the next look-up, or hold the effect."""
     if not (yield from count_look_up(state)):
         return
-    # Before the question: a request may land while it is being answered.
-    proof = yield from _worth_of_a_miss(state, effect)
+    # Check this before the look-up, because a request may arrive while the look-up runs.
+    proof = yield from _miss_conditions(state, effect)
     asked_at = time.monotonic()
     answer = yield from _ask(state, effect)
     state.asked += 1
     state.attempt.observer.looked_up(effect, answer)
     if state.exists and isinstance(answer, NotApplied):
-        answer = Unknown()  # The destination itself said that it exists, so its index is behind.
+        answer = Unknown()  # The destination reported that the operation exists, so its index is lagging.
     match answer:
         case Applied(value):
             yield from _settle_applied(state, effect, value)
@@ -69,11 +69,11 @@ def look_up(state: CallState, effect: EffectRow) -> Operations:
 
 
 def _patience_left(state: CallState, asked_at: float) -> float:
-    """Seconds for which it may be asked again. Holds the effect where there are none.
+    """Return the seconds left for further look-ups. Hold the effect if no time is left.
 
-    The budget counts from the first answer to the last. A look-up that raises has not answered, because the
-    provider may be down: that may go on for a day, or for as long as the budget if that is longer. A budget
-    of 0 asks once, whatever comes of it.
+    The budget starts at the first ``Unknown`` result. A look-up that raises doesn't count as a result,
+    because the provider may be down. Look-ups that raise are retried for a day, or for the budget if that is
+    longer. A budget of 0 allows exactly one look-up, whatever its outcome.
     """
     error, budget = state.look_up_error, state.spec.lookup_budget
     state.asked_since = state.asked_since or asked_at
@@ -93,7 +93,7 @@ def _since(moment: float | None) -> float:
 
 
 def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None:
-    """The pause that a look-up asked for, in seconds; None where it asked for none, or for nonsense."""
+    """Return the delay in seconds that a look-up requested, or None if it is missing or invalid."""
     try:
         return None if retry_after is None else seconds(retry_after, "Unknown(retry_after")
     except ConfigurationError as error:
@@ -101,7 +101,7 @@ def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None
         return None
 
 
-def _worth_of_a_miss(state: CallState, effect: EffectRow) -> Operations:
+def _miss_conditions(state: CallState, effect: EffectRow) -> Operations:
     attempt = state.attempt
     settle = state.settle(effect, otherwise=doubt.DEFAULT_SETTLE)
     left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
@@ -110,16 +110,16 @@ def _worth_of_a_miss(state: CallState, effect: EffectRow) -> Operations:
     )
     if not others:
         return Proof(left, owner_dead=True)
-    if state.dead_since is None and others == (yield AskDead(attempt, others)):
+    if state.dead_since is None and others == (yield FindDead(attempt, others)):
         state.dead_since = time.monotonic()
     if state.dead_since is None:
         return Proof(left, owner_dead=False)
-    # A paused owner may have come back and sent right before it died.
+    # A suspended owner may have resumed and sent its request just before it died.
     return Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
 
 
 def _ask(state: CallState, effect: EffectRow) -> Operations:
-    assert state.spec.look_up is not None  # noqa: S101 - its policy says so
+    assert state.spec.look_up is not None  # noqa: S101 - the look-up policy requires it
     assert state.spec.look_up_arguments is not None  # noqa: S101 - as above
     request, call = state.request_scope(effect), state.call
     request.sends_once = False
@@ -132,14 +132,14 @@ def _ask(state: CallState, effect: EffectRow) -> Operations:
         note_slow_down(state, error)
         state.look_up_error = problem = describe(error)
         logger.warning(
-            "effectlog: the look-up for effect %r of run %s failed, so it can't tell: %s: %s",
+            "effectlog: the look-up for effect %r of run %s failed, so the effect stays in doubt: %s: %s",
             call.key,
             state.attempt.run_id,
             problem.type,
             problem.message,
             extra=state.extra,
         )
-        return Unknown(pause_asked_by(error) or None)
+        return Unknown(retry_delay_of(error) or None)
     if not isinstance(answer, Applied | NotApplied | Unknown):
         state.attempt.warn(
             f"look-up {state.spec.name}",
@@ -154,7 +154,7 @@ def _settle_applied(state: CallState, effect: EffectRow, value: object) -> Opera
     try:
         data, *_ = state.stored_form(convert(value, state.spec.returns.value))
     except (EncodingError, DecodingError) as error:
-        state.hold(f"its look-up found it, but the value can't be the result: {error}")
+        state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
     yield from _commit(state, effect, applied=True, result=data)
 
 
@@ -162,7 +162,7 @@ def _settle_not_applied(
     state: CallState, effect: EffectRow, proof: Proof, *, new_operation: bool
 ) -> Operations:
     if proof.left > 0:
-        # The index may lag behind, or the first request may still be on its way.
+        # The destination's index may be lagging, or the first request may still be in transit.
         state.asked_since = state.asked_since or time.monotonic()
         pause = doubt.look_up_again(state.asked, since=_since(state.asked_since))
         yield from wait(state, effect, min(proof.left, pause))
@@ -197,7 +197,7 @@ def _commit(
     if isinstance(outcome, c.EffectStored):
         state.attempt.learn(outcome.effect)
     elif isinstance(outcome, c.Refused):
-        # What the store holds counts, also where this attempt had foreseen something later.
+        # The stored row wins, even if this attempt had predicted a later version.
         state.attempt.relearn(state.call.key, outcome.effect)
     if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.NOT_OWNER:
         raise state.attempt.lose()

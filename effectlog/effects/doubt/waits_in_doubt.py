@@ -1,7 +1,7 @@
-"""The waits of a doubt: in place, or with the run parked; and since when it is asked about, in all attempts.
+"""Waits between checks of an effect in doubt, and tracks the elapsed time across attempts.
 
-The invariants: a wait parks only where nothing else of the run is at work, and ends at once where somebody
-else answers the doubt. Times are kept by a clock that nobody can step, where the machine is the same.
+The run is parked only if it has no other active work. The wait ends early if the doubt is resolved elsewhere.
+On the same machine, elapsed time is measured with the boot clock, which can't be adjusted.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from effectlog.effects.waits.waits import PARK_AFTER, store_now
 from effectlog.errors import StoreError
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.rules.effects import ASKED_AGAIN
+from effectlog.store.rules.effects import LOOK_AGAIN_PREFIX
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
@@ -33,17 +33,17 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow
 
 LONGEST_OUTAGE = 86_400.0
-"""Seconds for which a look-up may do nothing but raise."""
+"""Seconds to keep retrying a look-up that raises every time."""
 _LOOK = 5.0
-"""Seconds between two looks of a wait in its place, for what others have decided."""
+"""Seconds between checks for an outside decision while a call waits in the worker."""
 
 
 _KEPT = {"sent": "sent_since", "asked": "asked_since", "answered": "unknown_since", "dead": "dead_since"}
-"""What is remembered of a doubt from one attempt to the next, by the name of its mark."""
+"""Maps mark names to the ``CallState`` timestamps that are carried from one attempt to the next."""
 
 
 class _Moment(Struct, frozen=True):
-    """A moment by the store's clock, and by this machine's since it was started."""
+    """A point in time, measured by both the store's clock and this machine's boot clock."""
 
     wall: float
     boot: float
@@ -55,7 +55,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None) -> Operations:
-    """Wait for this long, or until somebody else has changed the effect; see ``park_for``."""
+    """Wait for ``seconds``, or until the effect's row changes. ``park_for`` may park the run meanwhile."""
     attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
     parking = Parking(attempt, own_calls=1)
     attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
@@ -63,7 +63,7 @@ def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | N
         park_for(state, effect, left, why, parking)
         yield Sleep(attempt, min(left, _LOOK))
         left = end - time.monotonic()
-        if left > 0 and (yield from see_news(state, effect)):
+        if left > 0 and (yield from reread_effect(state, effect)):
             return
     if attempt.stop_reason in (StopReason.HELD, StopReason.WAITING):
         remember(state, effect)
@@ -76,9 +76,9 @@ def park_for(
     why: ErrorInfo | None = None,
     parking: Parking | None = None,
 ) -> None:
-    """Park the run and leave by a signal, if the wait is longer than ``PARK_AFTER`` and nothing is at work.
+    """Park the run and raise RunWaiting if the wait exceeds ``PARK_AFTER`` and the run is otherwise idle.
 
-    ``why`` is shown meanwhile.
+    ``why`` is the error shown to operators while the run is parked.
     """
     parking = parking or Parking(state.attempt, own_calls=1)
     if seconds <= PARK_AFTER or parking.blocked_by():
@@ -90,9 +90,9 @@ def park_for(
         park(state.attempt, c.Wait(MarkKind.DOUBT, key, delay=left), parking)
 
 
-def see_news(state: CallState, effect: EffectRow) -> Operations:
-    """Reread: somebody may have decided, or an earlier owner may have woken up. True if there is news."""
-    with contextlib.suppress(StoreError):  # Nothing is sent without the store's consent.
+def reread_effect(state: CallState, effect: EffectRow) -> Operations:
+    """Reread the effect and return whether it changed: an operator or an earlier owner may update it."""
+    with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
         state.attempt.learn((yield Reread(state.attempt, effect.key)))
     return state.effect is None or state.effect.version != effect.version
 
@@ -101,7 +101,7 @@ def see_news(state: CallState, effect: EffectRow) -> Operations:
 
 
 def remember(state: CallState, effect: EffectRow) -> None:
-    """Record since when the doubt is asked about: in the batch of the park, and each once."""
+    """Record each of the doubt's timestamps once, in the same batch that parks the run."""
     attempt = state.attempt
     settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
     left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
@@ -114,7 +114,7 @@ def remember(state: CallState, effect: EffectRow) -> None:
 
 
 def recall(state: CallState, effect: EffectRow) -> None:
-    """Take over since when earlier attempts have asked about this very doubt."""
+    """Load the timestamps that earlier attempts recorded for the same doubt."""
     for name, attribute in _KEPT.items():
         mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _key(state.attempt, effect, name)))
         if mark is not None and getattr(state, attribute) is None:
@@ -122,21 +122,21 @@ def recall(state: CallState, effect: EffectRow) -> None:
             setattr(state, attribute, time.monotonic() - _ago(state.attempt, moment))
 
 
-def times_asked(attempt: Attempt, effect: EffectRow) -> int:
-    """How often somebody has had this effect looked up anew."""
+def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
+    """Return how many times an operator has requested a new look-up of this effect."""
     return sum(
-        kind is MarkKind.DOUBT and key.startswith(ASKED_AGAIN) and key.split(":", 2)[2] == effect.key
+        kind is MarkKind.DOUBT and key.startswith(LOOK_AGAIN_PREFIX) and key.split(":", 2)[2] == effect.key
         for kind, key in attempt.waits.marks
     )
 
 
 def _key(attempt: Attempt, effect: EffectRow, name: str) -> str:
-    """Names the doubt: another request makes another one, and so does who has it looked up anew.
+    """Return the mark key for a doubt's timestamp. Each new request or requested look-up changes the key.
 
-    The number of requests alone would not do: one that turns out not to have been made is taken off it. Nor
-    had all been sent while one has returned since: its owner may have stood still, and sent it only then.
+    The request count alone isn't unique, because it drops when a request turns out not to have been made. The
+    "sent" key also changes when an old request returns: a suspended owner may only just have sent it.
     """
-    doubt = f"{effect.attempt}.{effect.requests}.{times_asked(attempt, effect)}"
+    doubt = f"{effect.attempt}.{effect.requests}.{look_ups_requested(attempt, effect)}"
     if name == "sent":
         doubt += "".join(f".{number}" for number in effect.executing)
     return f"{name}:{doubt}:{effect.key}"

@@ -1,1 +1,1 @@
-"""The waits of a task's body: ``waits`` is the flow, ``children`` awaits runs, ``parking`` ends attempts."""
+"""Implements a task body's sleeps, signal waits and awaited runs, and parks the run for them."""

@@ -1,7 +1,7 @@
-"""Waiting for the ends of other runs inside an attempt, as operations that sync and async code share.
+"""Waits inside an attempt for other runs to end.
 
-A success is copied into a mark of this run, so that it stays whatever becomes of the other one. A failure is
-kept in memory until something follows from it (``attempt/marks``).
+A successful result is copied into a mark of the waiting run, so later changes to the awaited run can't affect
+it. A failure stays in memory until the body acts on it (see ``record_failures``).
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from effectlog.effects.sync_or_async import Operations
 
 _LOOK = 0.1
-"""Seconds between two looks of a wait in its place."""
+"""Seconds between polls of the store while the run waits in the worker."""
 
 
 def wait_for_ends(attempt: Attempt, call: EndsCall) -> Operations:
-    """How these runs have ended, once all of them have; holds nothing meanwhile."""
+    """Wait until all of the runs have ended and return their outcomes. Park the run meanwhile if possible."""
     yield from _refuse_ancestors(attempt, call)
     parking = Parking(attempt)
     wanted = dict.fromkeys(call.run_ids)
@@ -44,7 +44,7 @@ def wait_for_ends(attempt: Attempt, call: EndsCall) -> Operations:
         elif blocked(attempt, call.what, parking):
             yield Sleep(attempt, _LOOK)
         else:
-            # Those whose failure is not recorded are awaited as well: no purge may take them meanwhile.
+            # Also await the runs whose failure isn't recorded yet, so that a purge can't delete them.
             yield from _refuse_ring(attempt, call, left)
             failed = tuple(mark.key for mark in attempt.waits.failures)
             park(attempt, c.Wait(MarkKind.RESULT, left[0], runs=left + failed), parking)
@@ -52,7 +52,7 @@ def wait_for_ends(attempt: Attempt, call: EndsCall) -> Operations:
 
 
 def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
-    """Adopt how they ended: what each later attempt is told as well, once it is recorded."""
+    """Remember how the runs ended. Once an outcome is recorded, every later attempt sees the same one."""
     for run_id, end in ends.items():
         failure = None if end.state is RunState.SUCCEEDED else json.encode(end).decode()
         value = (end.result or b"null") if failure is None else None
@@ -68,7 +68,7 @@ def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
 
 
 def _known(attempt: Attempt, call: EndsCall, ends: Mapping[str, RunEnd | None]) -> dict[str, RunEnd]:
-    """Those that have ended; a held run is waited for. Raises RunNotFound for one that is not stored."""
+    """Return the runs that have ended, which excludes held runs. Raise RunNotFound for a missing run."""
     ended = {}
     for run_id, end in ends.items():
         if end is None:
@@ -83,7 +83,7 @@ def _known(attempt: Attempt, call: EndsCall, ends: Mapping[str, RunEnd | None]) 
 
 
 def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> Operations:
-    """Refuse to wait for what may wait for this run: neither would ever end."""
+    """Refuse to await this run itself or one of its ancestors, because that could deadlock."""
     above = {attempt.run_id}
     if attempt.run.parent_id is not None:
         above |= yield FindAncestors(attempt)
@@ -97,7 +97,7 @@ def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> Operations:
 
 
 def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> Operations:
-    """Refuse the wait that closes a ring. Of two that begin at one moment ``worker.parents`` wakes one."""
+    """Refuse a wait that completes a cycle. If two such waits race, a worker wakes one run to refuse it."""
     ring = yield FindRing(attempt, left)
     if ring:
         first, *others = ring
@@ -109,7 +109,7 @@ def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> Ope
 
 
 class FindRing(Struct):
-    """Find the runs by which this one would wait for itself."""
+    """Find the cycle of awaited runs, if any, that leads back to this run."""
 
     attempt: Attempt
     awaited: tuple[str, ...]
@@ -125,7 +125,7 @@ class FindRing(Struct):
 
 
 class ReadEnds(Struct):
-    """Read how these runs ended. Returns None for unknown ones, and nothing for those that have not."""
+    """Read how these runs ended. Unknown runs map to None, and unfinished runs are omitted."""
 
     attempt: Attempt
     run_ids: tuple[str, ...]
@@ -141,7 +141,7 @@ class ReadEnds(Struct):
 
 
 class FindAncestors(Struct):
-    """Find the runs that this one was made by, and those that they were made by."""
+    """Find the run that created this run, that run's parent, and so on."""
 
     attempt: Attempt
 

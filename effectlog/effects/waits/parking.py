@@ -1,4 +1,4 @@
-"""Whether a wait may park its run, and parking it: the attempt ends, and its body is left by a signal."""
+"""Parks a waiting run by ending its attempt and raising a control signal in its body."""
 
 from __future__ import annotations
 
@@ -20,35 +20,35 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 LONGEST_BESIDE = 60.0
-"""Seconds that a wait beside the body may be declared to take."""
+"""The longest wait, in seconds, that is allowed outside the body's own asyncio task or thread."""
 _SAY_EVERY = 60.0
 LONG_JOURNAL = 1000
-"""Records from which on a run that parks is warned about."""
+"""Parking a run with at least this many journal records causes a warning."""
 
 
 def refuse_beside(attempt: Attempt, what: str, length: float | None) -> None:
-    """Refuse a long wait in a task or thread of its own, before any mark is looked at.
+    """Refuse a long wait outside the body's own asyncio task or thread, before reading any mark.
 
-    Tests with early answers and production agree by that. Nothing is lost: answers are kept, so waiting for
-    one after the other is as fast as waiting for both.
+    Checking first makes a test whose signals arrive early fail just as production would. Early signals are
+    stored, so waiting for two in sequence is as fast as waiting for both concurrently.
     """
-    if (length is None or length > LONGEST_BESIDE) and not attempt.waits.in_own_strand:
+    if (length is None or length > LONGEST_BESIDE) and not attempt.waits.in_body:
         raise ConfigurationError(
             f"{what} in task {attempt.task.name} would wait beside the body (in a gather, a task group, "
-            "wait_for or a thread), where it would keep the run's place in the worker; wait in the body "
-            "itself: what comes early is kept, so one wait after the other is as fast, and join(runs) waits for "
-            "many runs at once"
+            "wait_for or a thread), so the run would keep occupying the worker. Wait in the body itself: "
+            "early signals and results are kept, so waiting in sequence is just as fast, and join(runs) "
+            "waits for many runs at once"
         )
 
 
 def blocked(attempt: Attempt, what: str, parking: Parking) -> bool:
-    """Whether something else of the run is at work; said in the log once a minute."""
+    """Whether other work in the run prevents parking. The reason is logged once a minute."""
     reason = parking.blocked_by()
     now = time.monotonic()
     if reason and now - parking.said >= _SAY_EVERY:
         parking.said = now
         logger.info(
-            "effectlog: run %s waits in its place for %s, because %s",
+            "effectlog: run %s waits in the worker for %s, because %s",
             attempt.run_id,
             what,
             reason,
@@ -58,9 +58,9 @@ def blocked(attempt: Attempt, what: str, parking: Parking) -> bool:
 
 
 def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -> NoReturn:
-    """End the attempt and leave the body by a signal: nobody executes the run until the wait is over.
+    """End the attempt and raise RunWaiting. No worker executes the run until the wait has ended.
 
-    ``until``: the store's time at which it is, at the latest, where the body waits and not an effect.
+    ``until`` is the latest end of the wait, by the store's clock. Waits inside an effect call omit it.
     """
     attempt.check_open()
     if wait.kind is not MarkKind.RESULT:
@@ -68,14 +68,14 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
     if (records := len(attempt.journal) + len(attempt.waits.marks)) >= LONG_JOURNAL:
         attempt.warn(
             "long journal",
-            f"run {attempt.run_id} of {attempt.task.name} has {records} records, all of which are replayed at "
-            "every waking; let it end, and go on in a keyed successor that it enqueues",
+            f"run {attempt.run_id} of {attempt.task.name} has {records} records, which are all replayed "
+            "each time it resumes; have it enqueue a successor with an idempotency key and then end",
         )
     _warn_of_horizons(attempt, until)
     left = parking.left_behind()
     if left:
         logger.warning(
-            "effectlog: run %s waits, and leaves behind what its body began: %s",
+            "effectlog: run %s waits, and leaves behind asyncio tasks that its body started: %s",
             attempt.run_id,
             ", ".join(left),
             extra=attempt.extra,
@@ -85,14 +85,14 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
         raise attempt.signal()
     attempt.waits.parked = wait
     raise RunWaiting(
-        f"run {attempt.run_id}, attempt {attempt.fence.attempt} waits for {wait.kind} {wait.key!r}; nobody "
-        "executes it meanwhile",
+        f"run {attempt.run_id}, attempt {attempt.fence.attempt} waits for {wait.kind} {wait.key!r}; no "
+        "worker executes it meanwhile",
         run_id=attempt.run_id,
     )
 
 
 def _warn_of_horizons(attempt: Attempt, until: float) -> None:
-    """Say which doubts can't be settled by a resend any more once the wait is over."""
+    """Warn about effects in doubt that can no longer be resent safely by the time the wait ends."""
     clock = attempt.engine.store.clock
     for effect in attempt.journal.values():
         if not effect.unsettled or effect.policy is not Policy.RESEND:
@@ -100,7 +100,7 @@ def _warn_of_horizons(attempt: Attempt, until: float) -> None:
         if clock.wall() + horizon_left(effect, stored_contract(effect), clock) < until:
             attempt.warn(
                 f"horizon:{effect.key}",
-                f"run {attempt.run_id} waits with effect {effect.key!r} in doubt, and its destination may forget "
-                "the request's key before that is over: a person will have to decide. Call the effect again "
-                "before the wait",
+                f"run {attempt.run_id} waits with effect {effect.key!r} in doubt, and its destination may "
+                "forget the request's key before the wait ends: a person will have to decide. Call the "
+                "effect again before the wait",
             )

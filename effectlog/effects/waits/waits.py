@@ -1,7 +1,7 @@
-"""One wait or fact inside an attempt, from mark to answer, as operations that sync and async code share.
+"""Runs one wait or fact inside an attempt, for both sync and async code.
 
-The invariant: what a wait has decided is recorded before the body learns it, so every later attempt takes the
-same branch; and a run is parked only where nothing else of it is at work.
+A wait's outcome is recorded before the body receives it, so every later attempt takes the same branch. A run
+is parked only if it has no other active work.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow
 
 PARK_AFTER = 1.0
-"""Seconds up to which a wait stays in its place; a longer one parks the run."""
+"""A wait of up to this many seconds stays in the worker. A longer wait parks the run."""
 _LOOK = 0.1
-"""Seconds between two looks of a wait in its place."""
+"""Seconds between polls of the store while the run waits in the worker."""
 
 
 def make(attempt: Attempt, call: WaitCall) -> Any:
-    """Make one wait: the answer of a sync one, the coroutine of an async one."""
+    """Run a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not call.is_async:
         return run_blocking(attempt, _perform(attempt, call))
     coroutine = run_async(attempt, _perform(attempt, call))
@@ -49,7 +49,7 @@ def make(attempt: Attempt, call: WaitCall) -> Any:
 
 
 def _spelled(call: WaitCall) -> str:
-    """The call as its author may have written it: ``sleep('x', 3)``."""
+    """Format the call as source code, such as ``sleep('x', 3)``."""
     if isinstance(call, SleepCall):
         rest = "when" if call.delay is None else f"{call.delay:g}"
         return f"{call.what.removesuffix(')')}, {rest})"
@@ -78,15 +78,15 @@ def _perform(attempt: Attempt, call: WaitCall) -> Operations:
 
 
 def _fact(attempt: Attempt, call: FactCall) -> Any:
-    mark = attempt.waits.ask_once(MarkKind.FACT, call.key, call.what)
+    mark = attempt.waits.claim_once(MarkKind.FACT, call.key, call.what)
     if mark is None:
         value = call.function()
         if inspect.isawaitable(value):
             if inspect.iscoroutine(value):
                 value.close()
             raise ConfigurationError(
-                f"{call.what}: its function returned an awaitable; what has to be awaited touches something "
-                "outside, so make it an effect"
+                f"{call.what}: its function returned an awaitable; code that has to be awaited uses an "
+                "outside system, so make it an effect"
             )
         data = attempt.runtime.stored(value, "the fact takes", path="fact")
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence))
@@ -99,7 +99,7 @@ def _fact(attempt: Attempt, call: FactCall) -> Any:
 
 
 def _sleep(attempt: Attempt, call: SleepCall) -> Operations:
-    timer = attempt.waits.ask_once(MarkKind.TIMER, call.key, call.what)
+    timer = attempt.waits.claim_once(MarkKind.TIMER, call.key, call.what)
     if timer is None and call.delay is not None and call.delay < PARK_AFTER:
         yield Sleep(attempt, call.delay)
         attempt.check_open()
@@ -107,7 +107,7 @@ def _sleep(attempt: Attempt, call: SleepCall) -> Operations:
     wanted = _timer(attempt, call.key, call.delay, call.until)
     parking = Parking(attempt)
     if timer is None and not parking.blocked_by() and _length(attempt, call) > PARK_AFTER:
-        post_mark(attempt, wanted)  # In the batch of the park.
+        post_mark(attempt, wanted)  # Committed in the same batch that parks the run.
         attempt.waits.recorded = True
         park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, store_now(attempt) + _length(attempt, call))
     if timer is None:
@@ -131,13 +131,13 @@ def _timer(attempt: Attempt, key: str, delay: float | None, until: float | None)
 
 
 def _report_changed(attempt: Attempt, call: SleepCall, timer: MarkRow) -> None:
-    """Say that a deploy's other duration does not count for a sleep that has begun."""
+    """Warn that a newly deployed duration does not apply to a sleep that has already started."""
     stored = timer.end - timer.at
     if call.delay is not None and abs(stored - call.delay) > 1.0:
         attempt.warn(
             f"timer:{call.key}",
             f"{call.what} of run {attempt.run_id} was recorded with {stored:.0f} s and is now declared with "
-            f"{call.delay:.0f} s: its recorded end stands. Use another key for another sleep",
+            f"{call.delay:.0f} s: its recorded end is kept. Use another key for another sleep",
         )
 
 
@@ -160,7 +160,7 @@ class _SignalWait:
 
     def run(self) -> Operations:
         call, parking = self._call, Parking(self._attempt)
-        self._waits.note_asked(MarkKind.SIGNAL, call.key)
+        self._waits.note_reached(MarkKind.SIGNAL, call.key)
         if call.deadline is not None:
             yield from self._begin(call.deadline)
         looked = False
@@ -174,21 +174,21 @@ class _SignalWait:
                 park(self._attempt, c.Wait(MarkKind.SIGNAL, call.key, call.deadline), parking, self._end)
             if looked:
                 yield Sleep(self._attempt, max(0.01, min(left, _LOOK)))
-            # What came during a long effect needs no unwinding.
+            # Read before parking: the signal may already have arrived during a long effect.
             for mark in (yield ReadMarks(self._attempt)):
                 self._waits.learn(mark)
             looked = True
 
     def _begin(self, deadline: str) -> Operations:
-        timer = self._waits.ask_once(MarkKind.TIMER, deadline, self._call.what)
-        self._waits.note_asked(MarkKind.OVER, deadline)
+        timer = self._waits.claim_once(MarkKind.TIMER, deadline, self._call.what)
+        self._waits.note_reached(MarkKind.OVER, deadline)
         if timer is None:
             wanted = _timer(self._attempt, deadline, self._call.delay, self._call.until)
             timer = (yield from _record(self._attempt, wanted)).mark
         self._end = timer.end
 
     def _decided(self) -> Operations:
-        """Whether it is decided, and how: the signal that came in time, or None for a passed deadline."""
+        """Return (finished, value). The value is the signal's, or None if the deadline passed first."""
         deadline = self._call.deadline
         signal = self._waits.marks.get((MarkKind.SIGNAL, self._call.key))
         if deadline is None:
@@ -208,7 +208,7 @@ class _SignalWait:
         )
         outcome = yield Commit(self._attempt, over)
         if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.EARLY:
-            return False, None  # The store's clock says so, and this process's does not.
+            return False, None  # The deadline has passed by the local clock, but not by the store's.
         if isinstance(outcome, c.Refused) and outcome.mark is not None:
             self._waits.learn(outcome.mark)
             return True, self._answer(outcome.mark)
@@ -224,12 +224,12 @@ class _SignalWait:
             raise self._unfit(mark, error) from error
 
     def _unfit(self, mark: MarkRow, error: DecodingError) -> DecodingError:
-        """The error for a value that can't be taken. Another may be sent if this one has decided nothing.
+        """Return the error for a signal of the wrong type. The signal can be replaced if it was never used.
 
-        An earlier version of the task may have taken it: then more is recorded than this attempt has come to.
+        If the journal has records that this attempt hasn't reached, earlier code may have used the signal.
         """
         attempt, key = self._attempt, self._call.key
-        later = self._waits.not_asked_for(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+        later = self._waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
         stays = bool(later) or not attempt.journal.keys() <= attempt.called
         send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
         told = DecodingError(
@@ -245,7 +245,7 @@ class _SignalWait:
 
 
 class ReadMarks(Struct):
-    """Read the run's marks as the store has them now."""
+    """Read the run's current marks from the store."""
 
     attempt: Attempt
 
@@ -265,7 +265,7 @@ class ReadMarks(Struct):
 
 
 def _record(attempt: Attempt, command: c.Mark) -> Operations:
-    """Make a mark durable. Returns it as it is stored: an earlier one stands."""
+    """Commit a mark and return the stored mark. An existing mark with the same key is kept."""
     return _learn(attempt, (yield Commit(attempt, command)))
 
 
@@ -278,5 +278,5 @@ def _learn(attempt: Attempt, outcome: c.Outcome) -> c.MarkStored:
 
 
 def store_now(attempt: Attempt) -> float:
-    """The time by the clock that ends timers: it may be set while the attempt is under way."""
+    """Return the time by the store's clock, which ends timers and may be adjusted during the attempt."""
     return attempt.engine.store.clock.wall()

@@ -1,1 +1,1 @@
-"""Making runs: by a call, for an event, in the caller's transaction, or to execute one here."""
+"""Create runs from task calls and events."""

@@ -1,6 +1,6 @@
-"""``emit``: one run for each task that is subscribed to an event, all in one transaction.
+"""Create one run for each subscriber of an event, in a single transaction.
 
-Whoever emits may not know the tasks: what it needs of them is stored with their subscriptions.
+The emitting process need not import the tasks, because the stored subscriptions describe them.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog import telemetry
 from effectlog.codec import encode_as
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.subscribers import payload_parameter
 from effectlog.errors import NoSubscriber
 from effectlog.keys import check_name, fingerprints, new_run_id
@@ -20,7 +20,7 @@ from effectlog.runs.create.target import ByEngine
 from effectlog.runs.run import Run
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
-from effectlog.validation import fitting
+from effectlog.validation import checked_size
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 
 class Emitter:
-    """Turns events into runs of their subscribers."""
-
     def __init__(self, runtime: Runtime, service: RunService) -> None:
         self._runtime = runtime
         self._service = service
@@ -49,13 +47,13 @@ class Emitter:
         correlation_id: str | None,
         into: Target | None = None,
     ) -> list[Run[Any]]:
-        """Make one run for each subscriber. Returns their handles; for a known key, those of its first emit.
+        """Create and return a run per subscriber. A repeated idempotency key returns the original runs.
 
-        ``into``: where they are stored, by default by the engine, durable on return. Raises NoSubscriber, and
-        records nothing, without a subscriber; else as ``Enqueuer.enqueue``.
+        If the event has no subscriber, NoSubscriber is raised and nothing is recorded. See
+        ``Enqueuer.enqueue`` for ``into`` and for the other errors.
         """
         _check_names(event, idempotency_key, correlation_id)
-        attempt, target = here_attempt(), into or self._by_engine
+        attempt, target = attempt_or_none(), into or self._by_engine
         check_child(attempt, idempotency_key, f"emit({event!r})")
         with telemetry.producing("emit", event, self._runtime.store.name, attempt) as producer:
             subscriptions = await target.read(self._runtime.store.subscriptions(event))
@@ -76,7 +74,7 @@ class Emitter:
     ) -> NewRun:
         arguments = {subscription.parameter: payload}
         what, most = f"the payload of {subscription.event!r} takes", self._runtime.max_value_bytes
-        args = fitting(
+        args = checked_size(
             encode_as(self._runtime.codec, arguments, "arguments"), most, what, path="payload", value=payload
         )
         return NewRun(
@@ -112,12 +110,12 @@ class Emitter:
             stored = json.loads(made.fingerprints)
             if stored != self._runtime.seals.like(stored, command.compared, made.run_ids[0]):
                 raise conflict(command, made, ["payload"])
-        # Subscribers may have come or gone since the key's first emit: its runs stay what they were.
+        # A repeated key returns the original runs, even if the subscribers have changed since.
         return [Run(self._service, run_id, created=made.created) for run_id in made.run_ids]
 
 
 def subscriptions_of(tasks: Iterable[TaskSpec]) -> tuple[c.Subscription, ...]:
-    """What these tasks subscribe to, as stored for processes that don't know them."""
+    """Return the tasks' subscriptions, which are stored for processes that don't import the tasks."""
     specs = {spec.name: spec for spec in tasks}
     return tuple(
         c.Subscription(event, spec.name, payload_parameter(spec), spec.concurrency_template, spec.aliases)
@@ -127,9 +125,9 @@ def subscriptions_of(tasks: Iterable[TaskSpec]) -> tuple[c.Subscription, ...]:
 
 
 def once_each(subscriptions: Sequence[c.Subscription]) -> Sequence[c.Subscription]:
-    """An event's subscribers, without those that a newer name subscribes as well: old code may still open."""
+    """Drop duplicate subscriptions under a renamed task's old name, which old code may still register."""
     renamed = {alias for subscription in subscriptions for alias in subscription.aliases}
-    # Two that claim each other's name are a mistake, but no reason to lose the event.
+    # If two tasks mistakenly list each other as aliases, keep both rather than lose the event.
     return [
         subscription for subscription in subscriptions if subscription.task not in renamed
     ] or subscriptions

@@ -1,7 +1,7 @@
-"""``enqueue``: calls of tasks as durable runs, one or many, each made once for an idempotency key.
+"""Store task calls as durable runs, at most one run per idempotency key.
 
-The walk of a call: bind and encode the arguments, build the command, store it, and compare what the store
-holds under the key with what was asked for. The running attempt is looked up once, where the walk begins.
+Enqueuing looks up the current attempt once, binds and encodes the arguments, and commits a command. If the
+idempotency key already exists, the new arguments are compared with the stored fingerprints.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from effectlog import telemetry
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.call_options import CallOptions
 from effectlog.decorators.task import options_of, spec_of
 from effectlog.decorators.task_arguments import argument_fingerprints, bound, differing_parameters, encoded
@@ -24,7 +24,7 @@ from effectlog.runs.create.target import ByEngine
 from effectlog.runs.run import Run
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
-from effectlog.validation import fitting
+from effectlog.validation import checked_size
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -37,12 +37,10 @@ if TYPE_CHECKING:
 
 
 CHUNK = 250
-"""Runs in one transaction of ``enqueue_many``."""
+"""Number of runs that ``enqueue_many`` stores per transaction."""
 
 
 class Enqueuer:
-    """Stores calls of tasks."""
-
     def __init__(self, runtime: Runtime, service: RunService) -> None:
         self.service = service
         self._runtime = runtime
@@ -51,14 +49,14 @@ class Enqueuer:
     async def enqueue(
         self, task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], into: Target | None = None
     ) -> Run[Any]:
-        """Store one call and return its run's handle, that of the first run for a known idempotency key.
+        """Store one task call and return its run. A repeated idempotency key returns the original run.
 
-        ``into``: where it is stored, by default by the engine, durable on return. Raises TypeError for
-        arguments that don't fit, EncodingError for those that can't be stored, IdempotencyConflict for a key
-        with other arguments, ConfigurationError inside an attempt without a key, LeaseLost if that attempt
-        lost its run.
+        ``into`` stores the run; by default the engine commits it before this method returns. Raises TypeError
+        if the arguments don't match the signature, EncodingError if they can't be stored, and
+        IdempotencyConflict if the key was used with different arguments. Inside an attempt, raises
+        ConfigurationError if there is no key, and LeaseLost if the attempt has lost its run.
         """
-        spec, attempt = spec_of(task), here_attempt()
+        spec, attempt = spec_of(task), attempt_or_none()
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
             command = self.command(task, args, kwargs, attempt, producer.trace)
             (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
@@ -69,13 +67,13 @@ class Enqueuer:
     async def enqueue_many(
         self, task: Any, calls: Iterable[tuple[Any, ...]], idempotency_keys: Sequence[str] | None
     ) -> list[Run[Any]]:
-        """Store many calls in transactions of ``CHUNK`` runs; the handles in their order, durable on return.
+        """Commit many task calls, ``CHUNK`` per transaction, and return their runs in order.
 
-        Raises as ``enqueue``; the chunks before the refused one are stored. An IdempotencyConflict is raised
-        after the rest of its own chunk was stored, and has the ids of all new runs in ``created``.
+        Raises the same errors as ``enqueue``, and earlier chunks stay committed. IdempotencyConflict is
+        raised after the rest of its chunk is stored, and its ``created`` field lists all new run ids.
         """
         keyed = _with_keys(calls, idempotency_keys)
-        spec, attempt = spec_of(task), here_attempt()
+        spec, attempt = spec_of(task), attempt_or_none()
         runs: list[Run[Any]] = []
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
             while chunk := list(itertools.islice(keyed, CHUNK)):
@@ -98,13 +96,13 @@ class Enqueuer:
         attempt: RunningAttempt | None,
         trace: str | None,
     ) -> c.CreateRuns:
-        """The command that stores one call; refuses early what can't work, as ``enqueue`` says."""
+        """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
         spec, options = spec_of(task), options_of(task)
         check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
         return self._command(spec, bound(spec, args, dict(kwargs)), options, attempt, trace)
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
-        """The command that makes the run of a schedule's tick, whose key is its time."""
+        """Build the command that creates a scheduled run, with the tick's time as its idempotency key."""
         key = f"tick:{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
         return self._command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None)
 
@@ -131,7 +129,7 @@ class Enqueuer:
     def _new_run(
         self, spec: TaskSpec, arguments: dict[str, Any], options: CallOptions, trace: str | None
     ) -> NewRun:
-        data = fitting(
+        data = checked_size(
             encoded(spec, arguments, self._runtime.codec),
             self._runtime.max_value_bytes,
             f"the arguments of task {spec.name} take",
@@ -149,15 +147,12 @@ class Enqueuer:
             trace=trace,
         )
 
-    # --- what became of it ---------------------------------------------------------------------
+    # --- the outcome ---------------------------------------------------------------------------
 
     def handle(
         self, spec: TaskSpec, command: c.CreateRuns, outcome: c.Outcome, attempt: RunningAttempt | None
     ) -> Run[Any]:
-        """The handle of one call's run.
-
-        Raises IdempotencyConflict, or the control signal of a lost attempt.
-        """
+        """Return the run's handle. Raises IdempotencyConflict, or a control signal if the lease was lost."""
         made = created(outcome, attempt)
         run_id = made.run_ids[0]
         if not made.created:
@@ -176,10 +171,7 @@ class Enqueuer:
         *,
         before: list[Run[Any]],
     ) -> list[Run[Any]]:
-        """The handles of a chunk.
-
-        A conflict is raised with the runs that the whole call has made, which stay.
-        """
+        """Return the run handles for a chunk, or raise the chunk's first IdempotencyConflict."""
         runs: list[Run[Any]] = []
         first: IdempotencyConflict | None = None
         for command, outcome in zip(commands, outcomes, strict=True):
@@ -204,23 +196,23 @@ def _with_keys(
     else:
         if isinstance(calls, Sized) and len(calls) != len(keys):
             raise ConfigurationError(
-                f"enqueue_many: {len(calls)} calls and {len(keys)} idempotency keys; give one key a call"
+                f"enqueue_many: {len(calls)} calls and {len(keys)} idempotency keys; pass one key per call"
             )
         pairs = zip(calls, keys, strict=True)
     for args, key in pairs:
         if not isinstance(args, tuple | list):
             raise ConfigurationError(
-                "enqueue_many takes one tuple of positional arguments a run, as in [(1,), (2,)], not "
+                "enqueue_many takes one tuple of positional arguments per run, as in [(1,), (2,)], not "
                 f"{args!r}"
             )
         yield tuple(args), key
 
 
 def _conflict_among(conflict: IdempotencyConflict, runs: Iterable[Run[Any]]) -> IdempotencyConflict:
-    """The first conflict, with what the whole call has made, which stays."""
+    """Return the conflict extended with the ids of the runs that ``enqueue_many`` has already stored."""
     made = tuple(run.id for run in runs if run.created)
     return IdempotencyConflict(
-        f"{conflict}. The runs of the other calls up to here are stored ({len(made)} new ones, in the field "
-        f"'created'): with their keys, the same enqueue_many gives them again",
+        f"{conflict}. The runs of the other calls so far are stored ({len(made)} new ones, in the field "
+        "'created'); calling enqueue_many with the same keys returns those runs again",
         **{**conflict.__dict__, "created": made},
     )

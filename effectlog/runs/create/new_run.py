@@ -1,6 +1,6 @@
-"""What holds for every new run, however it is made: its parent, concurrency key, and idempotency conflict.
+"""Determine a new run's parent and concurrency key, and report idempotency conflicts.
 
-A running attempt may make runs with a key, not too deep, and not beside its own transaction.
+A child run needs an idempotency key, has a maximum depth, and must join its effect's transaction, if any.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ if TYPE_CHECKING:
 
 
 def check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
-    """Check that the running attempt may make a run. ``what`` names the call in the message.
+    """Check that the current attempt may create a child run. ``what`` names the call in error messages.
 
-    Raises ConfigurationError without an idempotency key and at the end of too long a chain of runs; the
-    control signal of an attempt that is ending.
+    Raises ConfigurationError if the idempotency key is missing or the runs are nested too deeply. Raises the
+    attempt's control signal if the attempt is ending.
     """
     if attempt is None:
         return
-    if place.get() is attempt:  # An effect's function may finish; the store has the last word.
+    if place.get() is attempt:  # Let a running effect finish; the store still checks the fence.
         attempt.check_way()
     if key is None:
         raise ConfigurationError(
@@ -45,13 +45,13 @@ def check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> N
         )
     if attempt.run.depth + 1 > MAX_DEPTH:
         raise ConfigurationError(
-            f"{what}: run {attempt.run_id} stands at the end of a chain of {MAX_DEPTH} runs, each made by "
-            "the one before; a chain that never ends is stopped here"
+            f"{what}: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, each created by "
+            "the previous run; this depth limit stops endless recursion"
         )
 
 
 def inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
-    """Make the run a child of the attempt's run, if there is one; returns it."""
+    """Make the run a child of the attempt's run, if there is an attempt, and return the run."""
     if attempt is not None:
         run.parent_id = attempt.run_id
         run.depth = attempt.run.depth + 1
@@ -60,7 +60,7 @@ def inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
 
 
 def fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
-    """The fence by which the store refuses what an attempt makes after it lost its run."""
+    """Return the fence that lets the store refuse child runs from an attempt that has lost its lease."""
     return None if attempt is None else attempt.fence
 
 
@@ -68,7 +68,7 @@ def fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
 
 
 def concurrency_key(spec: TaskSpec, arguments: dict[str, Any]) -> str | None:
-    """The key that limits how many runs execute side by side; None for a task without one."""
+    """Return the key by which concurrent runs are limited, or None if the task declares no such key."""
     if spec.concurrency_key is None:
         return None
     call = inspect.BoundArguments(spec.signature, OrderedDict(arguments))
@@ -84,7 +84,7 @@ def _defaults(spec: TaskSpec) -> dict[str, Any]:
 
 
 def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> str | None:
-    """As ``concurrency_key``, for a task that this process may know only by its stored subscription."""
+    """Like ``concurrency_key``, for a task that this process may know only from its stored subscription."""
     known = registered().get(subscription.task)
     if known is not None:
         return concurrency_key(known, arguments)
@@ -100,11 +100,11 @@ def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> s
         ) from error
 
 
-# --- what became of it -----------------------------------------------------------------------------
+# --- the outcome -----------------------------------------------------------------------------------
 
 
 def created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
-    """The runs that a command made or found. Raises the signal of an attempt that the store refused."""
+    """Return the created or existing runs. If the store refused, raise the attempt's control signal."""
     if isinstance(outcome, c.Created):
         return outcome
     assert attempt is not None  # noqa: S101 - only a fenced command can be refused
@@ -112,7 +112,7 @@ def created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
 
 
 def conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
-    """The error for an idempotency key whose run was made with other values of these parameters."""
+    """Build the error for an idempotency key that was reused with different values for ``names``."""
     return IdempotencyConflict(
         f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
         f"{existing.run_ids[0]} with another {', '.join(names)}; use a new key for a new operation, or the "

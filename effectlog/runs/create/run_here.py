@@ -1,7 +1,7 @@
-"""``log.run``: creates or finds one run and executes it in the calling process to its end.
+"""Implement ``log.run``, which creates or finds a run and executes it in the calling process.
 
-Its stored due time decides when it begins, as for every worker: a delay or a retry's pause is neither skipped
-by calling again nor lost by being killed.
+As in a worker, the run starts at its stored due time. Neither calling ``log.run`` again nor killing the
+process skips a delay or a retry's backoff.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from effectlog import telemetry
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.model import UNREADABLE_HERE, AttemptOutcome, RunState
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 _LOOK_INTERVAL = 0.05
-"""Seconds between two looks at a run that somebody else has, or that a limit keeps waiting."""
+"""Polling interval in seconds while another owner has the run or a task limit blocks the claim."""
 _LONGEST_PAUSE = 1.0
-"""Seconds between two looks at a run that waits, where nothing tells of a change."""
+"""Polling interval in seconds for a waiting run when no change notification arrives."""
 
 
 async def run_here(
@@ -47,11 +47,11 @@ async def run_here(
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
 ) -> Run[Any]:
-    """Execute until the run has ended or is held, whoever gets to execute it. Returns its handle."""
-    if here_attempt() is not None:
+    """Execute a run, unless another worker claims it, and return its handle once it has ended or is held."""
+    if attempt_or_none() is not None:
         raise ConfigurationError(
-            "log.run(...) inside an attempt would hold this run's place while another one runs; call the "
-            "function itself to make it part of this run, or enqueue it"
+            "log.run(...) inside an attempt would occupy this run's worker slot while another run "
+            "executes; call the function directly to make it part of this run, or enqueue it"
         )
     return await _Inline(runtime, enqueuer, executor, task).run(args, kwargs)
 
@@ -67,7 +67,7 @@ class _Inline:
         self._task = task
         self._spec = spec_of(task)
         self._finishing: asyncio.Task[None] | None = None
-        """Releases the run, where the caller was cancelled."""
+        """The asyncio task that releases the run if the caller is cancelled."""
 
     async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
@@ -78,9 +78,9 @@ class _Inline:
         while True:
             if claimed is not None:
                 await self._execute(claimed, sent)
-            if await self._wait_for_turn(run.id):
+            if await self._wait_until_claimable(run.id):
                 return run
-            if not self._executor.room(1):  # Its log is being closed, as the next look will say.
+            if not self._executor.room(1):  # The log is closing; the next read will raise.
                 claimed = None
                 await asyncio.sleep(_LOOK_INTERVAL)
                 continue
@@ -88,12 +88,12 @@ class _Inline:
             if claimed is None:
                 await asyncio.sleep(
                     _LOOK_INTERVAL
-                )  # A limit of the task keeps it waiting, or a peer was faster.
+                )  # A task limit blocked the claim, or another worker claimed the run first.
 
     async def _claim(
         self, run_id: str, *before: c.Command
     ) -> tuple[list[c.Outcome], StoredRun | None, float]:
-        """Claim the run after other commands. Returns outcomes, the run if claimed, and when it asked."""
+        """Commit ``before`` and a claim. Return their outcomes, the run if claimed, and the send time."""
         owner = self._executor.owner
         limits = task_limits({self._spec.name: self._spec})
         claim = c.Claim(owner.id, owner.name, owner.lease, limits, 1, run_id=run_id)
@@ -102,7 +102,7 @@ class _Inline:
         try:
             *outcomes, claimed = await asyncio.shield(committing)
         except asyncio.CancelledError:
-            # The commit goes on, and nobody would execute what it claims.
+            # The commit continues despite the cancellation, so release any run that it claims.
             await asyncio.shield(asyncio.ensure_future(self._give_back(committing)))
             raise
         taken = claimed.runs if isinstance(claimed, c.Claimed) else ()
@@ -122,27 +122,27 @@ class _Inline:
         try:
             await asyncio.shield(execution)
         except asyncio.CancelledError:
-            # A web server cancels a handler whose client has gone. Its requests have left all the same.
+            # Web servers cancel a handler on disconnect, but effect requests may already be in flight.
             self._finishing = asyncio.create_task(finish_alone(self._executor, self._executor.owner.lease))
             await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
             raise
 
-    async def _wait_for_turn(self, run_id: str) -> bool:
+    async def _wait_until_claimable(self, run_id: str) -> bool:
         """Wait until the run has ended or is held (True), or may be claimed (False)."""
         news, loop = asyncio.Event(), asyncio.get_running_loop()
 
         def heard(_: bool) -> None:
-            with contextlib.suppress(RuntimeError):  # The loop is closed by now.
+            with contextlib.suppress(RuntimeError):  # The loop has been closed.
                 loop.call_soon_threadsafe(news.set)
 
         self._engine.changes.listen(heard)
         try:
-            return await self._look_for_turn(run_id, news)
+            return await self._poll_until_claimable(run_id, news)
         finally:
             self._engine.changes.unlisten(heard)
 
-    async def _look_for_turn(self, run_id: str, news: asyncio.Event) -> bool:
-        """Look whenever something may have changed, and once a second."""
+    async def _poll_until_claimable(self, run_id: str, news: asyncio.Event) -> bool:
+        """Re-read the run after each change notification, and at least once a second."""
         shown = 0.0
         while True:
             news.clear()
@@ -158,11 +158,11 @@ class _Inline:
                     shown = row.due_at
                     logger.info("effectlog: run %s of %s is due in %.1f s", run_id, self._spec.name, wait)
                     if row.error is not None and row.error.type == UNREADABLE_HERE:
-                        # Else a script stands still for minutes, and nobody knows why.
+                        # Without this warning, a script would hang for minutes with no explanation.
                         warn(
                             f"run {run_id} of {self._spec.name} waits for another process: {row.error.message}"
                         )
-                await asyncio.sleep(min(wait, _LOOK_INTERVAL))  # However much is written meanwhile.
+                await asyncio.sleep(min(wait, _LOOK_INTERVAL))  # Throttle polling on a busy store.
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(wait, _LONGEST_PAUSE) - _LOOK_INTERVAL):
                         await news.wait()
@@ -170,7 +170,7 @@ class _Inline:
                 return False
 
     async def _watch(self, run_id: str) -> None:
-        """Wait until nobody executes the run; end the attempt of an owner that is gone."""
+        """Wait until the run is no longer running. If the run has lost its owner, end that attempt."""
         while (await self._engine.read(self._engine.store.states([run_id]))).get(run_id) is RunState.RUNNING:
             gone = await self._engine.read(self._find_gone(run_id))
             if gone is not None:
@@ -179,7 +179,7 @@ class _Inline:
             await asyncio.sleep(_LOOK_INTERVAL)
 
     async def _find_gone(self, run_id: str) -> Abandoned | None:
-        """Runs on the engine's loop."""
+        """Return the run's abandoned attempt, if any. Call this on the engine's loop."""
         store = self._engine.store
         dead = await dead_owners(store, await store.owners())
         gone = [row for row in await store.lapsed(dead) if row.id == run_id]

@@ -1,4 +1,4 @@
-"""Where new runs are stored: by the engine, or by ``within`` in a transaction of the caller's."""
+"""Define how new runs are stored: by the engine, or in the caller's transaction."""
 
 from __future__ import annotations
 
@@ -20,40 +20,39 @@ T = TypeVar("T")
 
 
 class Target(Protocol):
-    """Stores what an attempt, or code outside of any, makes; after all that the attempt has recorded."""
+    """Stores new runs. A child run is stored after all earlier records of the attempt that creates it."""
 
     async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]: ...
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T: ...
 
 
 class ByEngine:
-    """Stores in transactions of the engine's: durable on return."""
+    """Stores new runs in the engine's own transactions, which commit before ``apply`` returns."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
 
     async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]:
-        """Store, and return the outcomes. Raises ConfigurationError beside an effect's own transaction."""
+        """Commit the commands. Raises ConfigurationError inside a transactional effect."""
         _check_no_transaction()
         before_children(attempt)
         return await self._engine.commit(*commands, chain=None if attempt is None else attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Read from the store."""
         return await self._engine.read(coroutine)
 
 
 def before_children(attempt: RunningAttempt | None) -> None:
-    """Record what an attempt may have made this run for: that another one has failed."""
+    """Record the failures of awaited runs first, because the new child run may be a reaction to them."""
     if attempt is not None:
         record_failures(cast("Attempt", attempt))
 
 
 def _check_no_transaction() -> None:
-    """Beside an effect's own transaction a run would outlive its rollback; on SQLite it would wait for it."""
+    """Raise in a transactional effect: a separate commit would survive its rollback, or block on SQLite."""
     here = place.get()
     if isinstance(here, Request) and here.transaction is not None:
         raise ConfigurationError(
-            "a transactional effect makes runs in its own transaction: use "
+            "a transactional effect must create runs in its own transaction: use "
             "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
         )

@@ -1,7 +1,6 @@
-"""``log.within(transaction)``: runs made inside the caller's transaction, together with the caller's writes.
+"""Implement ``log.within(transaction)``, which creates runs in the caller's transaction.
 
-It is a target of ``enqueue`` and ``emit``, which do all the rest. Nothing is begun, committed or rolled back
-here.
+``Within`` is a ``Target`` for ``enqueue`` and ``emit``. It never begins, commits or rolls back a transaction.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from effectlog import telemetry
-from effectlog.context import here_attempt, place
+from effectlog.context import attempt_or_none, place
 from effectlog.errors import ConfigurationError
 from effectlog.runs.create.target import before_children
 from effectlog.runs.decisions.answers import answer_command, state_after_answer
@@ -36,12 +35,11 @@ T = TypeVar("T")
 
 
 class Within:
-    """``enqueue``, ``emit``, ``send``, ``resolve`` and ``approve`` in the caller's transaction.
+    """Performs ``enqueue``, ``emit``, ``send``, ``resolve`` and ``approve`` in the caller's transaction.
 
-    Made by ``EffectLog.within``.
-
-    What they make is seen by others when the transaction commits, and was never there if it rolls back: so
-    is the key. The returned runs can be asked for their results after the commit.
+    ``EffectLog.within`` returns this object. Other connections see the changes when the transaction commits.
+    A rollback discards the changes, including idempotency keys. Call ``result()`` on the returned runs only
+    after the commit.
     """
 
     def __init__(self, runtime: Runtime, enqueuer: Enqueuer, emitter: Emitter, transaction: Any) -> None:
@@ -56,10 +54,10 @@ class Within:
         self._transaction = transaction
 
     async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
-        """As ``EffectLog.enqueue``; durable when the caller's transaction has committed.
+        """Like ``EffectLog.enqueue``, but the run is durable only once the caller's transaction commits.
 
-        Raises ConfigurationError where the connection is to another database, or in no transaction.
-        After a StoreError or a control signal the transaction must be rolled back.
+        Raises ConfigurationError if the connection is to another database or has no open transaction. After a
+        StoreError or a control signal, the caller must roll the transaction back.
         """
         return await self._enqueuer.enqueue(task, args, kwargs, into=self)
 
@@ -71,7 +69,7 @@ class Within:
         idempotency_key: str | None = None,
         correlation_id: str | None = None,
     ) -> list[Run[Any]]:
-        """As ``EffectLog.emit``; durable once the caller's transaction committed. Raises as ``enqueue``."""
+        """Like ``EffectLog.emit``, but durable only once the caller commits. See ``enqueue`` for errors."""
         return await self._emitter.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id, into=self
         )
@@ -79,10 +77,10 @@ class Within:
     async def send(
         self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None = None
     ) -> RunState:
-        """As ``EffectLog.send``; durable, and seen by the run, once the transaction has committed."""
+        """Like ``EffectLog.send``, but the signal is durable and delivered only once the caller commits."""
         command = signal_command(self._runtime, run_id, key, value, by, evidence)
         with telemetry.deciding(command):
-            (outcome,) = await self.apply(command, attempt=here_attempt())
+            (outcome,) = await self.apply(command, attempt=attempt_or_none())
             return state_after(self._runtime, command, outcome)
 
     async def resolve(
@@ -96,10 +94,10 @@ class Within:
         evidence: str | None = None,
         if_requests: int | None = None,
     ) -> None:
-        """As ``EffectLog.resolve``; durable, and the run goes on, once the transaction has committed.
+        """Like ``EffectLog.resolve``, but the decision takes effect only once the caller commits.
 
-        Refused while anybody executes the run, because its row is locked until then: NotInDoubt says
-        ``reason="being executed"``.
+        Raises NotInDoubt with ``reason="being executed"`` while a worker is executing the run, because the
+        caller's transaction would lock the run's row until the commit.
         """
         decided = decision(answer, by, evidence, if_requests)
         store = self._engine.store
@@ -109,11 +107,11 @@ class Within:
             raise not_found(run_id)
         command = settle_command(self._runtime, stored, key, decided, beside=True)
         with telemetry.deciding(command, stored):
-            (outcome,) = await self.apply(command, attempt=here_attempt())
+            (outcome,) = await self.apply(command, attempt=attempt_or_none())
             check_settled(stored, key, outcome)
 
     async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
-        """As ``EffectLog.approve``; it counts once the transaction has committed."""
+        """Like ``EffectLog.approve``, but the approval takes effect only once the caller commits."""
         return await self._answer(
             answer_command(run_id, key, approved=True, by=by, question=question, reason=None)
         )
@@ -121,7 +119,7 @@ class Within:
     async def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
     ) -> RunState:
-        """As ``EffectLog.reject``; it counts once the transaction has committed."""
+        """Like ``EffectLog.reject``, but the rejection takes effect only once the caller commits."""
         return await self._answer(
             answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
         )
@@ -132,7 +130,7 @@ class Within:
             return state_after_answer(command, outcome)
 
     def blocking(self) -> BlockingWithin:
-        """The same over a blocking driver."""
+        """Return the equivalent object for a blocking database driver."""
         return BlockingWithin(self._runtime, self._enqueuer, self._emitter, self._transaction)
 
     async def apply(
@@ -140,15 +138,15 @@ class Within:
         *commands: c.CreateRuns | c.Mark | c.SettleEffect | c.AnswerQuestion,
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
-        """Store in the caller's transaction: for ``enqueue`` and ``emit``."""
+        """Apply the commands in the caller's transaction, as a ``Target`` for ``enqueue`` and ``emit``."""
         await self._wait_for_earlier_records(attempt)
         return await self._store.apply_within(self._transaction, commands)
 
     async def _wait_for_earlier_records(self, attempt: RunningAttempt | None) -> None:
-        """A child must not be there before what its parent recorded earlier.
+        """Wait for the attempt's earlier records to commit, so that a child run never precedes them.
 
-        Only where a store takes several transactions at a time: elsewhere the caller's own may be what those
-        records wait for. A transactional effect's are all there when its function begins.
+        Stores without concurrent transactions skip this, because the caller's transaction may be blocking
+        those records. A transactional effect skips it too: the records commit before its function starts.
         """
         before_children(attempt)
         if attempt is None or place.get() is not attempt or not isinstance(self._engine.store, Concurrent):
@@ -159,12 +157,12 @@ class Within:
         await self._engine.commit(command, until=attempt.lease_until, chain=attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Read from the store: for ``emit``."""
+        """Read from the store on behalf of ``emit``."""
         return await self._engine.read(coroutine)
 
 
 class BlockingWithin(Within):
-    """The same over a blocking driver: nothing here ever waits for a loop."""
+    """``Within`` for a blocking database driver. Its coroutines never suspend, so they need no loop."""
 
     async def apply(
         self,

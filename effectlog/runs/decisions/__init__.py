@@ -1,1 +1,1 @@
-"""What people decide: answers to questions, and what became of effects in doubt."""
+"""Record people's decisions on approvals and on effects in doubt."""

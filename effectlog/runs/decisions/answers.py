@@ -1,11 +1,11 @@
-"""Answering what a person is asked: the command, and what its outcome means to who answers."""
+"""Build the command that answers an approval question, and interpret its outcome."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
-from effectlog.context import here_attempt
+from effectlog.context import attempt_or_none
 from effectlog.errors import ActionRefused, ConfigurationError
 from effectlog.printable import moment
 from effectlog.runs.decisions.questions import answered
@@ -20,33 +20,33 @@ if TYPE_CHECKING:
 
 
 def refuse_inside(action: str) -> None:
-    """Refuse a person's decision from inside an attempt: code must not approve what it is about to do."""
-    if here_attempt() is not None:
+    """Raise ConfigurationError inside an attempt, so that a task can't approve its own actions."""
+    if attempt_or_none() is not None:
         raise ConfigurationError(
-            f"{action} was called inside an attempt, where a run would decide about itself; a person or a "
-            "program outside decides"
+            f"{action} was called inside an attempt, but a run must not decide about its own effects; a "
+            "person or a program outside the run must make this call"
         )
 
 
 def answer_command(
     run_id: str, key: str, *, approved: bool, by: str, question: str | None, reason: str | None
 ) -> c.AnswerQuestion:
-    """The command that answers a question. Raises ConfigurationError."""
+    """Build the command that answers a question. Raises ConfigurationError for invalid arguments."""
     action = "approve" if approved else "reject"
     refuse_inside(f"log.{action}(...)")
     for name, text in (("run_id", run_id), ("key", key)):
         if not isinstance(text, str) or not is_storable(text):
-            raise ConfigurationError(f"{action}({name}={text!r}): give it as 'effectlog show' does")
+            raise ConfigurationError(f"{action}({name}={text!r}): copy the value from 'effectlog show'")
     if not isinstance(by, str) or not by.strip() or not is_storable(by):
         raise ConfigurationError(f"{action} needs by=: who answers is stored with the answer")
     for name, optional in (("question", question), ("reason", reason)):
         if optional is not None and (not isinstance(optional, str) or not is_storable(optional)):
-            raise ConfigurationError(f"{action}({name}={optional!r}): give a text")
+            raise ConfigurationError(f"{action}({name}={optional!r}): pass a string")
     return c.AnswerQuestion(run_id, key, approved, by, question, reason)
 
 
 def state_after_answer(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
-    """The run's state once the answer is stored. Raises as ``RunOperations.approve``."""
+    """Return the run's state if the answer was stored, or raise an error of ``RunOperations.approve``."""
     if isinstance(outcome, c.MarkStored):
         return outcome.state
     run_id, action = command.run_id, "approved" if command.approved else "rejected"
@@ -64,7 +64,7 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
         case c.Refusal.CONFLICT if mark is not None:
             return _earlier(mark)
         case c.Refusal.CHANGED if mark is not None and command.question is None:
-            return f"a person was asked more than once about it; look at the newest question with {show}, and name it"
+            return f"approval was asked more than once; read the newest question with {show}, and pass its id"
         case c.Refusal.CHANGED if mark is not None:
             return f"that is not its newest question, which is {id_of(mark)}; look at it with {show}"
         case c.Refusal.WRONG_STATE:
@@ -72,12 +72,11 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
         case c.Refusal.LATE:
             return "the question has expired"
         case _ if refused.effect is not None and refused.effect.unsettled:
-            return "it is in doubt, which is another matter: find out whether it happened, then resolve it"
+            return "it is in doubt, not awaiting approval; find out whether it happened, then resolve it"
         case _:
-            return f"nothing is asked about it now; {show} says what is"
+            return f"nothing is asked about it now; {show} lists the open questions"
 
 
 def _earlier(answer: MarkRow) -> str:
-    """Who was first, and when."""
     by = f" by {answer.by}" if answer.by else ""
     return f"it was {answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"

@@ -1,7 +1,7 @@
-"""Having workers look up doubts anew: those that are held, and those that wait for their next question.
+"""Make workers repeat the look-up for doubts that are held or waiting for their next look-up.
 
-A look-up needs the effect's arguments, and these exist only in the task's body: so the run is executed once
-more, and replays up to the doubt.
+A look-up needs the effect's arguments, which exist only while the task body runs. A worker therefore executes
+the run again, replaying the journal up to the effect in doubt.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _AT_A_TIME = 200
 _WHY_NOT = {
     c.Refusal.NOT_FOUND: "it is gone",
     c.Refusal.NOT_IN_DOUBT: "it was settled meanwhile",
-    c.Refusal.CHANGED: "there was another request meanwhile",
+    c.Refusal.CHANGED: "another request was sent meanwhile",
 }
 
 
 class Asked(Struct):
-    """What became of the doubts: how many are looked up anew, and how many are not for which reason."""
+    """The number of doubts scheduled for another look-up, and the number skipped for each reason."""
 
     effects: tuple[str, ...]
     asked: int = 0
@@ -40,9 +40,9 @@ class Asked(Struct):
 
 
 def looked_up(name: str) -> tuple[str, ...]:
-    """The stored names of the effects that ``name`` means and this process declares.
+    """Return the stored names of the effects declared in this process that match ``name``.
 
-    Raises ConfigurationError where there is none, two have one name, or one has no look-up.
+    Raises ConfigurationError if no effect matches, two effects share a name, or an effect has no look-up.
     """
     declared = effect_names()
     names = tuple(stored for stored in declared if is_named(stored, name))
@@ -52,21 +52,21 @@ def looked_up(name: str) -> tuple[str, ...]:
     for spec in map(declared_effect, names):
         if spec is not None and spec.policy is not Policy.LOOK_UP:
             raise ConfigurationError(
-                f"effect {spec.name} declares in_doubt={str(spec.policy)!r}, so no worker can ask about it; give "
-                "it a look-up, or ask the destination yourself and decide with 'effectlog resolve' or "
-                "'effectlog reconcile'"
+                f"effect {spec.name} declares in_doubt={str(spec.policy)!r}, so no worker can look it up; "
+                "declare a look-up, or check the destination yourself and decide with 'effectlog resolve' "
+                "or 'effectlog reconcile'"
             )
     return names
 
 
 async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> Asked:
-    """Have the doubts about these effects that meet the filter looked up anew, each with a new budget."""
+    """Schedule another look-up for each matching doubt of these effects, and reset its look-up budget."""
     told = Asked(effects)
-    # All of them first: what is asked about goes on, and would be found again.
+    # List all doubts first, because a resumed run's doubt could appear again on a later page.
     found = [doubt async for doubt in doubts(log, wanted) if doubt.effect.name in effects]
     for start in range(0, len(found), _AT_A_TIME):
         page = found[start : start + _AT_A_TIME]
-        for outcome in await asyncio.gather(*(_ask(log, doubt) for doubt in page)):
+        for outcome in await asyncio.gather(*(_schedule_look_up(log, doubt) for doubt in page)):
             if isinstance(outcome, c.Refused):
                 told.skipped[_why(outcome)] += 1
             else:
@@ -74,7 +74,7 @@ async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) ->
     return told
 
 
-async def _ask(log: RunService, doubt: StoredDoubt) -> c.Outcome:
+async def _schedule_look_up(log: RunService, doubt: StoredDoubt) -> c.Outcome:
     command = c.LookAgain(doubt.run.id, doubt.effect.key, doubt.effect.version)
     (outcome,) = await log.engine.commit(command)
     return outcome
@@ -83,5 +83,5 @@ async def _ask(log: RunService, doubt: StoredDoubt) -> c.Outcome:
 def _why(refused: c.Refused) -> str:
     if refused.reason is c.Refusal.WRONG_STATE and refused.state is not None:
         ended = refused.state.ended
-        return f"its run is {refused.state}" + ("; 'effectlog retry' begins it anew" if ended else "")
+        return f"its run is {refused.state}" + ("; 'effectlog retry' restarts the run" if ended else "")
     return _WHY_NOT.get(refused.reason, str(refused.reason))

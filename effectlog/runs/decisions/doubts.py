@@ -1,6 +1,6 @@
-"""Doubts over all runs: which there are, what is known of each, and how it may be decided.
+"""List effects in doubt across all runs, with the choices for resolving each.
 
-The one invariant: a choice is called safe only where the stored contract says so.
+Invariant: a resend is labelled safe only if the stored contract guarantees that it is.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from effectlog.effects.doubt.doubt import past_horizon, stored_contract
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.model import DoubtChoice, DoubtRecord, Policy, RunState
 from effectlog.runs.filters import moment_of
-from effectlog.runs.page_cursor import place_text
+from effectlog.runs.page_cursor import encode_cursor
 from effectlog.runs.records import effect_record, is_in_doubt
 from effectlog.store.protocol import ListsDoubts
 
@@ -30,15 +30,14 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, Place, StoredDoubt
 
 _PAGE = 500
-_GOES_ON = frozenset({RunState.PENDING, RunState.RUNNING, RunState.WAITING})
+_ACTIVE_STATES = frozenset({RunState.PENDING, RunState.RUNNING, RunState.WAITING})
 
 
 class DoubtFilter(Struct, frozen=True):
-    """Which doubts to list; one is listed if it meets all that is given.
+    """Selects doubts. A doubt must match every field that is not None.
 
-    ``destination``: its contract's name and account, or the beginning of it: ``bank`` is ``bank/v1/live`` as
-    well. ``effect``: the function's stored name, or the end of it. ``before``: the first time that is too
-    late for its request.
+    ``destination`` is a prefix of the contract's name and account, so ``bank`` matches ``bank/v1/live``.
+    ``effect`` is a suffix of the function's stored name. ``before`` excludes requests from that time on.
     """
 
     destination: str | None = None
@@ -46,7 +45,6 @@ class DoubtFilter(Struct, frozen=True):
     before: float | None = None
 
     def takes(self, effect: EffectRow) -> bool:
-        """Whether the effect meets it."""
         return (
             (self.destination is None or f"{contract_name(effect)}/".startswith(f"{self.destination}/"))
             and (self.effect is None or is_named(effect.name, self.effect))
@@ -57,17 +55,17 @@ class DoubtFilter(Struct, frozen=True):
 def doubt_filter(
     destination: Destination | str | None, effect: str | None, before: datetime | timedelta | None
 ) -> DoubtFilter:
-    """The filter for what a caller gave. Raises ConfigurationError for what can be none."""
+    """Build a filter from a caller's arguments. Raises ConfigurationError for an invalid value."""
     if isinstance(destination, Destination):
         destination = _full_name(destination)
     for name, given in (("destination", destination), ("effect", effect)):
         if given is not None and not isinstance(given, str):
-            raise ConfigurationError(f"list_doubts({name}={given!r}): give its name, as a doubt shows it")
+            raise ConfigurationError(f"list_doubts({name}={given!r}): give its name as a string")
     return DoubtFilter(destination, effect, moment_of("list_doubts", "before", before))
 
 
 def is_named(stored: str, name: str) -> bool:
-    """Whether a stored name is this one, or ends with it: ``shop.bank.pay`` is ``pay`` as well."""
+    """Whether ``name`` equals the stored name or a dotted suffix of it: ``pay`` matches ``shop.bank.pay``."""
     return f".{stored}".endswith(f".{name}")
 
 
@@ -76,13 +74,13 @@ def _full_name(contract: Destination) -> str:
 
 
 def contract_name(effect: EffectRow) -> str:
-    """The name and the account of its contract; empty without one."""
+    """Return ``name/account`` for the effect's contract, or an empty string if there is no contract."""
     contract = contract_of(effect)
     return "" if contract is None else _full_name(contract)
 
 
 def contract_of(effect: EffectRow) -> Destination | None:
-    """The contract that the first request was sent under; None where there is none that can be read."""
+    """Return the contract stored with the effect's first request, or None if missing or unreadable."""
     with suppress(DecodingError):
         return stored_contract(effect)
     return None
@@ -91,14 +89,14 @@ def contract_of(effect: EffectRow) -> Destination | None:
 async def doubts(
     log: RunService, wanted: DoubtFilter, *, after: Place | None = None, page: int = _PAGE
 ) -> AsyncGenerator[StoredDoubt]:
-    """All that are in doubt now and meet the filter, the first requested first.
+    """Yield the effects in doubt that match the filter, oldest request first.
 
-    Reads ``page`` of them at a time. Raises ConfigurationError for a store that can't list them.
+    Reads ``page`` rows at a time. Raises ConfigurationError if the store can't list doubts.
     """
     store = log.engine.store
     if not isinstance(store, ListsDoubts):
         raise ConfigurationError(
-            f"{store.name} can't list its doubts; 'effectlog runs' names them run by run"
+            f"{store.name} can't list its doubts; 'effectlog runs' shows the doubts of each run"
         )
     while found := await log.engine.read(store.unsettled(page, after=after)):
         gone = await log.gone(doubt.run for doubt in found)
@@ -111,18 +109,17 @@ async def doubts(
 
 
 async def count_doubts(log: RunService, wanted: DoubtFilter) -> Counter[tuple[str, str]]:
-    """How many meet the filter, by effect and contract."""
+    """Count the matching doubts by effect name and contract."""
     async with aclosing(doubts(log, wanted)) as listed:
         return Counter([(doubt.effect.name, contract_name(doubt.effect)) async for doubt in listed])
 
 
 def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
-    """What people and programs are shown of a doubt."""
     run, effect, clock = doubt.run, doubt.effect, log.engine.store.clock
     contract = contract_of(effect)
-    goes_on = run.state in _GOES_ON and effect.policy is not Policy.HOLD
+    goes_on = run.state in _ACTIVE_STATES and effect.policy is not Policy.HOLD
     return DoubtRecord(
-        place=place_text(doubt.place),
+        place=encode_cursor(doubt.place),
         run_id=run.id,
         task=run.task,
         state=run.state,
@@ -146,9 +143,9 @@ def _first_request(effect: EffectRow) -> datetime:
 
 _REPEAT = {
     "replays": "gets the first answer again",
-    "returns_current": "gets the thing as it is now",
-    "rejects": "is rejected with an error that proves it exists",
-    "drops": "is accepted and dropped in silence",
+    "returns_current": "returns the object's current state",
+    "rejects": "is rejected with an error that proves that the operation exists",
+    "drops": "is accepted and silently dropped",
     "ignores": "is a second effect",
 }
 
@@ -172,7 +169,7 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     if contract is not None and contract.failure_rule != "forgotten" and contract.deduplicates:
         yield DoubtChoice(
             "new_operation",
-            "it failed there, and the destination remembers that: it is sent under a new operation id",
+            "it failed, and the destination remembers the failure: it is sent under a new operation id",
             safe=False,
             safe_until=None,
             because="a new id is a new operation",
@@ -180,7 +177,7 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
 
 
 def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> str:
-    """Why a resend may be a second effect; empty where the contract rules that out."""
+    """Return why a resend might apply the effect twice; empty if the contract rules that out."""
     if contract is None:
         return "no contract says that the destination checks that id"
     if not contract.deduplicates:
@@ -188,7 +185,7 @@ def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> st
     if past_horizon(effect, contract, clock):
         return "the destination may have forgotten the id"
     if contract.after_5xx == "unknown" and effect.policy is Policy.HOLD:
-        return "the destination keeps no id that it has answered with a 5xx"
+        return "the destination forgets an id after responding with a 5xx"
     return ""
 
 

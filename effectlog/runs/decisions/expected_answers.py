@@ -1,7 +1,7 @@
-"""What kind of answer an effect returns, by its declaration or by what earlier calls of it have returned.
+"""Infer an effect's result type from its annotation or from its earlier results.
 
-For people who decide without the code at hand. It never decides: what was never returned before may still be
-right, as the first text of ``-> str | None`` is.
+The type is a hint for operators who resolve doubts without the source code. It is not enforced, because a new
+type may be valid: an effect declared ``-> str | None`` may have returned only None so far.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow
 
 _RUNS = 20
-"""Runs of the same task whose effects are looked at."""
+"""Number of runs of the same task to sample for earlier results."""
 _MOST = 4 * 1024 * 1024
-"""Bytes that these may take; else a few of them are read."""
+"""Maximum total size in bytes of the sampled runs. Above this size, only ``_FEW`` runs are read."""
 _FEW = 3
 
 
 class Kind(Enum):
-    """A kind of JSON value: how people call it, and how it is typed.
+    """A JSON value type, with its display name and an input placeholder.
 
-    None of the examples can be stored by mistake, but ``null``, which is the whole answer.
+    The placeholders can't be stored by mistake, except ``null``, which is already the complete value.
     """
 
     NOTHING = "nothing (null)", "null"
@@ -50,7 +50,7 @@ class Kind(Enum):
 
     @property
     def example(self) -> str:
-        """What stands for the answer in a command or a form."""
+        """Return the placeholder shown for the value in a command or form."""
         return self.value[1]
 
 
@@ -68,7 +68,7 @@ _KINDS: dict[Any, Kind] = {
 
 
 async def expected(log: RunService, task: str, effect: str) -> Kind:
-    """What this effect of a task returns; ``ANY`` where that can't be told."""
+    """Return the result type of a task's effect, or ``ANY`` if it can't be determined."""
     if declared := effects_named(effect):
         kinds = {_declared(one.spec.returns.value) for one in declared}
     else:
@@ -80,10 +80,10 @@ async def expected(log: RunService, task: str, effect: str) -> Kind:
 def compared(
     log: RunService, answer: Applied | NotApplied, told: Callable[[str], object]
 ) -> Callable[[StoredRun, EffectRow | None], Awaitable[None]]:
-    """Compares an answer with earlier results before it is stored.
+    """Return a callback that compares an answer's type with earlier results before the answer is stored.
 
-    ``told`` hears of a difference, and may raise. Where the effect is declared here, its code checks the
-    answer.
+    A mismatch is passed to ``told``, which may raise. Effects declared in this process are skipped, because
+    their return annotation validates the answer.
     """
 
     async def look(run: StoredRun, effect: EffectRow | None) -> None:
@@ -104,7 +104,7 @@ def compared(
 async def like_earlier(
     log: RunService, run_id: str, key: str, answer: Applied | NotApplied
 ) -> Applied | NotApplied:
-    """A typed answer with Decimals where earlier results have them, unless the effect is declared here."""
+    """Convert an answer's numbers to Decimal to match earlier results, unless the effect is declared."""
     if not isinstance(answer, Applied) or not has_digits(answer.value):
         return answer
     run = await log.stored(run_id)
@@ -116,7 +116,7 @@ async def like_earlier(
 
 
 async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
-    """What this effect has returned in the newest runs of the task that succeeded, or of all."""
+    """Return the effect's results from the task's newest successful runs, or else from runs in any state."""
     for state in (RunState.SUCCEEDED, None):
         found = await log.find_whole(RunFilter(state, task, limit=_RUNS), _MOST)
         runs = [run for run in found if isinstance(run, StoredRun)]
@@ -128,13 +128,13 @@ async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
 
 
 def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Iterable[Any]:
-    """The results that were returned and not answered."""
+    """Yield the results that the effect's function returned, skipping values supplied to resolve a doubt."""
     for effect in effects:
         if effect.name == name and effect.state is EffectState.COMPLETED and not is_answered(effect):
             try:
                 yield log.codec.decode(effect.result or b"")
             except DecodingError:
-                yield object()  # Of a class that is not known here.
+                yield object()  # This process can't load the result's class.
 
 
 def _kinds(results: Iterable[Any]) -> set[Kind]:
@@ -142,7 +142,7 @@ def _kinds(results: Iterable[Any]) -> set[Kind]:
 
 
 def _declared(annotation: Any) -> Kind:
-    """The kind that an annotation names; that of ``X`` for ``X | None``."""
+    """Return the ``Kind`` for an annotation, treating ``X | None`` as ``X``."""
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is typing.Annotated:
         return _declared(parts[0])
@@ -151,5 +151,5 @@ def _declared(annotation: Any) -> Kind:
         return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
     try:
         return _KINDS.get(origin or annotation, Kind.ANY)
-    except TypeError:  # An annotation may be anything.
+    except TypeError:  # The annotation is unhashable.
         return Kind.ANY

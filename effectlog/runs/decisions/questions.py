@@ -1,4 +1,4 @@
-"""Questions to people and their answers, as the records that people and programs read."""
+"""Convert stored approval questions and their answers to public records."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from effectlog.clock import utc
 from effectlog.model import Answered, MarkKind, QuestionRecord
 from effectlog.printable import quoted
-from effectlog.runs.page_cursor import place_text
+from effectlog.runs.page_cursor import encode_cursor
 from effectlog.store.rules.questions import (
     effect_key_of,
     id_of,
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow
 
 KINDS = frozenset({MarkKind.QUESTION, MarkKind.ANSWER, MarkKind.VOID})
-"""The marks that make up questions."""
+"""The mark kinds that store approval questions and their outcomes."""
 
 
 def question_records(marks: Iterable[MarkRow], *, now: float, ended: bool = False) -> list[QuestionRecord]:
-    """The questions among these marks, with their answers; ``ended``: their run takes none any more."""
+    """Return the questions in these marks, with their answers. If the run has ``ended``, none is open."""
     found = {mark_id(mark): mark for mark in marks}
     records = []
     for asked in [mark for mark in found.values() if mark.kind is MarkKind.QUESTION]:
@@ -40,7 +40,7 @@ def question_records(marks: Iterable[MarkRow], *, now: float, ended: bool = Fals
 def _record(asked: MarkRow, answer: MarkRow | None, *, open_still: bool) -> QuestionRecord:
     question = question_of(asked)
     return QuestionRecord(
-        place=place_text((asked.at, asked.run_id, asked.key)),
+        place=encode_cursor((asked.at, asked.run_id, asked.key)),
         id=id_of(asked),
         run_id=asked.run_id,
         effect_key=effect_key_of(asked),
@@ -61,7 +61,6 @@ def _record(asked: MarkRow, answer: MarkRow | None, *, open_still: bool) -> Ques
 
 
 def answered(answer: MarkRow) -> Answered:
-    """How the question was answered."""
     verdict = verdict_of(answer)
     if verdict.expired:
         return Answered.EXPIRED

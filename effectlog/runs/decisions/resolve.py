@@ -1,4 +1,4 @@
-"""Deciding an effect in doubt: which one is meant, the command, and what its outcome means to who decides."""
+"""Build the command that resolves an effect in doubt, and interpret its outcome."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Decision(Struct, frozen=True):
-    """What somebody says of an effect. ``if_requests``: how many requests they have seen."""
+    """A decision on an effect in doubt. ``if_requests`` is the request count that the decider saw."""
 
     answer: Applied | NotApplied
     by: str
@@ -32,21 +32,21 @@ class Decision(Struct, frozen=True):
 
 
 def decision(answer: object, by: object, evidence: str | None, if_requests: int | None = None) -> Decision:
-    """What a caller gave, checked. Raises ConfigurationError."""
+    """Validate a caller's arguments and return a Decision. Raises ConfigurationError."""
     refuse_inside("log.resolve(...)")
     if not isinstance(answer, Applied | NotApplied):
         raise ConfigurationError(f"resolve takes Applied(value) or NotApplied(), not {answer!r}")
     if not isinstance(by, str) or not by.strip():
-        raise ConfigurationError("resolve needs by=: who decided this is stored with the answer")
+        raise ConfigurationError("resolve needs by=: the decider's name is stored with the answer")
     return Decision(answer, by, evidence, if_requests)
 
 
 async def named_effect(
     store: Store, read: Any, run_id: str | None, effect_key: str | None, operation_id: str | None
 ) -> tuple[str, str]:
-    """The run and the key of the effect that a caller names by them, or by its operation id.
+    """Return the run id and effect key, either as given or looked up by operation id.
 
-    Raises ConfigurationError for anything but one of the two, NotInDoubt where no doubt has the id.
+    Raises ConfigurationError unless exactly one form is given, and NotInDoubt if no doubt has that id.
     """
     if operation_id is None and run_id is not None and effect_key is not None:
         return run_id, effect_key
@@ -59,8 +59,8 @@ async def named_effect(
         if found:
             return found[0].run.id, found[0].effect.key
     raise NotInDoubt(
-        f"no effect without an outcome has the operation id {operation_id!r}: it is settled, or it is not "
-        "one of this store's",
+        f"no effect without an outcome has the operation id {operation_id!r}: the effect is already "
+        "settled, or is not in this store",
         run_id="",
         effect_key="",
         reason="settled",
@@ -72,9 +72,9 @@ async def named_effect(
 def settle_command(
     runtime: Runtime, stored: StoredRun, effect_key: str, decided: Decision, **more: Any
 ) -> c.SettleEffect:
-    """The command that records the decision.
+    """Build the command that records the decision.
 
-    Raises ActionRefused where it was about other requests; DecodingError and EncodingError for its value.
+    Raises ActionRefused if the request count has changed, and DecodingError or EncodingError for a bad value.
     """
     answer, run_id = decided.answer, stored.row.id
     effect = effect_of(stored, effect_key)
@@ -94,14 +94,13 @@ def settle_command(
 
 
 def effect_of(stored: StoredRun, effect_key: str) -> EffectRow | None:
-    """The effect of this key, if the run has one."""
     return next((effect for effect in stored.effects if effect.key == effect_key), None)
 
 
 def _applied(runtime: Runtime, value: Any, effect: EffectRow | None) -> bytes:
-    """What is stored of the value that somebody says an effect has."""
+    """Convert and encode the value of an ``Applied`` answer for storage."""
     declared = effects_named(effect.name) if effect else []
-    # Of two that share the name, the body knows which one it calls: its worker converts the value.
+    # If two effects share a name, only the task body knows which it calls, so the worker converts the value.
     applied = (
         convert_written(value, declared[0].spec.returns.value) if len(declared) == 1 else numbers_like(value)
     )
@@ -109,16 +108,16 @@ def _applied(runtime: Runtime, value: Any, effect: EffectRow | None) -> bytes:
 
 
 def check_settled(stored: StoredRun, effect_key: str, outcome: c.Outcome) -> None:
-    """Raise NotInDoubt or ActionRefused where the decision was refused."""
+    """Raise NotInDoubt or ActionRefused if the store refused the decision."""
     if not isinstance(outcome, c.Refused):
         return
     if outcome.reason is c.Refusal.CHANGED:
-        raise _changed(stored.row.id, effect_key, "it changed this very moment")
+        raise _changed(stored.row.id, effect_key, "it has just changed")
     raise _not_in_doubt(stored, effect_key, outcome)
 
 
 def _changed(run_id: str, key: str, how: str) -> ActionRefused:
-    reason = f"{how}, so it is not what was decided on; look at it again with 'effectlog show {run_id}'"
+    reason = f"{how}, so the decision is out of date; review the effect with 'effectlog show {run_id}'"
     return ActionRefused(
         f"effect {key!r} of run {run_id} is not resolved: {reason}", run_id=run_id, reason=reason
     )

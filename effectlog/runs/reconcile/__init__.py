@@ -1,1 +1,1 @@
-"""Answering many doubts by a provider's export: the file, the plan, and what is recorded of it."""
+"""Resolve doubts in bulk by comparing the journal with a provider's CSV export."""

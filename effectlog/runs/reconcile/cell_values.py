@@ -1,4 +1,4 @@
-"""What the cells of a column stand for: texts, amounts, dates, or ids that a spreadsheet spoiled. Pure."""
+"""Interpret CSV cells as text, amounts or dates, and detect ids corrupted by a spreadsheet."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ if TYPE_CHECKING:
 
 _PLACES = 10
 _FIXED_WIDTH = 6
-"""Digits from which ids that all have one length look padded, and not counted up."""
+"""Ids that all have the same length are assumed to be zero-padded if they have at least this many digits."""
 _EXACT = Context(prec=100)
 _IBAN = re.compile(r"[A-Z]{2}[0-9]{2}[A-Z0-9]{11,30}")
-_RUINS = {
+_CORRUPTIONS = {
     r"(?i)[+-]?(nan|inf|infinity|\de\+?\d{3})": "is no finite number",
     r"(?i)[+-]?\d([.,]\d+e[+-]?|e[+-])\d+": "is a long id that a spreadsheet has rounded",
     r"#{3,}|#N/?[AV]|#[A-Z/0]+[!?]": "is a spreadsheet's error message",
@@ -30,10 +30,10 @@ DOWNLOAD_AGAIN = "download the export again, and don't save it with a spreadshee
 
 
 class Notation:
-    """How one column of one file writes amounts and dates.
+    """The decimal mark and date order of one column in one file.
 
-    What the user has ``said`` holds. Otherwise the column's ``cells`` decide, and the cells of ``known``
-    payments, each with a test of its value. Where they show nothing or disagree, all notations stay possible.
+    The user's options (``said``) take precedence. Otherwise the notation is inferred from ``cells`` and from
+    ``known``, which pairs known payments' cells with a check. If that is inconclusive, all notations remain.
     """
 
     def __init__(
@@ -55,11 +55,11 @@ class Notation:
         return ", ".join(ways[0] for ways in (marks, orders) if len(ways) == 1)
 
     def values(self, cell: str) -> list[Decimal | date]:
-        """The amount and the date that the cell surely stands for."""
+        """Return the cell's value as an amount and as a date, omitting an ambiguous reading."""
         return [found[0] for found in self._possible(cell) if len(found) == 1]
 
     def ambiguity(self, cell: str) -> str | None:
-        """What else the cell may stand for, and how to settle it."""
+        """If the cell is ambiguous, describe its possible values and the option that selects one."""
         options = ("--decimal-mark", "--date-order")
         for found, option in zip(self._possible(cell), options, strict=True):
             if len(found) > 1:
@@ -79,7 +79,7 @@ def _values(cell: str) -> dict[str, Decimal | date]:
 
 
 def text_forms(cell: str) -> Iterator[Any]:
-    """The arguments that an export may show as this text. Case counts, except in currencies and IBANs."""
+    """Yield argument values that could be exported as this text. Only currencies and IBANs ignore case."""
     yield from (cell, unicodedata.normalize("NFD", cell), f"'{cell}", cell.replace(" ", "\u00a0"))
     code = currency(cell) or cell.replace(" ", "").upper()
     if re.fullmatch("[A-Z]{3}", code) or _IBAN.fullmatch(code):
@@ -90,7 +90,7 @@ def text_forms(cell: str) -> Iterator[Any]:
 
 
 def value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
-    """The value in each type and with each number of places that a program may have given it."""
+    """Yield the value in every type and precision in which a program might have passed it."""
     if isinstance(value, datetime):
         yield from (value, value.isoformat(), *value_forms(value.date()))
     elif isinstance(value, date):
@@ -106,22 +106,22 @@ def value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
             yield from (same, f"{same:f}")
 
 
-def ruin(cell: str, column: Iterable[str], returned: Collection[str]) -> str | None:
-    """Why a cell is no trustworthy id, judged by its column and by the texts that payments returned."""
-    for form, cause in _RUINS.items():
+def corruption(cell: str, column: Iterable[str], returned: Collection[str]) -> str | None:
+    """Return why the cell looks like a corrupted id, given its column and known results; otherwise None."""
+    for form, cause in _CORRUPTIONS.items():
         if re.fullmatch(form, cell):
             return f"{cause}; {DOWNLOAD_AGAIN}"
     if "\ufffd" in cell:
         return "has a character that could not be read; name the file's encoding with --encoding"
     if cell.lower() in ("-", "--", "n/a", "null", "none"):
-        return "stands for an empty cell"
+        return "is a placeholder for an empty cell"
     digits = str(int(next(iter(amounts(cell).values()), 0)))
     if (
         re.fullmatch(r"[1-9]\d{14}0+", digits)
         and currency(cell) is None
         and not any(re.fullmatch(r"\d{15,}[1-9]0*", c) for c in column)
     ):
-        return f"may be an id of which a spreadsheet has kept 15 digits; {DOWNLOAD_AGAIN}"
+        return f"may be a longer id of which a spreadsheet only kept 15 digits; {DOWNLOAD_AGAIN}"
     ids = [one for one in returned if one.isdigit()] if re.fullmatch(r"[1-9]\d*", cell) else []
     lengths = set(map(len, ids))
     if (

@@ -1,6 +1,6 @@
-"""``--match`` and ``--value-column``: tried on the payments that are known to be good, then used on doubts.
+"""Validate ``--match`` and ``--value-column`` on known payments, then apply them to doubts.
 
-Known payments show sign, unit and notation of a column, so none of these is guessed. Pure.
+A column's sign, unit and notation are derived from completed payments, never guessed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from effectlog.inputs.amounts import amounts, currency
 from effectlog.inputs.text import visible
 from effectlog.model import Applied
 from effectlog.printable import counted, shown
-from effectlog.runs.reconcile.cell_values import DOWNLOAD_AGAIN, Notation, ruin, text_forms, value_forms
+from effectlog.runs.reconcile.cell_values import DOWNLOAD_AGAIN, Notation, corruption, text_forms, value_forms
 from effectlog.runs.reconcile.export_file import cell_text
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 VALUE_TYPES = {"text": str, "integer": int, "decimal": Decimal, "float": float}
 _FACTORS = (1, -1, 100, -100, 1000, -1000)
 _EXCEPTIONS = 0.1
-"""The part of the known payments that may have another sign or unit, as one that was returned has."""
+"""The fraction of known payments that may differ in sign or unit, for example because they were refunded."""
 _RETURN = re.compile(
     r"\b(return|refund|revers|reje[ct]|recall|cancel|chargeback|dispute|unpaid|failed|rtn\b|"
     r"r(ü|ue?)ck|storn|retour|erstatt|wiedergut|rembours)"
@@ -39,9 +39,9 @@ _RETURN = re.compile(
 
 
 class Payment(Struct, frozen=True):
-    """A call of an effect. ``had``: whether one of its ``parameters`` had this value.
+    """One call of an effect. ``had(parameter, value)`` tests whether the call had that argument.
 
-    ``result``: what it returned, if it is known to be good. ``recent``: it lies in the time of the doubts.
+    ``result`` is a completed call's return value. ``recent`` means the call is in the reconciled period.
     """
 
     run_id: str
@@ -57,9 +57,9 @@ class Payment(Struct, frozen=True):
 
 
 class Columns:
-    """Reads the lines of one effect's doubts. ``returned``: results that the effect is known to have had.
+    """Interprets the export lines for one effect's doubts. ``returned`` lists the effect's known results.
 
-    Raises ConfigurationError where the value column contradicts them, or its type is needed and not known.
+    Raises ConfigurationError if the value column contradicts those results, or if its type is unknown.
     """
 
     def __init__(
@@ -76,11 +76,11 @@ class Columns:
         self._doubts = [pair for pair in self._with_lines(doubts) if wanted.objection(pair[1]) is None]
         listed = list(self._with_lines(known))
         paid = [pair for pair in listed if wanted.objection(pair[1]) is None]
-        # An effect that makes refunds may say so in each line.
+        # If the effect itself issues refunds, a word like "refund" is normal in its lines.
         words = Counter(word for _, line in paid for word in _return_words(line.words))
         self._usual = {word for word, count in words.items() if count > max(1, len(paid) / 2)}
         paid = [pair for pair in paid if _return_words(pair[1].words) <= self._usual]
-        # An older payment is more likely to be in the file because it came back.
+        # Prefer recent payments: an older payment is more likely to be in the file because it was reversed.
         self._known = [pair for pair in paid if pair[0].recent] or paid
         self._notations = self._find_notations()
         self.understood = [
@@ -95,8 +95,8 @@ class Columns:
         worded = [line for _, line in self._doubts if line.words]
         if worded and self._known and not any(line.words for _, line in self._known):
             self.warnings.append(
-                f"known payments have their id by itself, but there are words beside it in "
-                f"{export.place(*worded)}; make sure that none of these is a return or a fee"
+                "the id cells of known payments contain only the id, but there is extra text in "
+                f"{export.place(*worded)}; make sure that none of these is a returned payment or a fee"
             )
         self._types = self._result_types(set(map(type, returned)))
         if wanted.value_column is not None:
@@ -106,7 +106,7 @@ class Columns:
             )
 
     def answer(self, doubt: Payment, line: Line) -> Applied | str:
-        """What the doubt's effect returned by this line, or why the line is no proof."""
+        """Return the effect's result according to this line, or the reason why the line proves nothing."""
         if _return_words(line.words) - self._usual:
             return f"{self._export.id_column} is {shown(line.cells[self._export.id_column])}, like a return"
         for match in self._wanted.match:
@@ -115,11 +115,11 @@ class Columns:
         column = self._wanted.value_column
         if column is None:
             fits = not self._types or type(None) in self._types
-            return Applied(None) if fits else "no value can't be what the effect returns; see --value-column"
+            return Applied(None) if fits else "the effect has to return a value; see --value-column"
         cell = line.cells[column]
         if not cell:
             return f"{column} is empty"
-        problem = ruin(cell, self._cells(line.file, column), self._texts) or self._damage(line, column)
+        problem = corruption(cell, self._cells(line.file, column), self._texts) or self._damage(line, column)
         results = [value for value in self._results(line, column) if type(value) in self._types]
         if results and not problem:
             return Applied(results[0])
@@ -160,7 +160,7 @@ class Columns:
             for column in tests
         }
 
-    # --- what the request was called with ----------------------------------------------------
+    # --- the request's arguments -------------------------------------------------------------
 
     def _agrees(self, payment: Payment, line: Line, match: Match) -> bool:
         cell = line.cells[match.column]
@@ -172,12 +172,12 @@ class Columns:
         return any(_had(match, payment, value, as_text=as_text) for value in values)
 
     def _other_match(self, payment: Payment, line: Line, match: Match) -> Match | None:
-        """The same with the sign and unit by which this line does agree."""
+        """Return a variant of ``match`` whose sign and unit make the line agree with the payment, if any."""
         others = (match._replace(times=times, signed=False) for times in _FACTORS)
         return next((other for other in others if self._agrees(payment, line, other)), None)
 
     def _try(self, match: Match, file: str) -> str | None:
-        """Why the match proves nothing in this file; None where it may be used."""
+        """Return why the ``--match`` option is unreliable for this file, or None if it is usable."""
         known = [pair for pair in self._known if match.parameter in pair[0].parameters]
         here = [pair for pair in known if pair[1].file == file]
         self.understood.append(f"{file}: {match} was tried on {counted(len(here), 'known payment')}")
@@ -195,7 +195,7 @@ class Columns:
         return None if here or match.signed else self._try_sign(match, file)
 
     def _try_sign(self, match: Match, file: str) -> str | None:
-        """Without a known payment, only the user knows whether money that was sent is negative."""
+        """Return a problem if the sign of outgoing amounts is unclear and no known payment shows it."""
         minus = match._replace(times=-match.times)
         choice = f"write {minus} if money that was sent is negative, else {match._replace(signed=True)}"
         doubts = [pair for pair in self._doubts if pair[1].file == file]
@@ -226,11 +226,11 @@ class Columns:
             return None
         units = set(filter(None, map(currency, known)))
         if units - {unit} or (not units and unit.isalpha() and "currency" in doubt.parameters):
-            return f"{match.column} {shown(cell)} is in {unit}, and nothing shows that the request was"
+            return f"{match.column} {shown(cell)} is in {unit}, and the request may be in another currency"
         return None
 
     def _difference(self, payment: Payment, line: Line, match: Match, *, settled: bool = False) -> str:
-        """How a line differs from its request. ``settled``: the match is right, so advise no other."""
+        """Describe how a line differs from its request. If ``settled``, suggest no other ``--match``."""
         cell = line.cells[match.column]
         said = f"{match.column} {shown(cell)}"
         if ambiguity := self._notations[line.file, match.column].ambiguity(cell):
@@ -247,25 +247,25 @@ class Columns:
                 return f"{problem}, so it may be a return"
         return problem if settled else f"{problem}; if that line is the payment, write {other}"
 
-    # --- what the effect returns -------------------------------------------------------------
+    # --- the effect's result -----------------------------------------------------------------
 
     def _results(self, line: Line, column: str) -> Iterator[Any]:
         cell = line.cells[column]
         yield cell
         if re.fullmatch(r"[A-Za-z]+[- ]?\d+", cell):
-            return  # An id such as TRX-998 is no negative amount in the currency TRX.
+            return  # Don't read an id such as TRX-998 as a negative amount in the currency TRX.
         for value in self._notations[line.file, column].values(cell):
             yield from (form for form in value_forms(value) if not isinstance(form, str))
 
     def _damage(self, line: Line, column: str) -> str | None:
-        """Why the cell may be another one than was exported."""
+        """Return a reason to suspect that the cell was shifted or truncated, or None."""
         table = self._export.tables[line.file]
         if table.uneven and table.places[column] == max(table.places.values()):
-            # Any named column to its right would show that the cells have moved.
+            # No checked column follows this one, so shifted cells would go unnoticed.
             return "may belong to another column: the file's lines differ in their number of cells"
         shortest = min(map(len, self._texts), default=0)
         if table.open_end == (line.number, column) and len(line.cells[column]) < shortest:
-            return "may be cut: the file ends in it without a line end, and known results are longer"
+            return "may be cut off: it ends the file without a newline, and known results are longer"
         return None
 
     def _result_types(self, known: set[type]) -> set[type]:
@@ -286,7 +286,7 @@ class Columns:
         return {VALUE_TYPES[name]}
 
     def _try_values(self, column: str, known: list[tuple[Payment, Line]]) -> None:
-        """Refuse a column that holds something else: a refund would use it as the payment's id."""
+        """Refuse a value column that contradicts known results, or a refund could use a wrong payment id."""
         known = [pair for pair in known if isinstance(pair[0].result, tuple(VALUE_TYPES.values()))]
         for payment, line in known:
             cell, result = line.cells[column], payment.result
@@ -294,10 +294,10 @@ class Columns:
                 continue
             if cell and str(result).lstrip("0") == cell:
                 advice = f"the id has lost its leading zeros; {DOWNLOAD_AGAIN}"
-            elif spoiled := ruin(cell, (), ()):
+            elif spoiled := corruption(cell, (), ()):
                 advice = f"that cell {spoiled}"
             else:
-                advice = "name the right column with --value-column, or only the doubts that it is right for with --effect"
+                advice = "name the right column with --value-column, or narrow the doubts with --effect"
             raise ConfigurationError(
                 f"column {column!r} does not hold what {self._effect} returns: {self._export.place(line)} has "
                 f"{shown(cell)}, and {payment} returned {shown(result)}; {advice}"

@@ -1,6 +1,6 @@
-"""The lines of a provider's export that name the operation ids asked for; the others are read and dropped.
+"""Extract the lines that contain given operation ids from a provider's export.
 
-The invariant: a doubt whose id stands anywhere in a file, whole or in large part, never counts as missing.
+Invariant: a doubt never counts as missing if its id, or a large part of it, appears anywhere in a file.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ _IGNORED = BLANKS + DASHES
 _WITHOUT = re.compile(f"[{re.escape(_IGNORED)}]+")
 _WITHOUT_ASCII = _IGNORED.encode("ascii", "ignore")
 _MIDDLE = re.compile(r"5(?=[0-9a-f]{3}[89ab][0-9a-f]{3})")
-"""Version and variant of an operation id. One search finds all ids, however many are asked for."""
+"""Matches an operation id's UUID version and variant, so that a single search finds all ids in a line."""
 _BEFORE_MIDDLE, _DIGITS, _SPELLED = 12, 32, 36
 _ENOUGH = 20
-"""Digits of an id that no other id begins or ends with."""
+"""Number of leading or trailing hex digits that identify an operation id uniquely."""
 _TRACE = 8
-"""Digits of an id that prove nothing, but that keep it from counting as missing."""
+"""An id prefix of this many digits doesn't prove a payment, but stops it from counting as missing."""
 _WORD = re.compile(f"(?<![0-9a-f])[0-9a-f]{{{_TRACE}}}")
 _MOST_LINES = 100
-"""Lines that are kept for one id."""
+"""Maximum number of lines kept per operation id."""
 _EXAMPLES = 1000
 _SHAPE = bytes.maketrans(b"023456789", b"111111111")
 _LONGEST_EXAMPLE = 60
 
 
 class Line(Struct, frozen=True):
-    """A line that names an id, with its cells in the named columns; a title line has none.
+    """An export line that contains an id, with its cells in the requested columns (none for a title line).
 
-    ``owns``: the id is the line's own: whole or cut, in the column of ids, and without another id beside it.
-    ``words``: what else stands in that cell. ``content``: equal for lines that say the same in all columns.
+    ``owns`` means that the id column holds this id, complete or truncated, and no other id. ``words`` is the
+    remaining text in the id cell. ``content`` is a hash of all the line's cells.
     """
 
     file: str
@@ -56,10 +56,10 @@ class Line(Struct, frozen=True):
 
 
 class Export:
-    """One or several files, read as one.
+    """One or more CSV files, read as a single export.
 
-    It keeps the lines of ``doubts`` and ``others``; of ``expected`` ids it only notes that they are there.
-    Raises ConfigurationError for a file that isn't whole or lacks a column.
+    Lines are kept for the ids in ``doubts`` and ``others``. For ``expected`` ids, only their presence is
+    recorded. Raises ConfigurationError if a file is damaged or lacks a column.
     """
 
     def __init__(
@@ -74,13 +74,13 @@ class Export:
     ) -> None:
         self.id_column = columns[0]
         self.read: list[str] = []
-        """How each file was read."""
+        """A description of each file's line count and detected format."""
         self.tables: dict[str, Table] = {}
         self._longest_worded = 0
         self.flaw: str | None = None
-        """Why an id may be missing although its payment was exported."""
+        """A defect in the export that could hide the id of an exported payment."""
         self.examples: dict[tuple[str, str], dict[str | bytes, str]] = defaultdict(dict)
-        """By file and column, cells that show how it writes its values: the first, and one of each shape."""
+        """Sample cells by file and column, for format detection: the first cells, then one per pattern."""
         self._lines: dict[str, list[Line]] = {one: [] for one in (*doubts, *others)}
         self._repeats: Counter[tuple[str, str, int]] = Counter()
         self._listed: set[str] = set()
@@ -100,20 +100,20 @@ class Export:
             )
 
     def naming(self, operation_id: str) -> list[Line]:
-        """The lines that have this id, or a trace of it, in any column."""
+        """Return the lines that contain all or part of this id in any column."""
         return self._lines[operation_id]
 
     def lists(self, operation_id: str) -> bool:
-        """Whether a line has this id as its own."""
+        """Whether some line has this id, and no other id, in its id column."""
         return operation_id in self._listed
 
     def place(self, *lines: Line) -> str:
-        """Where these lines stand, as in ``lines 3, 4``."""
+        """Format the lines' numbers for a message, as in ``lines 3, 4``."""
         numbers = (f"{one.number} of {one.file}" if len(self.files) > 1 else str(one.number) for one in lines)
         return f"line{'' if len(lines) == 1 else 's'} {', '.join(numbers)}"
 
     def _read(self, name: str, table: Table) -> bool:
-        """Read one file, and return whether its column of ids has anything."""
+        """Read one file, and return whether its id column has any non-empty cell."""
         count, has_ids, longest_without, self._longest_worded = 0, False, 0, 0
         for number, row, fits in table.rows():
             id_cell = row[table.places[self.id_column]].strip() if fits else ""
@@ -128,22 +128,22 @@ class Export:
         if count and not has_ids:
             self.flaw = f"{name} has nothing in column {self.id_column!r}"
         if 0 < self._longest_worded <= longest_without:
-            self.flaw = f"{name} has ids among words, and its longest text has none: it may be cut before it"
+            self.flaw = f"{name} has ids among words, and its longest text has none: an id may be cut off"
         if table.cut_line is not None:
-            self.flaw = f"line {table.cut_line} of {name} may be cut; if it is no payment, remove it"
+            self.flaw = f"line {table.cut_line} of {name} may be cut; if it is not a payment, remove it"
         self.tables[name] = table
         self.read.append(f"{name}: {counted(count, 'line')}, {table}")
         return has_ids
 
     def _ids_in(self, row: list[str], id_cell: str) -> Iterator[str]:
-        text = _plain("".join(row))  # Without separators: banks spread a long text over several cells.
+        text = _plain("".join(row))  # Join the cells, because banks split long text across several.
         for middle in _MIDDLE.finditer(text):
             at = middle.start()
             start = text[at - _BEFORE_MIDDLE : at - _BEFORE_MIDDLE + _ENOUGH]
             if found := self._by_start.get(start) or self._by_end.get(text[at : at + _ENOUGH]):
                 yield found
         cell = _plain(id_cell).rstrip(".…")
-        if not _MIDDLE.match(cell, max(0, len(cell) - _ENOUGH)):  # It does not end in a whole id.
+        if not _MIDDLE.match(cell, max(0, len(cell) - _ENOUGH)):  # The cell doesn't end in a complete id.
             ends = (cell[-length:] for length in range(_TRACE, _ENOUGH))
             yield from filter(None, map(self._by_trace.get, (*ends, *_WORD.findall(id_cell.lower()))))
 
@@ -153,19 +153,19 @@ class Export:
         if words:
             self._longest_worded = max(self._longest_worded, len(id_cell))
         if digits < _DIGITS and _plain(id_cell).find(operation_id[:_TRACE]) > 0:
-            self.flaw = f"line {number} of {file} has an id that is cut behind other words, as any may be"
+            self.flaw = f"line {number} of {file} has a truncated id after other text, so ids may be lost"
         owns = digits > 0 and not (words and any(one != operation_id for one in self._ids_in([words], "")))
         if owns:
             self._listed.add(operation_id)
         lines = self._lines.get(operation_id)
         if lines is None or len(lines) > _MOST_LINES:
             return
-        if table is None or len(lines) == _MOST_LINES:  # The last one stands for all that aren't kept.
+        if table is None or len(lines) == _MOST_LINES:  # One placeholder represents all dropped lines.
             lines.append(Line(file, number, {}, owns=False, words="", content=0))
             return
         texts = list(map(cell_text, row))
         content = hash(frozenset(zip(table.header, texts, strict=False)))
-        # Files may overlap. Two equal lines in one file are two payments.
+        # Deduplicate lines across overlapping files, but count identical lines in one file as two payments.
         self._repeats[file, operation_id, content] += 1
         if self._repeats[file, operation_id, content] > sum(line.content == content for line in lines):
             cells = {column: texts[place] for column, place in table.places.items()}
@@ -181,14 +181,14 @@ class Export:
 
 
 def _plain(text: str) -> str:
-    """Text as ids are compared: without case, blanks and dashes, of which exports change or drop some."""
-    if text.isascii():  # Spares most lines the regular expression.
+    """Lowercase the text and remove blanks and dashes, because exports alter these in ids."""
+    if text.isascii():  # Fast path: most lines don't need the regular expression.
         return text.encode().translate(None, _WITHOUT_ASCII).decode().lower()
     return _WITHOUT.sub("", text).lower()
 
 
 def _find(operation_id: str, cell: str) -> tuple[int, str]:
-    """How many digits of the id the cell has, and the words around them; 0 where that names no id."""
+    """Return how many digits of the id the cell contains (0 for no match), and the surrounding text."""
     wanted, text = _plain(operation_id), _plain(cell)
     if wanted.startswith(text):
         return (len(text), "") if len(text) >= _ENOUGH else (0, "")
@@ -200,5 +200,5 @@ def _find(operation_id: str, cell: str) -> tuple[int, str]:
     places = [place for place, char in enumerate(cell) if char not in _IGNORED]
     before, after = cell[: places[start]], cell[places[start + digits - 1] + 1 :]
     if re.match(r"[0-9a-f]|[-_]\w" if digits == _DIGITS else r"-?\w", after):
-        return 0, ""  # Another id that begins alike.
+        return 0, ""  # This is a different id with the same prefix.
     return digits, f"{before} {after}".strip(" .…")

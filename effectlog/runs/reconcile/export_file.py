@@ -1,6 +1,6 @@
-"""One CSV file, read row by row: what kind of file it is, its encoding, its header, and its cells.
+"""Detect a CSV file's encoding, separator and header, and read its rows.
 
-The invariant: the caller sees all text of the file, and a row that may be a damaged payment is refused.
+Invariant: the caller receives all text in the file, and a row that may be a damaged payment is refused.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
 LARGEST = 1024**3
-"""Bytes of one file."""
+"""Maximum file size in bytes."""
 _LONGEST_LINE = _BLOCK = 1024**2
 _AROUND = 100
-"""Title lines before the header, and closing lines after the last id."""
+"""Maximum number of title lines before the header, and of footer lines after the last id."""
 _SEPARATORS = ",;\t|"
 _OTHER_KINDS = {
     rb"PK\x03\x04.*(xl/|\[Content_Types\])|\xd0\xcf\x11\xe0": "an Excel workbook",
@@ -42,14 +42,14 @@ _OTHER_KINDS = {
     rb'(\[\s*)?\{\s*"': "a JSON document",
 }
 _AN_ID = re.compile(r"(?i)(?!de\d{18})(?=[0-9-]{0,36}[a-f])(?<![0-9a-f])(?:[0-9a-f]-?){20}")
-"""Any id, asked for or not. A German IBAN is all hexadecimal digits too."""
+"""Matches anything like an operation id, except a German IBAN, which also consists of hex digits."""
 _START_OF_AN_ID = re.compile(r"(?i)(?=.*[0-9])(?=.*[a-f])([0-9a-f]{4,}|[0-9a-f]{8}-[0-9a-f-]*)")
 _LABEL = re.compile(r"\W*([^\W\d_]{2,}([\s:.]|$)|$)")
-"""How a closing line begins, as ``Total`` does. Any other short line may be a payment that was cut."""
+"""Matches the start of a footer line, such as ``Total``. Other short lines may be truncated payments."""
 
 
 def cell_text(raw: str) -> str:
-    """A cell without the ``="…"`` or apostrophe that keeps a spreadsheet from taking it for a number."""
+    """Strip the ``="…"`` or apostrophe that makes a spreadsheet treat a cell as text."""
     text = visible(raw)
     if text.startswith('="') and text.endswith('"'):
         return text[2:-1].strip()
@@ -58,25 +58,25 @@ def cell_text(raw: str) -> str:
 
 @contextmanager
 def open_table(path: str, columns: Sequence[str], encoding: str | None) -> Iterator[Table]:
-    """The file as a table with these columns, of which the first holds the ids.
+    """Open the file as a table that must have these columns. The first of ``columns`` holds the ids.
 
-    Raises ConfigurationError with the file's name and what is wrong with it, also while it is being read.
+    Problems found while opening or reading the file raise a ConfigurationError that includes the path.
     """
     with ExitStack() as stack:
         file = stack.enter_context(open_file(path))
-        if not file.seekable():  # A pipe.
+        if not file.seekable():  # The file is a pipe.
             pipe, file = file, stack.enter_context(TemporaryFile())
             file.writelines(islice(_blocks(pipe), LARGEST // _BLOCK + 1))
         try:
             taken = _encoding(file, encoding)
             file.seek(0)
-            # In these, a byte that can't be read hides no id.
+            # In these encodings, replacing an undecodable byte can't hide an id.
             errors = "replace" if taken in ("UTF-8", "Windows-1252") else "strict"
             text = stack.enter_context(io.TextIOWrapper(file, taken, errors, newline=""))
             yield Table(iter(partial(text.readline, _LONGEST_LINE), ""), columns, taken)
         except UnicodeError:
             raise ConfigurationError(
-                f"{path}: the file is no text in {taken}; save it anew, or name its encoding with --encoding"
+                f"{path}: the file is not {taken} text; save it again, or name its encoding with --encoding"
             ) from None
         except ConfigurationError as error:
             raise ConfigurationError(f"{path}: {error}") from None
@@ -87,11 +87,11 @@ def _blocks(file: BinaryIO) -> Iterator[bytes]:
 
 
 def _encoding(file: BinaryIO, named: str | None) -> str:
-    """The encoding to read the file in. Raises ConfigurationError if it is too large, or no CSV file."""
+    """Detect the file's encoding. Raises ConfigurationError if the file is too large or is not CSV."""
     if (length := file.seek(0, io.SEEK_END)) > LARGEST:
         raise ConfigurationError(
-            f"the file has {size(length)}, more than the limit of {size(LARGEST)}; export a shorter time, or "
-            "split it and give each part with its own --csv"
+            f"the file has {size(length)}, more than the limit of {size(LARGEST)}; export a shorter period, "
+            "or split the file and pass each part with its own --csv"
         )
     file.seek(0)
     start = file.read(65_536)
@@ -110,23 +110,23 @@ def _encoding(file: BinaryIO, named: str | None) -> str:
     except UnicodeDecodeError:
         accents = re.sub("[\0-\x7f]+", "", start.decode("utf-8", "replace"))
         if accents and accents.count("\ufffd") <= len(accents) / 2:
-            return "UTF-8"  # With a stray byte, or cut inside a character.
-        return "Windows-1252"  # Ids and amounts are ASCII, so a wrong choice can't change them.
+            return "UTF-8"  # The file has a stray byte, or is truncated inside a character.
+        return "Windows-1252"  # Ids and amounts are ASCII, so a wrong guess can't corrupt them.
     return "UTF-8"
 
 
 class Table:
-    """The rows of one file. ``places``: where each named column stands in the row that was read last."""
+    """The rows of one file. ``places`` maps each requested column to its index in the current row."""
 
     def __init__(self, lines: Iterable[str], columns: Sequence[str], encoding: str) -> None:
         self._columns, self._encoding = columns, encoding
         self._line = ""
         self.cut_line: int | None = None
-        """A line that may be a payment which has lost its id."""
+        """The number of a line that may be a payment whose id was cut off."""
         self.open_end: tuple[int, str] | None = None
-        """The line and the named column in which the file ends without a line end or a quote."""
+        """The line number and requested column where the file ends without a newline or closing quote."""
         self.uneven = False
-        """Rows differ in their number of cells, so a separator inside a cell would go unnoticed."""
+        """Whether rows differ in cell count, in which case an unquoted separator would go unnoticed."""
         rest = self._checked(lines)
         start = list(islice(rest, _AROUND + 1))
         self._titles, self._separator = self._find_header(start)
@@ -138,13 +138,13 @@ class Table:
         return f"{self._encoding}, separated by {self._separator!r}, header in line {len(self._titles) + 1}"
 
     def rows(self) -> Iterator[tuple[int, list[str], bool]]:
-        """Each row with its line's number, and whether it has the header's columns or is only text."""
+        """Yield each row's line number, its cells, and whether it is a data row that matches the header."""
         yield from ((number, [title], False) for number, title in enumerate(self._titles, 1))
         closing: list[tuple[int, int]] = []
         shapes: set[int] = set()
         id_heading, first, width = None, "", 0
         for number, row, ended in self._joined():
-            # Exports that were joined into one file each bring their header.
+            # Concatenated exports repeat the header.
             places = (id_heading is None or id_heading in row) and _places(row, self._columns)
             if places and not (self.header and _AN_ID.search(",".join(row))):
                 self.header, self.places = list(map(cell_text, row)), places
@@ -156,13 +156,13 @@ class Table:
                 labelled = _LABEL.match(" ".join(row)) and not (row[0] and first.startswith(row[0]))
                 if not (labelled and ended):
                     self.cut_line = number
-                if width or not labelled or self._has_id(row):  # Else an opening balance.
+                if width or not labelled or self._has_id(row):  # Ignore an opening balance line.
                     closing.append((number, len(row)))
             if closing and (len(closing) > _AROUND or self._has_id(row)):
                 raise ConfigurationError(
                     f"line {closing[0][0]} of the file has {counted(closing[0][1], 'cell')}, and its header "
-                    f"{len(self.header)}: it may be cut, have a {self._separator!r} in a cell without quotes, "
-                    "or be no line of the export; correct the file, so that no payment is left out"
+                    f"{len(self.header)}: the line may be cut, have a {self._separator!r} in an unquoted "
+                    "cell, or not belong to the export; correct the file, so that no payment is left out"
                 )
             if fits:
                 self.uneven = self.uneven or width not in (0, len(row))
@@ -173,7 +173,7 @@ class Table:
             yield number, row, fits
 
     def _note_end(self, number: int, row: list[str], *, open_end: bool) -> None:
-        """Note what a row may have lost that lacks its last cell or its line end."""
+        """Record the possible truncation of a row that lacks its last cell or its newline."""
         last = next((column for column, place in self.places.items() if place == len(row) - 1), None)
         if open_end and last is not None:
             self.open_end = number, last
@@ -181,9 +181,9 @@ class Table:
             self.cut_line = number
 
     def _fits(self, row: list[str], shapes: set[int], *, ended: bool) -> bool:
-        """Whether the row has the header's cells, but for empty ones at its end.
+        """Whether the row has as many cells as the header, ignoring trailing empty cells.
 
-        ``shapes`` collects by how many cells the rows with an empty end differ from the header.
+        ``shapes`` collects the differences from the header's cell count seen in rows that end in empty cells.
         """
         more = len(row) - len(self.header)
         if more == 0 and row[-1]:
@@ -194,7 +194,7 @@ class Table:
             if not ended and more not in shapes:
                 return False
         elif shapes - {-1, more}:
-            return False  # A separator inside a cell has pushed the empty cell of one of them further.
+            return False  # An unquoted separator has shifted the cells of this row or an earlier row.
         shapes.add(more)
         return True
 
@@ -205,9 +205,9 @@ class Table:
         )
 
     def _joined(self) -> Iterator[tuple[int, list[str], bool]]:
-        """The rows that aren't blank, and whether each has a line end.
+        """Yield each non-blank row with its line number and whether it ends in a newline.
 
-        A line break of another kind than the header's stands inside a cell if the pieces make one whole row.
+        Lines split by a different newline style than the header's are rejoined if they form one complete row.
         """
         usual = ""
         pieces: list[tuple[int, list[str], bool]] = []
@@ -219,7 +219,7 @@ class Table:
             while len(pieces) > 1 and (not 1 < _width(pieces) <= len(self.header) or len(pieces) > _AROUND):
                 yield pieces.pop(0)
             if self._line.endswith(usual) or not ended:
-                # An unended piece behind a whole row is a closing line.
+                # A single unterminated cell after a complete row is a footer, so don't join it.
                 whole = len(pieces) > 1 and _width(pieces) == len(self.header)
                 if whole and (ended or len(pieces[-1][1]) > 1):
                     pieces = [(number, " ".join("\0".join(one[1]) for one in pieces).split("\0"), ended)]
@@ -241,7 +241,7 @@ class Table:
 
     def _reader(self, lines: Iterable[str], separator: str) -> Any:
         between = re.escape(separator)
-        # Blanks around a quoted cell, and the = before one, hide its quotes from the csv module.
+        # The csv module misreads a quoted cell that has spaces around it or an = before it.
         padded = re.compile(rf'(^|{between}) *+=?("(?:[^"]|"")*+") *+(?={between}|\s*$)')
 
         def noted() -> Iterator[str]:
@@ -261,7 +261,7 @@ class Table:
             yield line.removeprefix("\ufeff")
 
     def _find_header(self, lines: list[str]) -> tuple[list[str], str]:
-        """The lines before the first one that has all named columns, and its separator."""
+        """Find the first line with all requested columns. Return the lines before it and its separator."""
         if not any(map(str.strip, lines)):
             raise ConfigurationError("the file is empty")
         named = re.match(r'"?sep=([^"\r\n ])', lines[0], re.IGNORECASE)
@@ -286,7 +286,7 @@ def _width(pieces: list[tuple[int, list[str], bool]]) -> int:
 
 
 def _places(row: list[str], columns: Sequence[str]) -> dict[str, int] | None:
-    """Where each column stands, if the row is a header with all of them."""
+    """Return each column's index, or None if the row is not a header that has all the columns."""
     found = {column: _named(row, column) for column in columns}
     if not all(found.values()):
         return None
@@ -296,7 +296,7 @@ def _places(row: list[str], columns: Sequence[str]) -> dict[str, int] | None:
 
 
 def _named(row: list[str], column: str) -> list[int]:
-    """The cells with this name; in any case where none has it to the letter."""
+    """Return the indexes of the cells with this name, ignoring case only if there is no exact match."""
     wanted, *names = (" ".join(cell_text(text).split()) for text in (column, *row))
     alike = [place for place, name in enumerate(names) if name.casefold() == wanted.casefold()]
     return [place for place in alike if names[place] == wanted] or alike

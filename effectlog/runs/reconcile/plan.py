@@ -1,7 +1,7 @@
-"""What a provider's export says about effects in doubt. Pure.
+"""Decide from a provider's export which effects in doubt were applied.
 
-The invariants: *applied* needs one line that is all that was asked for; *not applied* needs a file that is
-proven to hold whatever was done in a time in which all requests lie. Anything else is left to people.
+*Applied* requires exactly one line that meets all the user's conditions. *Not applied* requires an export
+that is proven complete for a period covering all the effect's requests. Other doubts are left to an operator.
 """
 
 from __future__ import annotations
@@ -25,25 +25,25 @@ if TYPE_CHECKING:
     from effectlog.runs.reconcile.export import Export, Line
 
 SHORTEST_SETTLE = 3600.0
-"""Seconds that an export may lag behind, where the contract says less."""
-CLOCKS_DIFFER = 10.0
-"""Seconds by which the destination may date a request before we sent it."""
+"""Minimum seconds to allow for a payment to appear in an export, even if the contract promises less."""
+CLOCK_SKEW = 10.0
+"""Allowed clock skew: the destination may timestamp a request this many seconds before it was sent."""
 MISSING_IN_A_ROW = 5
-"""So many doubts in a row may miss by chance. A page or a batch that the file lacks leaves out more."""
+"""Up to this many consecutive doubts may be absent by chance. More suggest a missing page or batch."""
 
 Scope: TypeAlias = tuple[str | None, ...]
-"""Whose payments one file has to hold all of: contract and account, and the effect where that was named."""
+"""The payments that an export must cover: a contract and account, plus the effect if the user chose one."""
 
 
 class Window(Struct, frozen=True):
-    """From when until when the file is said to hold everything, in seconds since the epoch."""
+    """The period for which the user declares the export complete, in seconds since the epoch."""
 
     since: float
     until: float
 
 
 class Match(NamedTuple):
-    """A parameter, its column, and the factor of the column's numbers. ``signed``: the user wrote a sign."""
+    """Pairs a parameter with a column and its multiplier. ``signed`` means that the user wrote a sign."""
 
     parameter: str
     column: str
@@ -56,11 +56,11 @@ class Match(NamedTuple):
 
 
 class Wanted(Struct, frozen=True):
-    """What a line must say to prove a payment, beside its id.
+    """The conditions, besides a matching id, under which an export line proves a payment.
 
-    ``where``: the cells that a column may have. ``steps``: the cells that mark a line as a mere step of a
-    payment. ``notations``: decimal mark and date order, where the user has said them. ``checked``: the times
-    for which the user has compared the file with what the destination itself shows.
+    ``where`` lists the allowed values per column. ``steps`` lists values that mark a line as an intermediate
+    step of a payment. ``notations`` holds the user's decimal mark and date order, if given. ``checked`` lists
+    the periods for which the user has verified the export against the destination.
     """
 
     where: Mapping[str, frozenset[str]] = {}
@@ -74,16 +74,15 @@ class Wanted(Struct, frozen=True):
 
     @property
     def columns(self) -> list[str]:
-        """The columns that it names."""
         matched = (match.column for match in self.match)
         return [*self.where, *self.steps, *matched, *filter(None, [self.value_column])]
 
     def is_step(self, line: Line) -> bool:
-        """Whether the line neither proves nor contradicts its payment."""
+        """Whether the line is an intermediate step, which neither proves nor contradicts a payment."""
         return any(line.cells.get(column) in cells for column, cells in self.steps.items())
 
     def objection(self, line: Line) -> str | None:
-        """What the line says against a payment, such as that it failed."""
+        """Return how the line violates ``--where``, for example with a failed status; otherwise None."""
         for column, allowed in self.where.items():
             cell = line.cells[column]
             if cell in allowed:
@@ -98,10 +97,10 @@ class Wanted(Struct, frozen=True):
 
 
 class Case(Struct, frozen=True):
-    """An effect in doubt, with what decides about it.
+    """An effect in doubt, with the data needed to resolve it.
 
-    ``first`` and ``last``: between these its requests were made; ``last`` is None where there may be more.
-    ``answer``: what the effect returned by its line, or why that line is no proof.
+    All requests were sent between ``first`` and ``last``; ``last`` is None if more may still be sent.
+    ``answer(line)`` returns the effect's result, or the reason why the line proves nothing.
     """
 
     run_id: str
@@ -117,9 +116,9 @@ class Case(Struct, frozen=True):
 
 
 class Known(Struct, frozen=True):
-    """An effect with an outcome. ``completed_at``: when it was completed by its own answer, else None.
+    """An effect with an outcome. ``completed_at`` is None unless its own request completed successfully.
 
-    ``undone``: the ids under which the journal knows of nothing that was done.
+    ``undone`` lists the effect's operation ids that the journal records as not applied.
     """
 
     run_id: str
@@ -131,9 +130,9 @@ class Known(Struct, frozen=True):
 
 
 class Stretch(Struct, frozen=True):
-    """Doubts that are missing from the file, and the time around them with no payment known to be completed.
+    """A period without known completed payments, and that period's doubts that the export lacks.
 
-    ``found``: how many doubts of that time are in the file. ``in_a_row``: how many miss one after the other.
+    ``found`` counts the period's doubts in the export. ``in_a_row`` is the longest streak of missing doubts.
     """
 
     scope: Scope
@@ -144,9 +143,9 @@ class Stretch(Struct, frozen=True):
 
 
 class Answer(Struct, frozen=True):
-    """What is to be recorded about one doubt, and why; valid for this version of its row alone.
+    """The planned resolution of one doubt, valid only for this version of the effect's row.
 
-    ``value``: what the effect returns, if it was applied.
+    ``value`` is the effect's result if the effect was applied.
     """
 
     run_id: str
@@ -158,7 +157,7 @@ class Answer(Struct, frozen=True):
 
 
 class Note(Struct, frozen=True):
-    """Something about an effect that is only shown."""
+    """A remark about an effect that is displayed but not stored."""
 
     run_id: str
     key: str
@@ -166,9 +165,9 @@ class Note(Struct, frozen=True):
 
 
 class Plan(Struct, frozen=True):
-    """What an export leads to.
+    """The result of comparing an export with the journal.
 
-    ``unknown``: money that the journal doesn't know of. ``understood``: how files and options were read.
+    ``unknown`` lists exported payments recorded as not applied. ``understood`` says how the input was parsed.
     """
 
     answers: tuple[Answer, ...]
@@ -179,7 +178,7 @@ class Plan(Struct, frozen=True):
 
     @property
     def id(self) -> str:
-        """Names the answers: the same ones about the same rows have the same id."""
+        """Return a hash that identifies the planned answers and the row versions that they apply to."""
         digest = blake2b(digest_size=6)
         for answer in sorted(self.answers, key=lambda answer: (answer.run_id, answer.key)):
             said = (answer.run_id, answer.key, answer.version, answer.applied, answer.value)
@@ -188,7 +187,7 @@ class Plan(Struct, frozen=True):
 
 
 def plan(cases: Iterable[Case], known: Iterable[Known], export: Export, wanted: Wanted) -> Plan:
-    """What to record about each doubt, what to leave, and what a person should look into first."""
+    """Decide which doubts to resolve, which to leave, and what an operator should check first."""
     cases, known = list(cases), list(known)
     completed = _completed(known, wanted.window)
     why_not = {
@@ -213,7 +212,7 @@ def plan(cases: Iterable[Case], known: Iterable[Known], export: Export, wanted: 
 
 
 def _judge(case: Case, export: Export, wanted: Wanted, why_incomplete: str | None) -> Answer | str:
-    """The answer to one doubt, or why there is none."""
+    """Return the resolution of one doubt, or the reason why the export can't resolve it."""
     if lines := export.naming(case.operation_id):
         return _listed(case, lines, export, wanted)
     if earlier := [line for one in case.earlier_ids for line in export.naming(one)]:
@@ -235,7 +234,7 @@ def _listed(case: Case, lines: list[Line], export: Export, wanted: Wanted) -> An
     counting = [line for line in lines if not wanted.is_step(line)]
     own, others = ([line for line in counting if line.owns is owns] for owns in (True, False))
     if not counting:
-        return f"{export.place(*lines)}: there are only steps of it, and no line that counts"
+        return f"{export.place(*lines)}: the file has only steps of this payment, and no final line"
     if not own:
         return (
             f"{export.place(*others)}: its id is there, but outside of column {export.id_column!r}, beside "
@@ -261,16 +260,16 @@ def _listed(case: Case, lines: list[Line], export: Export, wanted: Wanted) -> An
 
 
 def _why_not_missing(case: Case, window: Window | None) -> str | None:
-    """Why a payment that was made might lie outside of the file, or still be made."""
+    """Return why the payment could fall outside the export's period or still be made; otherwise None."""
     if window is None:
-        return "nobody has said for which time it is complete"
+        return "no period was given for which it is complete"
     if case.last is None:
-        return "an attempt was not seen to end, so a request of it may have left later, or leave yet"
-    if case.first - CLOCKS_DIFFER < window.since:
+        return "an attempt was not seen to end, so it may have sent a request later, or may still send one"
+    if case.first - CLOCK_SKEW < window.since:
         return f"its first request was made {moment(utc(case.first))}, before the file begins"
     settled = case.last + max(case.settle, SHORTEST_SETTLE)
     if settled > window.until:
-        return f"a request may have shown as late as {moment(utc(settled))}, after the file ends"
+        return f"a request may have appeared as late as {moment(utc(settled))}, after the file ends"
     return None
 
 
@@ -278,7 +277,7 @@ def _why_not_missing(case: Case, window: Window | None) -> str | None:
 
 
 def _completed(known: Iterable[Known], window: Window | None) -> dict[Scope, list[Known]]:
-    """The payments that a complete file must hold."""
+    """Return, by scope, the payments that a complete export must contain."""
     found: dict[Scope, list[Known]] = {}
     for payment in known:
         at = payment.completed_at
@@ -288,10 +287,10 @@ def _completed(known: Iterable[Known], window: Window | None) -> dict[Scope, lis
 
 
 def _why_incomplete(completed: list[Known], export: Export) -> str | None:
-    """Why the file can't be taken for complete; None where it holds all that is known to be done."""
+    """Return why the export can't be trusted to be complete, or None if it can."""
     absent = [payment for payment in completed if not export.lists(payment.operation_id)]
     if not completed:
-        return "no payment is known that was completed in that time, and would have to be in it"
+        return "no payment is known to have completed in that period, so the file can't be verified"
     if absent:
         first = absent[0]
         return (
@@ -301,7 +300,7 @@ def _why_incomplete(completed: list[Known], export: Export) -> str | None:
     return export.flaw
 
 
-_UNPROVEN = "it is not in the file, which proves nothing: the file may leave out the very time of it"
+_UNPROVEN = "it is not in the file, which proves nothing: the file may have a gap at the time of the request"
 
 
 def _stretches(
@@ -311,9 +310,9 @@ def _stretches(
     export: Export,
     window: Window | None,
 ) -> Iterator[Stretch]:
-    """Where a file that leaves out a page or a batch would look just like this one.
+    """Yield the periods in which a page or batch could be missing from the export unnoticed.
 
-    Known payments show that the file is whole at their own times, and nothing of the time between two.
+    A known payment proves that the export covers that moment, but not the gap until the next known payment.
     """
     times = {scope: sorted(known.completed_at or 0.0 for known in completed[scope]) for scope in completed}
 
@@ -324,7 +323,7 @@ def _stretches(
         doubts = list(group)
         absent = tuple(case for case in doubts if (case.run_id, case.key) in missing)
         if not absent or window is None:
-            continue  # Without a window, none counts as missing.
+            continue  # Without a window, no doubt counts as missing.
         scope = absent[0].scope
         since = times[scope][after - 1] if after else window.since
         last = max(case.last or case.first for case in absent)
@@ -342,7 +341,7 @@ def _stretches(
 
 
 def _is_vouched(stretch: Stretch, wanted: Wanted) -> bool:
-    """Whether the file shows enough of that time, or somebody has looked."""
+    """Whether the export has enough of the period's doubts, or the user has verified the period."""
     if stretch.in_a_row <= min(stretch.found, MISSING_IN_A_ROW):
         return True
     return all(
@@ -352,23 +351,24 @@ def _is_vouched(stretch: Stretch, wanted: Wanted) -> bool:
 
 
 def _look_into(stretch: Stretch, *, proven: bool) -> str:
-    """What a person has to look at before anything is sent again."""
+    """Return the warning that says what an operator must verify before payments are resent."""
     since, until = (f"{utc(time):%Y-%m-%dT%H:%M:%SZ}" for time in _whole_seconds(stretch.time))
     told = (
-        f"the file lacks {counted(len(stretch.missing), 'doubt')} of {'/'.join(filter(None, stretch.scope))}, and "
-        f"no completed payment shows that it is whole from {since} to {until}. Look at the destination itself for "
-        "payments of that very time, or for some of these ids: "
+        f"the file lacks {counted(len(stretch.missing), 'doubt')} of "
+        f"{'/'.join(filter(None, stretch.scope))}, and no completed payment shows that it is whole from "
+        f"{since} to {until}. Look at the destination itself for payments in that period, or for some of "
+        "these ids: "
     )
     if proven:
-        return f"{told}whatever it leaves out is sent a second time"
-    return f"{told}only if it leaves out nothing, add --checked {since} {until} to have them sent again"
+        return f"{told}any payment that the file omits will be sent a second time"
+    return f"{told}only if the file omits nothing, add --checked {since} {until} to have them sent again"
 
 
 def _whole_seconds(time: Window) -> tuple[float, float]:
     return math.floor(time.since), math.ceil(time.until)
 
 
-# --- money that the journal doesn't know of ----------------------------------------------------
+# --- exported payments that the journal records as not applied ---------------------------------
 
 
 def _unknown(known: Iterable[Known], export: Export, wanted: Wanted) -> list[Note]:

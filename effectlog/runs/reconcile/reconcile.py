@@ -1,4 +1,4 @@
-"""Answering many doubts by the provider's own export: what is known of them, the plan, and recording it."""
+"""Load doubts from the store, compare them with a provider's export, and record the results."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ _AT_A_TIME = 200
 _PAGE = 5000
 _WEEK = 7 * 86_400.0
 _TRIED = 1000
-"""Known payments of each effect on which the columns are tried."""
+"""Maximum number of known payments per effect that are used to validate the columns."""
 
 
 class Recorded(Struct):
-    """What became of a plan: how many answers were recorded, and how many doubts had changed meanwhile."""
+    """Counts of a plan's recorded answers, and of doubts skipped because they changed after planning."""
 
     applied: int = 0
     not_applied: int = 0
@@ -49,9 +49,9 @@ class Recorded(Struct):
 
 
 class Journal(Struct, frozen=True):
-    """What the store knows: the doubts, each with the end of its last request, and the effects around them.
+    """The stored doubts, each with the end time of its last request, and the settled effects near them.
 
-    By the effect's name, ``good`` has payments to try the columns on, and ``returned`` has known results.
+    ``good`` maps effect names to payments for validating columns. ``returned`` maps them to known results.
     """
 
     which: DoubtFilter
@@ -62,10 +62,10 @@ class Journal(Struct, frozen=True):
 
 
 async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> Journal:
-    """All that an export is compared with, for the doubts that meet the filter.
+    """Load the matching doubts and the other stored data that an export is compared with.
 
-    Raises ConfigurationError for a time that is yet to come, a parameter that no request had, and a store
-    that can't list what became of its effects.
+    Raises ConfigurationError if the period extends into the future, if no request had a ``--match``
+    parameter, or if the store can't list effect outcomes.
     """
     now = log.engine.store.clock.wall()
     if wanted.window is not None and max(wanted.window.since, wanted.window.until) > now:
@@ -89,7 +89,7 @@ async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> J
     good = {name: [_good(log, effect, window) for effect in nearest.of(name)] for name in tasks}
     returned = {
         name: [one.result for one in [one for one in good[name] if one.recent] or good[name]]
-        or await earlier_results(log, task, name)  # Those under another contract show the type as well.
+        or await earlier_results(log, task, name)  # Calls under other contracts also show the result type.
         for name, task in tasks.items()
     }
     ends: list[float | None] = []
@@ -102,9 +102,9 @@ async def read_journal(log: RunService, which: DoubtFilter, wanted: Wanted) -> J
 def make_plan(
     journal: Journal, paths: Sequence[str], id_column: str, wanted: Wanted, encoding: str | None = None
 ) -> Plan:
-    """Read the files, and return what they say about the doubts; records nothing.
+    """Read the export files and return a plan for the doubts, without writing to the store.
 
-    Raises ConfigurationError as ``Export`` and ``Columns`` do.
+    Propagates ConfigurationError from ``Export`` and ``Columns``.
     """
     export = Export(
         paths,
@@ -132,7 +132,7 @@ def make_plan(
 
 
 async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Recorded:
-    """Record the answers of a plan; durable on return. What has changed since is left as it is."""
+    """Commit a plan's answers, skipping the effects that have changed since the plan was made."""
     told = Recorded()
     for start in range(0, len(agreed.answers), _AT_A_TIME):
         page = agreed.answers[start : start + _AT_A_TIME]
@@ -163,7 +163,7 @@ def _command(log: RunService, answer: Answer, by: str, source: str, dead: frozen
     )
 
 
-# --- what is known -----------------------------------------------------------------------------
+# --- data from the journal ---------------------------------------------------------------------
 
 
 def _case(
@@ -186,10 +186,10 @@ def _case(
 
 
 async def _last_request(log: RunService, doubt: StoredDoubt) -> float | None:
-    """When the last attempt that made a request had ended; None while anybody may be sending still.
+    """Return when the last attempt that sent a request ended, or None if an attempt may still be sending.
 
-    An attempt whose process was known to be dead when it ended is not among the executing. One that was only
-    paused then may have sent later, and whoever finds it dead today can't tell when.
+    An attempt's end time is reliable if its process was known to be dead by then. A process that was only
+    suspended may have sent a request at an unknown later time, even if it is dead now.
     """
     if doubt.effect.executing:
         return None
@@ -199,7 +199,7 @@ async def _last_request(log: RunService, doubt: StoredDoubt) -> float | None:
     )
 
 
-def _by_itself(effect: EffectRow) -> bool:
+def _completed_normally(effect: EffectRow) -> bool:
     return effect.state is EffectState.COMPLETED and effect.resolved_by is None
 
 
@@ -210,7 +210,7 @@ def _known(effect: EffectRow, which: DoubtFilter) -> Known:
         effect.key,
         _scope(effect, which),
         effect.operation_id,
-        effect.finished_at if _by_itself(effect) else None,
+        effect.finished_at if _completed_normally(effect) else None,
         (*_earlier_ids(effect), *undone),
     )
 
@@ -229,8 +229,8 @@ async def _outcomes(log: RunService, which: DoubtFilter, window: Window) -> Asyn
     store = log.engine.store
     if not isinstance(store, ListsOutcomes):
         raise ConfigurationError(
-            f"{store.name} can't list what became of its effects, so nothing can be compared with the file; "
-            "'effectlog doubts' names the doubts, and 'effectlog resolve' decides each"
+            f"{store.name} can't list the outcomes of its effects, so nothing can be compared with the "
+            "file; list the doubts with 'effectlog doubts', and decide each with 'effectlog resolve'"
         )
     after = ("", "")
     while page := await log.engine.read(store.outcomes(_PAGE, window.since, window.until, after=after)):
@@ -243,7 +243,7 @@ async def _outcomes(log: RunService, which: DoubtFilter, window: Window) -> Asyn
 
 
 class _Nearest:
-    """For each of these effects, the calls that returned by themselves nearest to a time."""
+    """Collects, per effect, the calls closest to a given time that completed without being resolved."""
 
     def __init__(self, names: Iterable[str], time: float) -> None:
         self._time = time
@@ -251,7 +251,7 @@ class _Nearest:
 
     def add(self, effect: EffectRow) -> None:
         heap = self._heaps.get(effect.name)
-        if heap is not None and _by_itself(effect) and effect.result is not None:
+        if heap is not None and _completed_normally(effect) and effect.result is not None:
             push = heappush if len(heap) < _TRIED else heappushpop
             push(heap, (-abs(effect.started_at - self._time), effect.operation_id, effect))
 
@@ -273,7 +273,7 @@ def _payment(log: RunService, effect: EffectRow) -> Payment:
     stored, run_id = effect.fingerprints, effect.run_id
 
     def had(parameter: str, value: Any) -> bool:
-        """Arguments aren't stored, but their fingerprints are."""
+        """Compare by fingerprint, because the arguments themselves aren't stored."""
         given = log.seals.like(stored, {parameter: fingerprint(value)}, run_id)
         return given[parameter] == stored.get(parameter)
 
@@ -284,10 +284,10 @@ def _good(log: RunService, effect: EffectRow, window: Window) -> Payment:
     try:
         result = log.codec.decode(effect.result or b"")
     except DecodingError:
-        result = object()  # Of a class that is not known here, and so nothing that a cell can be.
+        result = object()  # This process can't load the result's class, so no cell can match the result.
     try:
         log.seals.like(effect.fingerprints, {}, effect.run_id)
-    except OtherSecretError:  # From before the secret was changed: only its result can be compared.
+    except OtherSecretError:  # The fingerprints use an old secret, so only the result can be compared.
         effect = replace(effect, fingerprints={})
     recent = window.since <= (effect.finished_at or 0) < window.until
     return replace(_payment(log, effect), result=result, recent=recent)

@@ -1,4 +1,4 @@
-"""The PostgreSQL store, over asyncpg: the extra ``postgres``."""
+"""The PostgreSQL store, which uses asyncpg and requires the ``postgres`` extra."""
 
 from effectlog.store.postgres.store import PostgresStore
 

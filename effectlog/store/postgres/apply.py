@@ -1,8 +1,8 @@
-"""Applies commands in one PostgreSQL transaction: lock and load what the rules need, decide, write back.
+"""Applies a batch of commands in one PostgreSQL transaction.
 
-Locks are taken in one order: limited tasks, dead owners and marks (advisory), runs by id, idempotency keys.
-What can't be done now without hurting the rest of the batch (a run whose row somebody keeps locked, an
-effect to start while this process's session is gone) is *set aside* and comes back as ``Refusal.BUSY``.
+The lock order is fixed: concurrency-limited tasks, dead owners, marks, runs by id, idempotency keys. A
+command that would stall the batch is *set aside*: it is skipped and returns ``Refusal.BUSY``. Commands are
+set aside if another transaction locks their run, or if they start an effect while the session is down.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class SessionLostError(Exception):
-    """An effect was to start while this process's session is being opened again. Nothing was done."""
+    """An effect can't start while this process's liveness session reconnects. Nothing was written."""
 
 
 def is_start(command: c.Command) -> bool:
@@ -36,16 +36,16 @@ def is_start(command: c.Command) -> bool:
 
 @dataclass(slots=True)
 class SetAside:
-    """What must not be touched in this try."""
+    """The work to skip in the current try of a batch."""
 
     runs: frozenset[str] = frozenset()
-    """Runs whose rows are locked by somebody else's transaction."""
+    """Runs whose rows are locked by another transaction."""
     starts: bool = False
-    """No effect may start: this process's session is being opened again."""
+    """Whether to skip starting effects, because this process's liveness session is reconnecting."""
     claims: bool = False
-    """No run is claimed, for the same reason: peers that have their session get it, and can go on with it."""
+    """Whether to skip claims while the session reconnects, leaving the runs to connected workers."""
     apart: bool = False
-    """Runs are claimed one by one: of one of them something was refused."""
+    """Whether to claim runs one at a time, because the database refused to store one run's row."""
 
     def takes(self, command: c.Command) -> bool:
         if self.starts and is_start(command):
@@ -59,7 +59,7 @@ class SetAside:
 async def apply_batch(
     batch: Batch, commands: Sequence[c.Command], aside: SetAside, *, verify_dead: bool
 ) -> list[c.Outcome]:
-    """Apply the commands, in order; raises BlockedError if a run not set aside is locked elsewhere."""
+    """Apply the commands in order. Raise BlockedError if another transaction locks a run they need."""
     doing = [None if aside.takes(command) else _trimmed(command, aside) for command in commands]
     present = [command for command in doing if command is not None]
     await batch.lock_limits(limited_names(present))
@@ -71,13 +71,13 @@ async def apply_batch(
         if command is None:
             outcomes.append(c.Refused(c.Refusal.BUSY))
         else:
-            outcomes.append(await _perform(batch, _believing(command, alive), aside))
+            outcomes.append(await _perform(batch, _without_live_owners(command, alive), aside))
     await batch.flush()
     return [_complete(*pair, aside) for pair in zip(commands, outcomes, strict=True)]
 
 
 def _marked(command: c.Command) -> str | None:
-    """The run that this parks, asks something about, or sends something to."""
+    """Return the id of the run that the command parks or sends a signal, question or answer to."""
     match command:
         case c.EndAttempt(wait=c.Wait()) | c.Ask():
             return command.fence.run_id
@@ -101,16 +101,15 @@ def _complete(command: c.Command, outcome: c.Outcome, aside: SetAside) -> c.Outc
 
 
 async def _alive(batch: Batch, commands: Sequence[c.Command]) -> frozenset[str]:
-    """Owners that the callers think dead, and that have taken their lock again since.
+    """Return the owners that the commands presume dead but that hold their liveness lock again.
 
-    The locks of the others are kept until the end of the transaction, so that none of them comes
-    back to life beside a takeover.
+    The remaining owners can't re-register until the transaction ends, so none revives during a takeover.
     """
     said: frozenset[str] = frozenset().union(*(getattr(command, "dead_owners", ()) for command in commands))
     return said - await batch.without_lock(said) if said else said
 
 
-def _believing(command: c.Command, alive: frozenset[str]) -> c.Command:
+def _without_live_owners(command: c.Command, alive: frozenset[str]) -> c.Command:
     if alive and isinstance(command, (c.EndAttempt, c.SettleEffect, c.CancelRun, c.RetryRun)):
         return replace(command, dead_owners=command.dead_owners - alive)
     return command

@@ -1,7 +1,7 @@
-"""The working set of one PostgreSQL transaction: the rows it locked and loaded, and writing them back.
+"""Locks, loads and writes back the rows that one PostgreSQL transaction works on.
 
-Everything is set-based: one statement a kind, whatever the size. The invariant: a transaction never
-waits for a run that somebody else has locked; such a run is *blocked*, and nothing is done.
+Each kind of read or write takes one statement, however many rows are involved. A transaction never waits for
+a run that another transaction has locked. It raises ``BlockedError`` instead and writes nothing.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from effectlog.model import MarkKind, RunState
 from effectlog.store import row_mapping
 from effectlog.store.postgres.connection.errors import LostRaceError
-from effectlog.store.postgres.schema import lock_key, turn_key
+from effectlog.store.postgres.schema import claim_lock_key, lock_key
 from effectlog.store.rules.working_set import WorkingSet, mark_id
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import IdempotencyKey, RowsNeeded
 
 LEASE_CLOCK = "server"
-"""Leases are in the server's wall clock, which a restart or a promotion does not change."""
+"""Leases use the server's wall clock, which stays valid after a restart or a standby's promotion."""
 
 
 COLUMNS: Mapping[str, Callable[[Any], row_mapping.Columns]] = {
@@ -52,7 +52,7 @@ _TAKEN_ONCE = {"insert_key": "an idempotency key", "insert_schedule": "a schedul
 
 
 class BlockedError(Exception):
-    """Somebody else's transaction holds these runs' rows. Nothing was done."""
+    """Another transaction has locked these runs. Nothing was written."""
 
     def __init__(self, run_ids: frozenset[str]) -> None:
         super().__init__(", ".join(sorted(run_ids)))
@@ -72,7 +72,7 @@ class Batch:
         self.working_set = WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK)
         self.wrote = False
         self.news = False
-        """Something changed that other processes may be waiting for."""
+        """Whether the batch made a change that other processes may be waiting for."""
 
     async def fetch(self, statement: str, *args: Any) -> list[Any]:
         return await self.connection.fetch(self.sql[statement], *args)
@@ -82,27 +82,27 @@ class Batch:
         return await self.fetch(statement, *args)
 
     async def write_rows(self, statement: str, rows: Sequence[Sequence[Any]]) -> list[Any]:
-        """Write many rows by one statement that takes an array for each column."""
+        """Write many rows with one statement that takes an array for each column."""
         return await self.write(statement, *zip(*rows, strict=True))
 
     # --- locking and loading ---------------------------------------------------------------------
 
     async def lock_limits(self, names: Iterable[str]) -> None:
-        """Keep other claimers away from these limited tasks until the end of the transaction."""
-        keys = [turn_key(self._schema, name) for name in names]
+        """Stop other workers from claiming these concurrency-limited tasks until the transaction ends."""
+        keys = [claim_lock_key(self._schema, name) for name in names]
         if keys:
             await self.fetch("advisory_locks", keys)
 
     async def without_lock(self, owners: Iterable[str]) -> frozenset[str]:
-        """Those owners that hold no lock, and can't take one again before the end of the transaction."""
+        """Return the owners without a liveness lock. They can't re-register until the transaction ends."""
         asked = frozenset(owners)
         return asked - {row[0] for row in await self.fetch("lock_owners", sorted(asked))}
 
     async def lock_marks(self, run_ids: Iterable[str]) -> None:
-        """Let nobody else park these runs or send them anything before the end of the transaction.
+        """Stop other transactions from parking or signalling these runs until this transaction ends.
 
-        A caller's own transaction doesn't lock the row of a running run, whose heartbeats it would stop. So
-        this is what keeps a run from being parked without what is being sent to it. Raises BlockedError.
+        A caller's transaction doesn't lock a running run's row, because that would block its heartbeats. Only
+        this advisory lock keeps a run from missing a signal sent while it parks. Raises BlockedError.
         """
         wanted = sorted(run_ids)
         if not wanted:
@@ -114,11 +114,11 @@ class Batch:
             raise BlockedError(busy)
 
     async def lock_runs(self, run_ids: Iterable[str], *, locking: bool | None = None) -> set[str]:
-        """Lock and load the runs that nobody else has locked; returns the others. Reads the clocks."""
+        """Lock and load the runs, and read the server's clock. Return the ids that are busy or missing."""
         wanted = set(run_ids)
         locks = self._locking if locking is None else locking
         rows = await self.fetch("lock_runs" if locks else "see_runs", sorted(wanted))
-        # The last row was returned after all of them were locked: a wait must not lengthen a lease.
+        # Use the time at which all rows were locked, so that time spent locking doesn't extend a lease.
         self.working_set.now = self.working_set.lease_now = max(row[19] for row in rows)
         present = {row[0]: tuple(row)[:19] for row in rows if row[0] is not None}
         for run in row_mapping.readable(row_mapping.run_from, present.values()):
@@ -126,7 +126,7 @@ class Batch:
         return wanted - present.keys()
 
     async def load(self, wanted: RowsNeeded) -> None:
-        """Lock the runs and load the rest; raises BlockedError if a run is locked elsewhere."""
+        """Lock the runs and load all wanted rows. Raise BlockedError if a run is already locked."""
         missing = await self.lock_runs(wanted.runs)
         if missing:
             blocked = frozenset(row[0] for row in await self.fetch("existing_runs", sorted(missing)))
@@ -172,10 +172,10 @@ class Batch:
             rows = await self.fetch("lock_limit_rows", list(wanted))
         for *row, now in rows:
             self.working_set.limits[row[0]] = row_mapping.limit_from(row)
-            self.working_set.now = self.working_set.lease_now = now  # It may have waited for the lock.
+            self.working_set.now = self.working_set.lease_now = now  # Locking may have taken a while.
 
     async def _lock_sleepers(self, woken: set[str]) -> None:
-        """Lock those runs that are woken after all; what was claimed just now is not waiting."""
+        """Lock the runs that the batch may wake. Raise BlockedError if one is locked or just claimed."""
         runs = self.working_set.runs
         asleep = {run_id for run_id in woken if run_id in runs and _is_asleep(runs[run_id])}
         missed = await self.lock_runs(asleep, locking=True) if asleep else set[str]()
@@ -189,7 +189,7 @@ class Batch:
             self.working_set.marks[mark_id(mark)] = mark
 
     async def _load_ends(self, wanted: RowsNeeded) -> None:
-        """Load who waits for whom, and which of those have ended: these can't change before this commits."""
+        """Load whether the awaited runs have ended, and keep them from changing until the commit."""
         working_set = self.working_set
         if wanted.awaited_by:
             working_set.await_ends(await self.fetch("load_waits", sorted(wanted.awaited_by)))
@@ -210,12 +210,12 @@ class Batch:
     # --- writing back ----------------------------------------------------------------------------
 
     async def flush(self) -> None:
-        """Write what the rules changed so far, so that the queries that follow see it."""
+        """Write the working set's pending changes, so that later queries in the transaction see them."""
         working_set = self.working_set
         self.news = self.news or is_news(working_set)
         for statement, rows in working_set.pending():
             if statement == "update_run" and working_set.just_ended():
-                statement = "update_ended_run"  # noqa: PLW2901 - the same, and what follows from an end
+                statement = "update_ended_run"  # noqa: PLW2901 - update_run, plus the waits table
             written = await self.write_rows(statement, list(map(COLUMNS[statement], rows)))
             if statement in _TAKEN_ONCE and len(written) < len(rows):
                 raise LostRaceError(f"{_TAKEN_ONCE[statement]} was taken by another process")
@@ -235,5 +235,5 @@ def is_news(working_set: WorkingSet) -> bool:
 
 
 def _is_asleep(run: RunRow) -> bool:
-    """What is sent may move it, or take the place of a value that made it a dead letter."""
+    """Whether a signal or answer could wake the run, or replace a value that made the run fail."""
     return run.state in (RunState.WAITING, RunState.HELD, RunState.FAILED)

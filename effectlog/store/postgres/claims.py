@@ -1,7 +1,7 @@
-"""Which runs a claim takes, and which ended runs a purge removes.
+"""Claims due runs and purges ended runs on PostgreSQL.
 
-Claimers pass over rows that others have locked (``SKIP LOCKED``), so they never wait for each other,
-except for a task with a concurrency limit: its claimers take turns, each for one transaction.
+Claims skip locked rows (``SKIP LOCKED``), so workers normally don't wait for each other. Claims for a task
+with a concurrency limit are the exception: they run one transaction at a time.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 async def claim(batch: Batch, command: c.Claim, *, apart: bool) -> c.Outcome:
-    """Claim what is due; ``apart`` claims one by one, and fails what can't be claimed."""
+    """Claim due runs. With ``apart``, claim them one at a time and fail any run with a damaged row."""
     await batch.flush()
     found = await _candidates(batch, command)
     if apart:
@@ -41,7 +41,7 @@ async def _take(batch: Batch, command: c.Claim, found: list[str]) -> list[Stored
     first = [attempt for attempt in batch.working_set.begun if attempt.number == 1]
     await batch.flush()
     payloads = await _read(batch, "load_payloads", [run.id for run in claimed])
-    # Nothing can be recorded of a run before its first attempt, apart from signals.
+    # Before its first attempt, a run has no history to load except signals.
     again = [run.id for run in claimed if run.attempt > 1]
     history = [await _read(batch, part, again) for part in ("load_attempts", "load_journal")]
     history.append(await _read(batch, "load_marks", with_marks(payloads)))
@@ -53,7 +53,7 @@ async def _read(batch: Batch, statement: str, run_ids: list[str]) -> list[tuple[
 
 
 async def _take_alone(batch: Batch, command: c.Claim, run_id: str) -> list[StoredRun]:
-    """A row that breaks the database's own rules fails its run, and keeps no other one waiting."""
+    """Claim one run in a savepoint, so that a row that violates a constraint fails only this run."""
     await batch.connection.fetch("SAVEPOINT part")
     try:
         return await _take(batch, command, [run_id])
@@ -74,13 +74,13 @@ async def _candidates(batch: Batch, command: c.Claim) -> list[str]:
     try:
         question = next(search)
         while True:
-            question = search.send(await _answer(batch, question))
+            question = search.send(await _run_claim_query(batch, question))
     except StopIteration as done:
         found: list[str] = done.value
         return found
 
 
-async def _answer(batch: Batch, question: claims.Question) -> list[claims.Row]:
+async def _run_claim_query(batch: Batch, question: claims.Question) -> list[claims.Row]:
     names, now = list(question.names), batch.working_set.now
     match question:
         case claims.CountRunning():

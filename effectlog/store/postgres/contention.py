@@ -1,7 +1,7 @@
-"""Gets a batch applied on PostgreSQL in spite of rows kept locked and a session lost; heartbeats never wait.
+"""Applies batches on PostgreSQL despite locked rows or a lost liveness session.
 
-Nothing here knows a rule: it decides which connection a batch takes, how long it waits, what stalled
-transaction in its way is ended, and which commands are set aside so that the others go on.
+``Applier`` chooses a batch's connection and timeout, and terminates stalled transactions that block it. It
+skips blocked commands so that the rest can proceed. Heartbeats never queue behind other batches.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 _ROWS_PER_SECOND = 1000.0
 _QUICK_TRIES = (0.002, 0.005, 0.01, 0.02)
 _UNTIL_ENDED = (0.01,) * 30
-"""Pauses in which the server rolls back what was ended."""
+"""Pauses in seconds that give the server time to roll back a terminated transaction."""
 _BLOCKED_FOR = 0.3
-"""Seconds to wait for a locked run where nothing else can be done: whoever is next in line waits as well."""
+"""Seconds to wait when locked runs block a whole batch. Kept short, because later batches wait too."""
 _UP_WITHIN = 0.5
 _LOCKED_FOR = 2.0
-"""Seconds to wait for a turn or a key that somebody else's transaction has."""
+"""Seconds to wait for another transaction's lock on a concurrency limit or an idempotency key."""
 
 
 class Applier:
-    """Applies batches; renewals and beats alone take the ``beats`` lane, everything else ``users``."""
+    """Applies batches. Heartbeat-only batches use the ``beats`` pool, and all others use ``users``."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Applier:
         clock: ServerClock,
         freed: Callable[[], None],
     ) -> None:
-        """``clock`` is told the server's time; ``freed`` is called when unannounced runs can be claimed."""
+        """``clock`` receives the server's time. ``freed`` is called after stalled locks are cleared."""
         self._commits = commits
         self._users = users
         self._beats = beats
@@ -97,15 +97,15 @@ class Applier:
                 elif is_unstorable(error) and not aside.apart and _claims(commands):
                     aside.apart = True
                 elif sqlstate(error) == LOCK_TIMEOUT and await self._stalled.waits_for_standby(pool):
-                    raise self._standby_error("what this needs") from error
+                    raise self._standby_error("a resource that this write needs") from error
                 else:
                     raise
             else:
-                await self._free_what_was_passed_over(outcomes)
+                await self._free_skipped_runs(outcomes)
                 return outcomes
 
     async def _apply_known(self, commands: Sequence[c.Command]) -> list[c.Outcome] | None:
-        """Apply what can be decided on rows that are known here; None where that has stored nothing."""
+        """Try to apply the batch in one round trip from cached rows. Return None if nothing was stored."""
         if not self._may_start():
             return None
         decided = self.known.decide(commands)
@@ -117,14 +117,14 @@ class Applier:
         self._announce(news=is_news(decided.working_set))
         return decided.outcomes
 
-    async def _free_what_was_passed_over(self, outcomes: Sequence[c.Outcome]) -> None:
-        """Free what a stopped process may have locked: something was due, and the claim got nothing."""
+    async def _free_skipped_runs(self, outcomes: Sequence[c.Outcome]) -> None:
+        """End stalled transactions after an empty claim, since they may be locking the due runs."""
         empty = any(isinstance(outcome, c.Claimed) and not outcome.runs for outcome in outcomes)
         if empty and await self._stalled.end_in_the_way(self._users):
             self._freed()
 
     async def _wait_for(self, aside: SetAside, waited: float) -> None:
-        """Nothing of a batch can be done now: wait for a session or a moment, or give up."""
+        """Wait briefly because every command is blocked. Raise StoreError once the timeout has passed."""
         if waited > (self._users.patience if aside.starts else _BLOCKED_FOR):
             if not aside.starts and await self._stalled.waits_for_standby(self._users):
                 raise self._standby_error(f"run {', '.join(sorted(aside.runs))}")
@@ -158,7 +158,7 @@ class Applier:
         outcomes = await self._commits.run(
             pool, work, limit=pool.limit + _rows_of(commands) / _ROWS_PER_SECOND
         )
-        assert batch is not None  # noqa: S101 - as above
+        assert batch is not None  # noqa: S101 - work() has set it
         if pool is self._users:
             self.known.keep(batch.working_set)
         self._announce(news=batch.news)
@@ -169,7 +169,7 @@ class Applier:
             self._liveness.session.announce()
 
     def _may_start(self) -> bool:
-        """Whether effects may start and runs be claimed: without a session an owner may count as dead."""
+        """Whether this process may claim runs and start effects. Without its session it may look dead."""
         session = self._liveness.session
         return session is None or session.up or not self._liveness.holds
 
@@ -179,10 +179,10 @@ class Applier:
 
     def _standby_error(self, what: str) -> StoreError:
         return StoreError(
-            f"{self._name}: {what} is kept by a commit that waits for a synchronous standby (wait_event "
+            f"{self._name}: {what} is locked by a commit that waits for a synchronous standby (wait_event "
             "'SyncRep' in pg_stat_activity); bring the standby back, or change synchronous_standby_names. "
-            "Don't end that session: its transaction would be visible on the primary alone, and a fail-over "
-            "would take it back",
+            "Don't end that session: its transaction would exist only on the primary, and a failover would "
+            "lose it",
             transient=True,
             reason=StoreTrouble.RUN_LOCKED,
         )
@@ -190,8 +190,8 @@ class Applier:
     def _blocked_error(self, aside: SetAside) -> StoreError:
         if not aside.starts:
             return StoreError(
-                f"{self._name}: run {', '.join(sorted(aside.runs))} is kept locked by somebody else's open "
-                f"transaction; find it in pg_stat_activity (state 'idle in transaction') and end it",
+                f"{self._name}: run {', '.join(sorted(aside.runs))} is locked by another session's open "
+                "transaction; find it in pg_stat_activity (state 'idle in transaction') and end it",
                 transient=True,
                 reason=StoreTrouble.RUN_LOCKED,
             )
@@ -208,6 +208,6 @@ def _claims(commands: Sequence[c.Command]) -> bool:
 
 
 def _rows_of(commands: Sequence[c.Command]) -> int:
-    """How many runs the commands create or remove at most, for which a batch gets more time."""
+    """Return the most runs that the commands can create or purge, to scale the batch's timeout."""
     created = sum(len(command.runs) for command in commands if isinstance(command, c.CreateRuns))
     return created + sum(command.limit for command in commands if isinstance(command, c.Purge))

@@ -1,4 +1,4 @@
-"""Commands in a PostgreSQL transaction that is rolled back, for the check at open."""
+"""Runs the store's startup check in a PostgreSQL transaction that is rolled back."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def dry_run(
     clock: Clock,
     use: Callable[[DryRunTarget], Awaitable[T]],
 ) -> T:
-    """Run ``use`` in a transaction of this connection, which nobody else ever sees."""
+    """Run ``use`` in a transaction and roll it back, so that no other connection sees the writes."""
 
     async def apply(commands: Sequence[c.Command]) -> list[c.Outcome]:
         return await apply_batch(Batch(connection, sql, schema), commands, SetAside(), verify_dead=False)

@@ -1,9 +1,9 @@
-"""Liveness on PostgreSQL: an owner is alive while its process's session holds an advisory lock.
+"""Detects dead run owners on PostgreSQL: each live owner's session holds an advisory lock.
 
-A free lock alone proves little: sessions drop, servers restart. It proves death where the operating
-system confirms that the process is gone, which only the same host can tell; elsewhere it must have
-been free for a whole grace, in which a live owner would have taken it again. A lock that this server
-(since its start) never saw held proves nothing. Doubt counts as alive: the lease decides.
+A free lock alone doesn't prove an owner dead, because sessions drop and servers restart. On the same host,
+the operating system must confirm that the owner's process has exited. For an owner on another host, the lock
+must stay free for the grace period, in which a live owner would retake it. A lock last taken before the
+server's restart proves nothing. An owner that isn't proven dead keeps its runs until their leases expire.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ logger = logging.getLogger("effectlog")
 
 _WAIT_UP = 5.0
 _LOOK_AGAIN = 0.2
-"""Seconds for which an answer is good enough: every worker asks all the time."""
+"""Seconds to cache the result of a liveness check, because every worker checks constantly."""
 _HIDDEN = "?"
 _OVER = frozenset("ZX")
 
 
 class PostgresLiveness:
-    """Holds this process's owners, and tells which others are gone.
+    """Holds the advisory locks of this process's owners, and detects which other owners are dead.
 
     Args:
-        grace: seconds that the lock of an owner on another host must have been free.
+        grace: seconds that the lock of an owner on another host must be free before the owner counts as dead.
         read, write: run one statement on the store's own connections.
     """
 
@@ -58,24 +58,24 @@ class PostgresLiveness:
         self._write = write
         self._held: set[str] = set()
         self._taken: dict[str, int] = {}
-        """Those of ``_held`` whose lock the present session has, and the key of that lock."""
+        """Maps each owner whose lock the current session holds to the key of that lock."""
         self._free_since: dict[tuple[str, float], float] = {}
         self._neighbours: dict[str, tuple[int, str]] = {}
-        """Processes of this host whose owners were asked about: their end shows without the server."""
+        """The processes of other owners on this host, whose exit can be detected without a query."""
         self._last_look = (0.0, frozenset[str](), frozenset[str]())
         self._last_session: tuple[int, float] | None = None
         self.session: Session | None = None
-        """None behind a transaction pooler, where no session can be held."""
+        """The liveness session, or None behind a transaction pooler, which can't keep a session."""
         self.advice = ""
-        """What to say to whoever wants an owner held where there is no session."""
+        """The message that ``hold`` logs if there is no liveness session."""
 
     @property
     def holds(self) -> bool:
-        """There are owners here whose locks must be held before an effect may start."""
+        """Whether this process has owners whose locks must be held before an effect may start."""
         return self.session is not None and bool(self._held)
 
     async def hold(self, owner: str) -> None:
-        """Take the owner's lock; raises StoreError if no session can be had within five seconds."""
+        """Take the owner's lock. Raise StoreError if no session is available within five seconds."""
         if self.session is None:
             if self.advice:
                 logger.info("effectlog: %s", self.advice)
@@ -84,7 +84,7 @@ class PostgresLiveness:
         until = time.monotonic() + _WAIT_UP
         while await self.session.wait_up(until - time.monotonic()):
             if owner in self._taken:
-                return None  # A session that was opened meanwhile took it.
+                return None  # The session took the lock while it was connecting.
             try:
                 return await self.session.run(lambda connection: self._take(connection, owner))
             except Exception as error:
@@ -106,11 +106,11 @@ class PostgresLiveness:
         self._held.discard(owner)
         key = self._taken.pop(owner, None)
         await self._write("remove_owner", owner)
-        with contextlib.suppress(Exception):  # A session that broke has dropped the lock by itself.
+        with contextlib.suppress(Exception):  # A broken session has already released the lock.
             await self.session.run(lambda connection: connection.fetch(self._sql["drop_owner"], key))
 
     async def take_again(self, connection: Connection) -> None:
-        """Take every owner's lock on a new session; the old one is ended where it still lingers."""
+        """Retake every owner's lock on a new session, first terminating the old session if it remains."""
         if self._last_session is not None:
             await connection.fetch(self._sql["end_old_session"], *self._last_session)
         facts = await connection.fetchrow(self._sql["session_facts"])
@@ -120,9 +120,9 @@ class PostgresLiveness:
             await self._take(connection, owner)
 
     async def _take(self, connection: Connection, owner: str) -> None:
-        """Take a lock of a new key, and say which.
+        """Take an advisory lock with a new random key, and store the key in the owner's row.
 
-        Whoever may connect sees the keys of locks, and could take one that a lost session has let go.
+        Keys aren't reused, because any connected role can see them and take the lock after a disconnect.
         """
         if owner in self._taken:
             return
@@ -132,15 +132,15 @@ class PostgresLiveness:
         self._taken[owner] = key
 
     def close(self) -> None:
-        """The session is closed, so nobody is held alive here any more; leases run out."""
+        """Forget the closed session and its owners. Their remaining leases are left to expire."""
         self.session = None
         self._held.clear()
         self._taken.clear()
 
     async def dead(self, owners: frozenset[str], *, rebooted: bool = False) -> frozenset[str]:
-        """Those of ``owners`` that are certainly gone.
+        """Return the subset of ``owners`` that is known to be dead.
 
-        ``rebooted`` changes nothing: leases are in the server's clock, which no reboot makes unreadable.
+        ``rebooted`` is ignored, because leases use the server's clock, which stays valid across reboots.
         """
         del rebooted
         others = owners - self._held
@@ -155,7 +155,7 @@ class PostgresLiveness:
         return dead
 
     def _has_ended(self, owners: frozenset[str]) -> bool:
-        """Whether a process of one of them is gone, so that its lock is or soon will be free."""
+        """Whether any of these owners ran on this host and has exited, so that its lock will be free."""
         asked = (self._neighbours[owner] for owner in owners if owner in self._neighbours)
         return any(process_start(pid) not in (start, _HIDDEN) for pid, start in asked)
 
@@ -181,7 +181,7 @@ class PostgresLiveness:
 
     async def forget(self, owner: str) -> None:
         if self.session is not None:
-            # If its lock is not free, it came back after all.
+            # The row is kept if its lock is held, because the owner is then alive after all.
             await self._write("forget_owner", owner)
 
 
@@ -192,7 +192,7 @@ def _this_process() -> tuple[str, int, str]:
 
 @cache
 def _host() -> str:
-    """Names where process ids mean the same: this boot, in this namespace; empty if unknown."""
+    """Return an id for this boot and pid namespace, within which pids are comparable; empty if unknown."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         return f"{boot}/{Path('/proc/self/ns/pid').readlink()}"
@@ -201,7 +201,7 @@ def _host() -> str:
 
 
 def process_start(pid: int) -> str | None:
-    """When the process began, in ticks since boot; None once it is gone, a zombie included."""
+    """Return the process's start time in ticks since boot, or None if it has exited or is a zombie."""
     fields = _stat(Path(f"/proc/{pid}/stat"))
     if fields is None:
         return _HIDDEN if _exists(pid) else None
@@ -211,9 +211,9 @@ def process_start(pid: int) -> str | None:
 
 
 def _exists(pid: int) -> bool:
-    """Whether there is such a process, also where ``/proc`` hides other people's."""
+    """Whether the process exists, even if ``/proc`` hides other users' processes."""
     if sys.platform == "win32":
-        return True  # Signal 0 is Ctrl-C there.
+        return True  # On Windows, signal 0 would send Ctrl-C.
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -224,13 +224,13 @@ def _exists(pid: int) -> bool:
 
 
 def _has_live_thread(pid: int) -> bool:
-    """A main thread that ended first looks like a zombie while other threads go on."""
+    """Whether any thread still runs. A process looks like a zombie as soon as its main thread exits."""
     stats = (_stat(file) for file in Path(f"/proc/{pid}/task").glob("*/stat"))
     return any(fields is not None and fields[0] not in _OVER for fields in stats)
 
 
 def _stat(file: Path) -> list[str] | None:
-    """The fields after the command name, which may itself hold anything (see proc(5))."""
+    """Return the stat fields after the command name, which may contain any character (see proc(5))."""
     try:
         text = file.read_text(encoding="utf-8", errors="replace")
     except OSError:

@@ -1,9 +1,8 @@
-"""Commits what the owner of a run records in one round trip, decided on rows that this process knows.
+"""Commits a run owner's records in one round trip, using rows cached in this process.
 
-The rules are those of every batch, and the rows are guesses. The one statement that writes also locks the
-runs, and checks that each row still is what it was taken for. Where one is not, it writes nothing, and the
-batch is decided in a transaction, on rows that are loaded. The invariant: what is told was checked, and is
-committed.
+The store's usual rules run on the cached rows. A single statement then locks the runs, checks that the stored
+rows match the cache, and writes the changes. On a mismatch, the statement writes nothing and the batch falls
+back to a normal transaction. An outcome is returned only after the server has checked the rows and committed.
 """
 
 from __future__ import annotations
@@ -28,19 +27,19 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import RowsNeeded
 
 LIMIT = 10_000
-"""Runs that are known at most. One that was forgotten costs more round trips, and nothing else."""
+"""The maximum number of cached runs. Evicting a run only costs extra round trips."""
 _COMMANDS = frozenset({c.StartEffect, c.FinishEffect, c.EndAttempt})
 _KNOWN = frozenset({"runs", "effects", "unsettled_of", "limits"})
-"""The rows that a command may need here; others have to be loaded. Limits are counted by the statement."""
+"""The kinds of rows that an optimistic commit supports. The SQL statement itself enforces rate limits."""
 _STEPS_BACK = 1.0
 
 
 class _NotKnownError(LookupError):
-    """A rule asks for a row that this process knows nothing of."""
+    """A rule needs a row that isn't cached."""
 
 
 class _Known(dict[Any, Any]):
-    """Rows of which the others are not known, which is not the same as that there are none."""
+    """A row cache that raises on every miss, because an uncached row may still exist in the database."""
 
     def get(self, identity: Any, _: Any = None) -> Any:
         return self[identity]
@@ -52,15 +51,15 @@ class _Known(dict[Any, Any]):
         return self[identity] is not None
 
 
-class _AskedLimits(NamedTuple):
-    """The limits that the statement looks at, and whether it counts requests at one of them."""
+class _RateLimitArgs(NamedTuple):
+    """The statement's rate limit parameters, and whether it counts requests against a rate limit."""
 
     args: list[Any]
     counts: bool
 
 
 class Decided(NamedTuple):
-    """A batch that was decided on known rows, and the statement that checks and writes them."""
+    """A batch evaluated on cached rows, with the statement that verifies the rows and writes changes."""
 
     statement: str
     args: list[Any]
@@ -69,16 +68,16 @@ class Decided(NamedTuple):
 
 
 class KnownRuns:
-    """The running runs that this process has seen, each with those of its effects that have no outcome."""
+    """A cache of running runs, and of their effects that have no outcome yet."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """``clock`` tells the server's time as far as it is known here."""
+        """``clock`` returns this process's estimate of the server's time."""
         self._clock = clock
         self._now = 0.0
         self._runs: dict[str, tuple[RunRow, dict[str, EffectRow]]] = {}
 
     def keep(self, working_set: WorkingSet) -> None:
-        """Know from now on what has been committed."""
+        """Update the cache from a committed working set."""
         for run in working_set.runs.values():
             if run.state is RunState.RUNNING:
                 self._runs[run.id] = run, self._runs.get(run.id, (run, {}))[1]
@@ -95,19 +94,19 @@ class KnownRuns:
             del self._runs[next(iter(self._runs))]
 
     def decide(self, commands: Sequence[c.Command]) -> Decided | None:
-        """Decide a batch on what is known; None where that is not enough, or where something is refused.
+        """Evaluate a batch on cached rows. Return None if they don't suffice or a command is refused.
 
-        The rows are forgotten until ``keep`` brings them back: nobody knows yet what becomes of them.
+        The batch's runs leave the cache until ``keep`` restores them, because the commit may still fail.
         """
         if not all(type(command) in _COMMANDS for command in commands):
             return None
         wanted = needs(commands)
         if any(getattr(wanted, rows) for rows in wanted.__struct_fields__ if rows not in _KNOWN):
             return None
-        asked = _asked_limits(commands)
+        asked = _rate_limit_args(commands)
         if asked is None:
             return None
-        # Whether leases have ended is the server's to say.
+        # Lease expiry is checked by the server, not here.
         working_set = WorkingSet(
             now=self._time(),
             lease_now=0.0,
@@ -137,20 +136,20 @@ class KnownRuns:
         return Decided(name, [*zip(*guesses, strict=True), *asked.args, *args], working_set, outcomes)
 
     def _time(self) -> float:
-        """The server's time, which never goes back a little: nothing ends earlier than it began."""
+        """Return the server's time, ignoring small backward steps so that no end precedes its start."""
         now = self._clock()
         self._now = now if now < self._now - _STEPS_BACK else max(now, self._now)
         return self._now
 
     def _take(self, working_set: WorkingSet, wanted: RowsNeeded) -> list[tuple[Any, ...]]:
-        """Move what is known into the working set. Returns what the statement has to check of each run."""
+        """Move cached rows into the working set. Return each run's values for the server to verify."""
         guesses = []
         for run_id in wanted.runs:
             if (known := self._runs.pop(run_id, None)) is None:
                 continue
             run, effects = known
             ends = run_id in wanted.unsettled_of
-            working_set.runs[run_id] = run.copy() if ends else run  # Who executes it has the same row.
+            working_set.runs[run_id] = run.copy() if ends else run  # The executor shares this row.
             working_set.effects.update(((run_id, key), effect) for key, effect in effects.items())
             as_claimed = run_id, run.attempt, run.owner, run.due_at, run.errors, run.crashes
             guesses.append((*as_claimed, len(effects) if ends else None))
@@ -158,7 +157,7 @@ class KnownRuns:
 
 
 def _outcomes(working_set: WorkingSet, commands: Iterable[c.Command]) -> Iterable[c.Outcome]:
-    """What the rules say, up to the first refusal or what only the server can say: who is dead."""
+    """Yield outcomes until a command is refused or needs the server to verify that owners are dead."""
     for command in commands:
         if getattr(command, "dead_owners", None):
             return
@@ -169,15 +168,15 @@ def _outcomes(working_set: WorkingSet, commands: Iterable[c.Command]) -> Iterabl
 
 
 def _without_limit(command: c.Command) -> c.Command:
-    """The command without its limit: whether that lets the request go is the server's to say."""
+    """Return the command without its rate limit, which the server checks instead."""
     limited = isinstance(command, c.StartEffect) and command.limit is not None
     return replace(command, limit=None) if limited else command
 
 
-def _asked_limits(commands: Iterable[c.Command]) -> _AskedLimits | None:
-    """What the requests of a batch count for; None where the statement would have to count at two limits.
+def _rate_limit_args(commands: Iterable[c.Command]) -> _RateLimitArgs | None:
+    """Return the batch's rate limit parameters, or None if it counts against more than one rate limit.
 
-    It can't lock them in order, as every other batch does.
+    A single statement can't lock several rate limit rows in the order that other batches use.
     """
     requests = Counter(
         command.limit for command in commands if isinstance(command, c.StartEffect) and command.limit
@@ -188,11 +187,11 @@ def _asked_limits(commands: Iterable[c.Command]) -> _AskedLimits | None:
     (limit,) = rated
     names = [limit.name for limit in requests]
     counted = (limit.name, limit.interval, limit.burst, *at_once(limit, requests[limit]))
-    return _AskedLimits([names, *counted], counts=bool(limit.interval))
+    return _RateLimitArgs([names, *counted], counts=bool(limit.interval))
 
 
 def _statement(working_set: WorkingSet, *, counts: bool) -> tuple[str, list[Sequence[Any]]] | None:
-    """The statement that writes all that has changed, with its columns; None where there is none."""
+    """Return the name and arguments of a statement that writes all changes, or None if none can."""
     changed = dict(working_set.pending())
     effects = changed.pop("save_effect", None)
     none: list[Sequence[Any]] = [()] * len(columns_in("postgres", "effect_columns"))

@@ -1,4 +1,4 @@
-"""What is read of a PostgreSQL store: whole runs, lists, what is due, who owns what, its health."""
+"""Implements the read-only queries of the PostgreSQL store."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from effectlog.store.assemble import (
 )
 from effectlog.store.find_runs import count_runs, find_runs
 from effectlog.store.postgres.batch import LEASE_CLOCK
-from effectlog.store.postgres.schema import turn_key
+from effectlog.store.postgres.schema import claim_lock_key
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
 
@@ -44,13 +44,13 @@ T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")
 
 _LONG_READ = 60.0
-"""Seconds that the facts for ``doctor`` may take: on a big store they are slow."""
+"""Timeout in seconds for the health queries of ``effectlog doctor``, which are slow on a large store."""
 _OPENED_AGAIN = 2.0
-"""Seconds in which a session that broke is there again, unless something keeps it away."""
+"""Seconds within which a broken liveness session normally reconnects."""
 
 
 class PostgresReads:
-    """The reads of a store, over whatever runs a function on a connection."""
+    """The store's read methods. A subclass provides ``_read``, which runs a function on a connection."""
 
     _sql: Mapping[str, str]
     _schema: str
@@ -58,12 +58,11 @@ class PostgresReads:
 
     @property
     def name(self) -> str:
-        """The store's address as people may see it, without a password."""
+        """The store's URL, without the password."""
         raise NotImplementedError
 
     @property
     def liveness(self) -> PostgresLiveness:
-        """Who of the owners is gone."""
         raise NotImplementedError
 
     async def _read(
@@ -73,11 +72,11 @@ class PostgresReads:
         one_statement: bool = False,
         limit: float | None = None,
     ) -> T:
-        """Read in one snapshot; tried again where the connection breaks."""
+        """Run ``use`` in one snapshot, retrying if the connection breaks."""
         raise NotImplementedError
 
     async def confirm(self) -> None:
-        """Return once all that reads have shown so far is as durable as a write of now, standby included."""
+        """Wait until all data read so far is durable, including on any synchronous standby."""
         raise NotImplementedError
 
     async def _rows(self, statement: str, *args: Any) -> list[Any]:
@@ -237,13 +236,15 @@ class PostgresReads:
         return about | {"without_session": await self._without_session()}
 
     async def _turns_of_strangers(self) -> list[dict[str, object]]:
-        """Sessions of strangers that keep the lock without which no run of a task is claimed."""
+        """Return sessions of non-worker roles that block a task's claims by holding its advisory lock."""
         tasks = sorted({task for worker in await self.workers() for task in worker.tasks})
-        rows = await self._rows("turns_of_strangers", tasks, [turn_key(self._schema, task) for task in tasks])
+        rows = await self._rows(
+            "turns_of_strangers", tasks, [claim_lock_key(self._schema, task) for task in tasks]
+        )
         return [{"task": row[0], "pid": row[1], "role": row[2]} for row in rows]
 
     async def _without_session(self) -> list[str]:
-        """Workers without a session, now and a moment later, that are not known dead: they start nothing."""
+        """Return workers that aren't known to be dead but stay without a session, so can't start work."""
         seen = await self._sessionless()
         seen -= await self.liveness.dead(seen)
         if seen:
@@ -256,7 +257,7 @@ class PostgresReads:
 
 
 async def _facts(connection: Connection, sql: Mapping[str, str]) -> dict[str, object]:
-    """Counts, the oldest doubt, and whose transactions have been open so long that they may be in the way."""
+    """Return run counts, the oldest in-doubt effect's start, and old transactions that may block runs."""
 
     async def rows(statement: str) -> list[Any]:
         return await connection.fetch(sql[statement])
@@ -277,7 +278,7 @@ async def _facts(connection: Connection, sql: Mapping[str, str]) -> dict[str, ob
 
 
 async def load_whole(fetch: Callable[..., Awaitable[list[Any]]], run_ids: Sequence[str]) -> list[StoredRun]:
-    """Read runs whole, in the order of the ids; unknown ids are left out."""
+    """Load runs with their full history, in the order of ``run_ids``. Skip unknown ids."""
     if not run_ids:
         return []
     wanted = list(run_ids)
@@ -289,7 +290,7 @@ async def load_whole(fetch: Callable[..., Awaitable[list[Any]]], run_ids: Sequen
 async def load_summaries(
     fetch: Callable[..., Awaitable[list[Any]]], run_ids: Sequence[str]
 ) -> list[StoredSummary]:
-    """Read runs for a list, in the order of the ids; unknown ids are left out."""
+    """Load run summaries in the order of ``run_ids``. Skip unknown ids."""
     if not run_ids:
         return []
     wanted = list(run_ids)

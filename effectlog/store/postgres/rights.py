@@ -1,7 +1,7 @@
-"""What the role of this connection may do with effectlog's tables, asked at every open.
+"""Checks the database role's access to effectlog's tables each time the store opens.
 
-A missing right shows itself in the middle of the work otherwise, when an effect has happened, and row
-security shows nothing at all: rows are not there, and an effect happens again.
+Without the check, a missing privilege might surface only after an effect has happened. Row-level security
+would raise no error at all: it would hide journal rows, and effects would run twice.
 """
 
 from __future__ import annotations
@@ -22,10 +22,7 @@ WRITING = ("SELECT", "INSERT", "UPDATE", "DELETE")
 async def check_rights(
     connection: Connection, sql: Mapping[str, str], schema: str, name: str, *, writes: bool
 ) -> None:
-    """Refuse a role that lacks a right it will need.
-
-    Raises StoreRefused, naming what is missing and the statement that grants it.
-    """
+    """Raise StoreRefused if the role lacks a required privilege, with the GRANT statement to run."""
     wanted = WRITING if writes else READING
     await connection.execute(sql["begin_plain"])
     try:
@@ -42,14 +39,13 @@ async def check_rights(
 
 
 async def check_row_security(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> None:
-    """Refuse a role from whom row security could hide a row; raises StoreRefused, naming the policies."""
+    """Raise StoreRefused, naming the policies, if row-level security could hide rows from the role."""
     filtered = await connection.fetch(sql["filtered_tables"])
     if filtered:
         role = await connection.fetchval(sql["current_role"])
         tables = ", ".join(f"{schema}.{table} ({policies or 'no policy'})" for table, policies in filtered)
         raise StoreRefused(
-            f"{name}: row security can hide or refuse rows for the role {role}: {tables}; a record that is "
-            "not seen makes an effect happen twice. ALTER TABLE … DISABLE ROW LEVEL SECURITY, or CREATE "
-            f"POLICY … FOR ALL TO {role} USING (true) without a restrictive one, or ALTER ROLE {role} "
-            "BYPASSRLS"
+            f"{name}: row security can hide or refuse rows for the role {role}: {tables}; a hidden record "
+            "makes an effect happen twice. Use ALTER TABLE … DISABLE ROW LEVEL SECURITY, or CREATE POLICY "
+            f"… FOR ALL TO {role} USING (true) with no restrictive policy, or ALTER ROLE {role} BYPASSRLS"
         )

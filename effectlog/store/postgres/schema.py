@@ -1,7 +1,7 @@
-"""What must be true of a PostgreSQL server before effectlog trusts it, and bringing its schema up to date.
+"""Checks the PostgreSQL server's settings and migrates the store's schema.
 
-Everything of effectlog's lies in one PostgreSQL schema. Migrations run under an advisory lock, all of them in
-one transaction; a role that may not create tables is enough once they have run.
+All of effectlog's tables are in one schema. Pending migrations run in a single transaction, under an advisory
+lock. Once the schema is current, the store's role doesn't need the privilege to create tables.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.connection.pool import Connection
 
 ENCODINGS = frozenset({"UTF8", "SQL_ASCII"})
-"""What holds any text; SQL_ASCII keeps the bytes as they come."""
+"""The database encodings that can store any text. SQL_ASCII stores the bytes unchanged."""
 OLDEST_SERVER = 140000
 _TYPE_BY_NAME = re.compile(r"::(text|float8|bytea|regclass)\b")
-"""The other types that statements cast to are words of the grammar, which no schema can redefine."""
+"""Casts to qualify with pg_catalog. Other casts use SQL keywords, which no schema can redefine."""
 
 
 def statements_for(schema: str) -> Mapping[str, str]:
-    """The named statements, for this schema."""
+    """Return the SQL statements by name, with the schema filled in."""
     found = statements("postgres").items()
     return {name: _TYPE_BY_NAME.sub(r"::pg_catalog.\1", _in(schema, text)) for name, text in found}
 
@@ -40,23 +40,23 @@ def _in(schema: str, text: str) -> str:
 
 
 def lock_key(schema: str, *parts: str) -> int:
-    """A 64-bit advisory lock key of this schema's own."""
+    """Derive a 64-bit advisory lock key that is specific to the schema."""
     digest = hashlib.sha256("\x1f".join(("effectlog", schema, *parts)).encode()).digest()
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
-def turn_key(schema: str, task: str) -> int:
-    """The advisory lock by which claimers of a task with a limit take turns."""
+def claim_lock_key(schema: str, task: str) -> int:
+    """Return the key of the advisory lock that serializes claims of a concurrency-limited task."""
     return lock_key(schema, "limit", task)
 
 
 async def check_server(
     connection: Connection, sql: Mapping[str, str], name: str, *, writes: bool
 ) -> tuple[str, bool]:
-    """Refuse a server that could lose what it acknowledged, or that can't be written where that is wanted.
+    """Raise StoreRefused if the server is unsuitable, for example read-only or without synchronous commit.
 
-    Returns the name of the statement that begins a durable transaction here, and whether a
-    transaction pooler stands in between.
+    Returns the name of the statement that begins a durable transaction on this server, and whether the
+    connection goes through a transaction pooler.
     """
     server = await _facts(connection, sql["begin_read"], sql["server_facts"])
     if server["version"] < OLDEST_SERVER:
@@ -72,14 +72,13 @@ async def check_server(
         )
     if server["encoding"] not in ENCODINGS:
         raise StoreRefused(
-            f"{name}: the database's encoding is {server['encoding']}, so a key, or the text of an error, "
-            "could turn out not to be storable after its effect has happened; use a database made with "
-            "ENCODING 'UTF8'"
+            f"{name}: the database's encoding is {server['encoding']}, so storing a key or an error message "
+            "could fail after an effect has happened; use a database with ENCODING 'UTF8'"
         )
     if server["fsync"] == "off":
         warnings.warn(
-            f"{name}: the server runs with fsync=off, so a power failure can lose whatever it acknowledged; "
-            f"turn it on before trusting it with effects",
+            f"{name}: the server runs with fsync=off, so a power failure can lose committed records; turn "
+            "fsync on before running real effects",
             EffectLogWarning,
             stacklevel=2,
         )
@@ -88,9 +87,9 @@ async def check_server(
     if transaction["synchronous_commit"] not in ("on", "remote_apply"):
         raise StoreRefused(
             f"{name}: synchronous_commit stays {transaction['synchronous_commit']!r} though effectlog sets "
-            "it, so a commit that was answered could be lost; allow it to be changed"
+            "it, so an acknowledged commit could be lost; allow the setting to be changed"
         )
-    # A pooler hands out cancel keys of its own, so its idea of the backend differs from the backend's.
+    # A pooler issues its own cancel keys, so the pid that it reports differs from the real backend's pid.
     return durable, transaction["backend"] != connection.get_server_pid()
 
 
@@ -105,10 +104,10 @@ async def _facts(connection: Connection, begin: str, statement: str) -> Any:
 async def ensure_schema(
     connection: Connection, sql: Mapping[str, str], schema: str, name: str
 ) -> tuple[str, ...]:
-    """Bring an older schema up to date where this role may, else say who has to; returns what it lacked.
+    """Apply any missing migrations and return their names.
 
-    Raises StoreRefused for a schema that holds what only a newer effectlog can read, for an early one that
-    workers of its build still use, and where row security could hide a row from this role.
+    Raises StoreRefused if the role may not migrate, the data needs a newer effectlog, workers of an early
+    build still use their old schema, or row-level security could hide rows from the role.
     """
     await connection.execute(sql["begin_plain"])
     try:
@@ -128,13 +127,13 @@ async def ensure_schema(
 
 
 async def migrate(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> tuple[str, ...]:
-    """Create or update the schema in one transaction, one migrator at a time; returns what it lacked."""
+    """Apply the missing migrations in one transaction, under a lock, and return their names."""
     await connection.execute(sql["begin_plain"])
     try:
         await connection.fetch(sql["advisory_locks"], [lock_key(schema, "migrate")])
         await connection.execute(sql["wait_briefly"])
         if not await connection.fetchval(sql["schema_exists"]):
-            # Even IF NOT EXISTS asks for the right to create, which the owner of a given schema may lack.
+            # Even IF NOT EXISTS needs the CREATE privilege, which an existing schema's owner may lack.
             await connection.execute(sql["create_schema"])
         if not await connection.fetchval(sql["tables_exist"]):
             await connection.execute(sql["create_migrations"])
@@ -157,5 +156,5 @@ async def _applied(connection: Connection, sql: Mapping[str, str], schema: str, 
         return {}
     await check_row_security(
         connection, sql, schema, name
-    )  # A migration that is hidden looks like a missing one.
+    )  # A migration hidden by row-level security would appear to be missing.
     return {row["number"]: row["name"] for row in await connection.fetch(sql["applied_migrations"])}

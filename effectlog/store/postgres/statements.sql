@@ -1,8 +1,7 @@
--- Who may create functions in a schema of the database must not choose what runs here. Our own connections
--- look names up in pg_catalog alone. Nothing relies on it: functions are named with their schema (unnest of
--- several arrays is grammar, and refuses one), and every parameter has its type. What also runs in a
--- transaction of the caller's, whose search_path is the caller's, names its operators with their schema as
--- well.
+-- A role that can create functions in some schema must not be able to hijack these statements. The store's
+-- connections restrict search_path to pg_catalog. Independently of that, every parameter has a type and every
+-- function is schema-qualified, except multi-array unnest, which is special syntax. Statements that also run
+-- in a caller's transaction, under the caller's search_path, qualify their operators too.
 
 -- include: run_columns
 id, task, state, due_at, attempt, attempt_outcome, owner, lease_expires, lease_clock, releasing, errors, crashes,
@@ -61,8 +60,7 @@ FROM unnest($1::text[], $2::float8[], $3::bigint[], $4::text[], $5::text[], $6::
 WHERE r.id OPERATOR(pg_catalog.=) new.id
 
 -- include: noted_ends
--- Of the changed runs, those that have ended wait for nobody any more, and the waits for them are to be
--- looked at.
+-- For each changed run that has ended, deletes its own waits and flags the runs that await it for a check.
 over AS (
     SELECT id FROM changed WHERE state IN ('succeeded', 'failed', 'cancelled')
 ), forgotten AS (
@@ -81,8 +79,8 @@ FROM unnest($1::float8[], $2::text[], $3::text[], $4::text[], $5::text[], $6::te
 WHERE a.run_id = ended.run_id AND a.number = ended.number
 
 -- include: own_lock
--- The lock of an owner o, unless a stranger has it: whoever may connect can take it, and is no worker where
--- no role of his may write our tables.
+-- Finds the advisory lock of owner o. Any connected role could take that lock, so it counts only if the
+-- holder is allowed to write effectlog's tables.
 SELECT 1 FROM pg_catalog.pg_locks AS l
 WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
   AND l.database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())
@@ -91,8 +89,8 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
   AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_stat_get_activity(l.pid) AS a WHERE {is_stranger})
 
 -- include: is_stranger
--- Neither the role of a session nor one that it could take on may write our tables. The first answers for
--- most, and there may be thousands of others.
+-- True if neither the session's role nor any role it can assume may write effectlog's tables. The session's
+-- own role is checked first, because that usually suffices and there may be thousands of roles.
 NOT (pg_catalog.has_table_privilege(a.usesysid, '{schema}.owners', 'UPDATE')
      OR EXISTS (SELECT 1 FROM pg_catalog.pg_roles AS r
                 WHERE pg_catalog.pg_has_role(a.usesysid, r.oid, 'MEMBER')
@@ -143,7 +141,7 @@ SELECT pg_catalog.pg_advisory_xact_lock(wanted.key)
 FROM (SELECT key FROM pg_catalog.unnest($1::bigint[]) AS asked(key) ORDER BY key) AS wanted;
 
 -- name: wait_briefly
--- Whoever wants a table that is waited for waits as well: all workers would stand behind one long report.
+-- Time out early: while a migration waits for a long query's table lock, all workers queue behind it.
 SET LOCAL lock_timeout TO '3s';
 
 -- name: server_facts
@@ -155,7 +153,7 @@ SELECT pg_catalog.current_setting('server_version_num')::bigint AS version,
        pg_catalog.current_setting('default_transaction_read_only') AS read_only;
 
 -- name: which_database
--- From catalogs that any role may read, whatever it may do in our schema, and whether that is there or not.
+-- Reads only public catalogs, so it works even if effectlog's schema is missing or inaccessible.
 SELECT d.datname::text, d.oid::bigint,
        (SELECT c.oid::bigint FROM pg_catalog.pg_class AS c
         JOIN pg_catalog.pg_namespace AS n ON n.oid OPERATOR(pg_catalog.=) c.relnamespace
@@ -186,11 +184,11 @@ SET LOCAL lock_timeout TO '500ms';
 SET LOCAL idle_in_transaction_session_timeout TO '6s';
 
 -- name: standby_names_length
--- More than 0 where commits wait for a standby.
+-- The result is greater than 0 if commits wait for a standby.
 SELECT pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names'));
 
 -- name: effect_settings
--- A transaction that an effect writes in. It may wait for the effect's own rows, so no lock_timeout.
+-- Settings for an effect's transaction. No lock_timeout is set: the effect may wait for its own rows.
 SELECT pg_catalog.set_config('synchronous_commit',
            CASE WHEN pg_catalog.current_setting('synchronous_commit') OPERATOR(pg_catalog.=) 'remote_apply'
                 THEN 'remote_apply' ELSE 'on' END, true),
@@ -205,7 +203,8 @@ SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
 WHERE datname = pg_catalog.current_database() AND wait_event = 'SyncRep';
 
 -- name: end_stalled
--- 'ClientRead' also where a statement has merely been prepared, which no time-out of the server's looks at.
+-- 'ClientRead' also matches a client that stalled after preparing a statement, which no server timeout
+-- covers.
 SELECT pg_catalog.pg_terminate_backend(a.pid) FROM pg_catalog.pg_stat_activity AS a
 WHERE a.datname = pg_catalog.current_database() AND a.usename = current_user
   AND a.pid <> pg_catalog.pg_backend_pid()
@@ -231,8 +230,8 @@ ON CONFLICT (id) DO NOTHING;
 SELECT current_user;
 
 -- name: missing_rights
--- What this role may not do with which table. Keys and marks are never changed, and migrations are the
--- migrator's.
+-- Lists the table privileges that the role lacks. Idempotency keys and marks need no UPDATE. Only the role
+-- that runs migrations needs INSERT or DELETE on the migrations table.
 SELECT c.relname, wanted.privilege
 FROM pg_catalog.pg_class AS c CROSS JOIN pg_catalog.unnest($1::text[]) WITH ORDINALITY AS wanted(privilege, place)
 WHERE c.relnamespace = pg_catalog.to_regnamespace('{schema}') AND c.relkind = 'r'
@@ -244,8 +243,7 @@ WHERE c.relnamespace = pg_catalog.to_regnamespace('{schema}') AND c.relkind = 'r
 ORDER BY c.relname, wanted.place;
 
 -- name: filtered_tables
--- Tables whose rows a policy may hide from this role or refuse: all but those that one opens to it without a
--- condition.
+-- Lists the tables with active row-level security, unless a policy gives this role unconditional access.
 SELECT c.relname, pg_catalog.string_agg(p.polname::text, ', ' ORDER BY p.polname)
 FROM pg_catalog.pg_class AS c LEFT JOIN pg_catalog.pg_policy AS p ON p.polrelid = c.oid AND EXISTS (
     SELECT 1 FROM pg_catalog.unnest(p.polroles) AS granted(role)
@@ -265,14 +263,14 @@ BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE;
 SET LOCAL search_path TO pg_catalog;
 
 -- name: begin_read
--- A bitmap has no order: the server would read all runs that a filter finds, however many, and sort them.
+-- Bitmap scans are off because they are unordered: the server would read and sort every matching run.
 BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
 SET LOCAL search_path TO pg_catalog;
 SET LOCAL enable_bitmapscan TO off;
 
 -- name: commit
--- The division fails the transaction if this writer's number has moved on, so that a message that was
--- given up as lost can never commit late.
+-- If the writer's counter has already advanced, division by zero aborts the transaction. This prevents a
+-- COMMIT that was presumed lost from succeeding later.
 WITH mark AS (
     UPDATE {schema}.writers SET batch = {batch} WHERE id = {writer} AND batch = {batch} - 1 RETURNING 1
 )
@@ -334,7 +332,7 @@ WHERE run_id OPERATOR(pg_catalog.=) ANY($1::text[])
   AND kind OPERATOR(pg_catalog.=) ANY(ARRAY['question', 'answer', 'void']);
 
 -- name: unanswered
--- Expired ones too: only what a question holds says until when it can be answered.
+-- Includes expired questions, because a question's deadline is stored only inside its value.
 SELECT q.run_id, q.kind, q.mark_key, q.value, q.at, q.by, q.evidence
 FROM {schema}.marks AS q JOIN {schema}.runs AS r ON r.id = q.run_id
 WHERE q.kind = 'question' AND r.finished_at IS NULL AND NOT EXISTS (
@@ -357,14 +355,14 @@ DELETE FROM {schema}.marks WHERE (run_id, kind, mark_key) OPERATOR(pg_catalog.=)
     SELECT * FROM unnest($1::text[], $2::text[], $3::text[]));
 
 -- name: try_mark_locks
--- Whoever parks these runs, or sends them something, does so one after the other.
+-- Serializes the transactions that park these runs or send them signals or answers.
 SELECT pg_catalog.pg_try_advisory_xact_lock(wanted.key) FROM pg_catalog.unnest($1::bigint[]) AS wanted(key);
 
 -- name: load_waits
 SELECT run_id, awaited FROM {schema}.waits WHERE run_id OPERATOR(pg_catalog.=) ANY($1::text[]) ORDER BY run_id, awaited;
 
 -- name: load_whether_ended
--- Kept from changing until the end of the transaction. One that somebody is changing comes as NULL.
+-- Share-locks the runs until the transaction ends. Returns NULL for a run that is being changed elsewhere.
 WITH seen AS MATERIALIZED (
     SELECT id, finished_at IS NOT NULL AS has_ended FROM {schema}.runs WHERE id = ANY($1::text[]) FOR SHARE SKIP LOCKED
 )
@@ -435,7 +433,7 @@ RETURNING 1;
 {changed_runs};
 
 -- name: update_ended_run
--- The same where some have ended.
+-- Like update_run, but also updates the waits table for the runs that have ended.
 WITH changed AS (
     {changed_runs}
     RETURNING r.id, r.state
@@ -463,7 +461,7 @@ FROM unnest($1::text[], $2::bigint[], $3::text[]) AS new(run_id, number, trace)
 WHERE a.run_id = new.run_id AND a.number = new.number;
 
 -- name: note_decider
--- An object in JSON is joined to another as text, so that whatever stands there can't fail the decision.
+-- Merges the JSON objects as text, so that a malformed stored trace can't make the decision fail.
 UPDATE {schema}.attempts AS a SET trace = CASE
     WHEN a.trace IS NULL THEN new.trace
     WHEN a.trace LIKE '{%}' AND pg_catalog.length(a.trace) < 10000
@@ -477,9 +475,9 @@ WHERE a.run_id = new.run_id AND a.number = new.number;
 {over_older_effects};
 
 -- include: of_known_runs
--- Locks the runs that are as this process knows them: as they were claimed, but for the lease. $1 and $2 are
--- the writer's id and next number. A run whose end is written has as many effects without an outcome as are
--- known here.
+-- Locks the runs that match this process's cache, meaning that only their lease changed since the claim. $1
+-- and $2 are the writer's id and next counter value. If a run's attempt is ending, its number of effects
+-- without an outcome must also match the cache.
 WITH known AS MATERIALIZED (
     SELECT r.id, pg_catalog.set_config('synchronous_commit',
         CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
@@ -514,8 +512,8 @@ counted AS (
 )
 
 -- include: lets_go
--- Nobody waits for this limit; it has no rate, or the one that is declared here ($11 to $13), which lets
--- these requests go at once.
+-- True if no request is queued for this rate limit, and either it has no rate, or its rate matches the
+-- declared one ($11 to $13) and allows these requests immediately.
 (greatest(l.paused_until, l.urgent_at, l.again_at, l.new_at,
           greatest(l.full_at, extract(epoch FROM pg_catalog.clock_timestamp())::float8) + $14::float8 - $15::float8)
      <= extract(epoch FROM pg_catalog.clock_timestamp())::float8
@@ -526,14 +524,14 @@ counted AS (
 (SELECT pg_catalog.count(*) FROM known) = pg_catalog.cardinality($3::text[])
 
 -- include: whether_stored
--- 1 where all was written, 0 where nothing was, because a run is not as it is known here. A division by zero
--- takes back what was written where an effect is not, or where this writer's number has moved on.
+-- Returns 1 if everything was written, or 0 if nothing was because a run differs from the cache. Division by
+-- zero rolls back the writes if an effect differs from the cache or the writer's counter has advanced.
 SELECT 1 / CASE WHEN NOT {all_known} THEN 2
                 WHEN (SELECT pg_catalog.count(*) FROM saved) = pg_catalog.cardinality($16::text[])
                  AND (SELECT pg_catalog.count(*) FROM mark) = 1 THEN 1 ELSE 0 END
 
 -- include: whether_counted
--- As above, for a destination with a rate: it may have let others go meanwhile.
+-- Like whether_stored, but also rolls back if other requests have used up the rate limit in the meantime.
 {whether_stored} / CASE WHEN {all_known} THEN (SELECT pg_catalog.count(*) FROM counted) ELSE 1 END
 
 -- name: commit_effects
@@ -629,7 +627,7 @@ parent_id = {value}::text;
 error_type IS NOT NULL AND pg_catalog.split_part(error_type, '.', -1) = {value}::text;
 
 -- name: find_runs_where_error_type
--- Our own errors had their module in it once.
+-- Earlier versions stored effectlog's own error types with the module name.
 pg_catalog.replace(error_type, 'effectlog.errors.', 'effectlog.') = {value}::text;
 
 -- name: find_runs_where_message
@@ -645,12 +643,12 @@ created_at < {value}::float8;
 (created_at, seq) < ({value}::float8, {value}::bigint);
 
 -- name: place_in_list
--- Where a run is gone by now, the nearest older id leads on, itself included: ids sort by time.
+-- Ids sort by time. If the cursor's run was purged, the next page starts with the nearest older run.
 SELECT created_at, seq + CASE WHEN id = $1::text THEN 0 ELSE 1 END
 FROM {schema}.runs WHERE id <= $1::text ORDER BY id DESC LIMIT 1;
 
 -- name: keys_like
--- Reads all keys: the index has the order of the database's locale, in which blanks may not count.
+-- Scans all keys, because the index is sorted by the database's locale, which may ignore blanks.
 SELECT DISTINCT idempotency_key FROM {schema}.idempotency_keys
 WHERE idempotency_key LIKE $1::text ESCAPE ''
   AND pg_catalog.translate(idempotency_key, $3::text, '') = pg_catalog.translate($2::text, $3::text, '');
@@ -661,7 +659,7 @@ WHERE pg_catalog.starts_with(id, $1::text)
    OR pg_catalog.right(id, pg_catalog.length($1::text)) = $1::text LIMIT $2::bigint;
 
 -- name: task_names
--- From one name to the next in the index: one look for each, however many runs it has.
+-- Skips through the index with one seek per task name, however many runs the task has.
 WITH RECURSIVE names AS (
     SELECT pg_catalog.min(task) AS task FROM {schema}.runs
     UNION ALL
@@ -671,7 +669,7 @@ WITH RECURSIVE names AS (
 SELECT task FROM names WHERE task IS NOT NULL;
 
 -- name: load_summaries
--- Values that are big stand outside their rows and are not read.
+-- Large values are stored out of line (TOAST), so this query doesn't read them.
 SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        (SELECT a.worker FROM {schema}.attempts AS a WHERE a.run_id = r.id AND a.number = r.attempt),
        (SELECT a.started_at FROM {schema}.attempts AS a WHERE a.run_id = r.id AND a.number = r.attempt),
@@ -683,7 +681,7 @@ SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        )
 FROM {schema}.runs AS r
 CROSS JOIN LATERAL (
-    -- The sum of damaged counts may exceed a bigint, and must not fail the list for it.
+    -- Cap the sum, so that damaged counts can't overflow a bigint and fail the whole listing.
     SELECT least(coalesce(pg_catalog.sum(requests), 0), 9223372036854775807)::bigint AS requests,
            pg_catalog.count(CASE WHEN state = 'completed' THEN 1 END) AS completed
     FROM {schema}.effects WHERE run_id = r.id
@@ -691,8 +689,8 @@ CROSS JOIN LATERAL (
 WHERE r.id = ANY($1::text[]);
 
 -- name: measure_runs
--- Bytes that each run takes when it is read whole. Large values stand outside their rows, and their length is
--- known without them. Each row counts a kilobyte more, for the columns that are not measured.
+-- Estimates the size in bytes of each fully loaded run. PostgreSQL gets a large value's length without
+-- reading it. One kilobyte is added per row for the columns that are not measured.
 SELECT run_id, pg_catalog.sum(1000 + bytes) FROM (
     SELECT id AS run_id, pg_catalog.octet_length(args) + coalesce(pg_catalog.octet_length(result), 0) AS bytes
     FROM {schema}.runs WHERE id = ANY($1::text[])
@@ -721,15 +719,15 @@ WHERE state = 'started' AND (started_at, run_id COLLATE pg_catalog."C", effect_k
 ORDER BY started_at, run_id COLLATE pg_catalog."C", effect_key COLLATE pg_catalog."C" LIMIT $5::bigint;
 
 -- name: find_outcomes
--- In the order of the primary key, whatever that is: the pages need only agree among themselves.
+-- Sorts by primary key in the database's collation, because pagination only needs a consistent order.
 SELECT {effect_columns} FROM {schema}.effects
 WHERE (run_id, effect_key) > ($1::text, $2::text)
   AND (state = 'failed' OR generation > 0 OR (state = 'completed' AND finished_at >= $3::float8 AND finished_at < $4::float8))
 ORDER BY run_id, effect_key LIMIT $5::bigint;
 
 -- name: load_ends
--- Those that are still to end are left out; an unknown one comes without a state. Last, whether commits wait
--- for a standby.
+-- Omits pending, running and waiting runs. An unknown id is returned with a NULL state. The last column is
+-- whether commits wait for a standby.
 SELECT wanted.id, r.state, r.result, r.error_type, r.error_message, r.error_traceback,
        pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names')) > 0
 FROM pg_catalog.unnest($1::text[]) AS wanted (id) LEFT JOIN {schema}.runs AS r ON r.id = wanted.id
@@ -739,8 +737,7 @@ WHERE r.state IS NULL OR (r.state <> 'pending' AND r.state <> 'running' AND r.st
 SELECT id, state FROM {schema}.runs WHERE id = ANY($1::text[]);
 
 -- name: next_due
--- The earliest by min(), which an index answers: asked whether one EXISTS, the server reads the whole table
--- to say no.
+-- Uses min(), which an index can serve. With EXISTS, the server scans the whole table when no run is due.
 SELECT pg_catalog.bool_or(first_due_at <= now.at), pg_catalog.min(next_due_at - now.at),
        ARRAY(SELECT DISTINCT run_id FROM {schema}.waits WHERE look > 0 LIMIT $2::bigint)
 FROM (SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8 AS at) AS now
@@ -796,7 +793,7 @@ SELECT {schedule_columns}, (SELECT r.state FROM {schema}.runs AS r WHERE r.id = 
 FROM {schema}.schedules AS s ORDER BY task COLLATE pg_catalog."C" FOR UPDATE OF s;
 
 -- name: try_schedules
--- Whoever has one locked ticks it.
+-- Skips locked schedules, because the worker that holds the lock handles the tick.
 SELECT {schedule_columns}, (SELECT r.state FROM {schema}.runs AS r WHERE r.id = last_run)
 FROM {schema}.schedules AS s WHERE task = ANY($1::text[]) FOR UPDATE OF s SKIP LOCKED;
 
@@ -833,7 +830,7 @@ FROM (
 ) AS locked;
 
 -- name: make_limits
--- What is not there can't be locked, and two would begin with it at once.
+-- Creates missing rate limit rows, so that two concurrent first requests have a row to lock.
 INSERT INTO {schema}.limits ({limit_columns})
 SELECT made, 0, 1, 0, '', 0, 0, 0, 0, 0 FROM pg_catalog.unnest($1::text[]) AS made ORDER BY made COLLATE pg_catalog."C"
 ON CONFLICT (name) DO NOTHING;
@@ -878,9 +875,9 @@ ON CONFLICT (owner) DO UPDATE SET
 SELECT beat_at FROM {schema}.workers WHERE owner = $1::text;
 
 -- name: go_by_clock_set_back
--- $1 is what the clock shows, and $2 what it showed at an earlier beat. A pending run is due if nobody asked
--- for a time, if its pause was over by then, or began later than now. One that waits for a limit, or to ask
--- about a doubt again, waits as long as it was to and no longer.
+-- Corrects due times after the clock is set back. $1 is the current time and $2 the previous heartbeat's. A
+-- pending run becomes due if it had no delay, or if its retry delay ended by $2 or began after $1. Rate waits
+-- and in-doubt retry delays are capped at their original duration.
 WITH late AS (
     SELECT r.id, CASE WHEN r.state = 'pending' THEN $1::float8 ELSE
         least(r.due_at, $1::float8 + (r.waiting::pg_catalog.jsonb ->> 'until')::float8
@@ -956,12 +953,12 @@ SELECT pg_catalog.min(e.started_at) FROM {schema}.effects AS e JOIN {schema}.run
 WHERE e.state = 'started' AND r.state <> 'running';
 
 -- name: count_open_states
--- One range of an index for each: the runs that have ended are not read.
+-- Scans one index range per state, so ended runs are never read.
 SELECT wanted.state, (SELECT pg_catalog.count(*) FROM {schema}.runs AS r WHERE r.state = wanted.state)
 FROM (VALUES ('pending'), ('running'), ('waiting'), ('held')) AS wanted(state);
 
 -- name: backlog_by_task
--- From one name to the next in the index, as for task_names.
+-- Skips through the index with one seek per task name, like task_names.
 WITH RECURSIVE names AS (
     SELECT pg_catalog.min(task) AS task FROM {schema}.runs
     UNION ALL
@@ -977,7 +974,7 @@ SELECT task, extract(epoch FROM pg_catalog.clock_timestamp())::float8 - least(
 FROM names WHERE task IS NOT NULL;
 
 -- name: doubts_left
--- Since when there is one, and how many no attempt is going to answer.
+-- Returns the age of the oldest in-doubt effect, and how many such effects no attempt will resolve.
 SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8
            - pg_catalog.min(CASE WHEN r.state <> 'running' THEN e.started_at END),
        pg_catalog.count(CASE WHEN r.state = 'held' OR r.finished_at IS NOT NULL OR (e.policy = 'hold' AND NOT (
@@ -993,7 +990,7 @@ WHERE pg_catalog.abs(number) = (SELECT pg_catalog.max(pg_catalog.abs(number)) FR
 RETURNING 1;
 
 -- name: use_migration
--- A build without this migration refuses the store from now on.
+-- Marks the migration as required: builds that lack it will refuse to open the store.
 UPDATE {schema}.migrations SET number = pg_catalog.abs(number)
 WHERE name OPERATOR(pg_catalog.=) ANY($1::text[]) AND number OPERATOR(pg_catalog.<) 0;
 
@@ -1074,7 +1071,8 @@ WHERE NOT EXISTS (
 );
 
 -- name: lock_owners
--- Those that hold their lock. The others write their row before they go on, so they wait for us.
+-- Returns the owners that hold their liveness lock. Any other owner must update its row before it resumes, so
+-- it blocks until this transaction ends.
 WITH asked AS MATERIALIZED (
     SELECT owner, lock_key FROM {schema}.owners WHERE owner = ANY($1::text[]) ORDER BY owner FOR SHARE
 )

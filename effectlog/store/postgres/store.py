@@ -1,8 +1,6 @@
-"""The PostgreSQL store: many processes on many machines, one server's clock.
+"""The PostgreSQL store, shared by processes on many machines that all use the server's clock.
 
-Wires connections, commits, session and liveness together; what it reads stands in ``reads``. What ``apply``
-reported is on the server's disk (and on its synchronous standby, where it has one). Rules stand in
-``effectlog.store.rules``.
+When ``apply`` returns, the batch is on the server's disk, and on its synchronous standby if there is one.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from effectlog.store.postgres.connection.pool import (
     Connection,
     Pool,
     Shield,
-    Suspicion,
+    TimeoutCounter,
     apart,
     connect,
 )
@@ -55,29 +53,28 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL_INTERVAL = 0.5
-"""Seconds after which ``changed`` returns though nobody announced anything."""
+"""Seconds after which ``changed`` returns even without a notification."""
 _LONG_AGO = 30 * 86400.0
-_ASKED_FOR = 1.0
-"""Seconds for which no other new connection is asked which database it is to."""
+_IDENTIFY_INTERVAL = 1.0
+"""Minimum seconds between checks of which database a new connection has reached."""
 
 
 class PostgresStore(PostgresReads):
-    """A store in one schema of a PostgreSQL database, 14 or newer.
+    """A store in one schema of a PostgreSQL database, version 14 or newer.
 
     Args:
-        dsn: ``postgresql://user@host:5432/db``, with libpq's options; several hosts make a fail-over URL.
-            ``?pooler=transaction`` says that PgBouncer or the like stands in between (it is also
-            detected): changes are then polled for, and no owner's death is noticed before its lease ends.
-        schema: the PostgreSQL schema that holds everything.
-        pool_size: connections for transactions and reads; two come on top, for heartbeats and the session.
-        patience: seconds (these three also as a timedelta) to wait for a free connection or an unreachable
-            server before a call fails.
-        grace: seconds that an owner on another host must have had no session before it counts as dead.
-        time_limit: seconds after which a transaction's connection counts as dead; another one is tried then.
-        clock: replaces the caller's clocks, for tests; else the wall time is the server's. Leases always use
-            the server's.
+        dsn: ``postgresql://user@host:5432/db``, with libpq's options. List several hosts for failover.
+            ``?pooler=transaction`` declares a pooler such as PgBouncer, which is otherwise auto-detected.
+            Behind a pooler, the store polls for changes, and a dead worker's runs wait for lease expiry.
+        schema: the PostgreSQL schema for all of effectlog's tables.
+        pool_size: connections for transactions and reads. Heartbeats and the liveness session use two more.
+        patience: seconds to wait for a free connection or an unreachable server before a call fails.
+        grace: seconds that a worker on another host must be disconnected before it counts as dead.
+        time_limit: seconds after which a transaction is abandoned and retried on another connection.
+        clock: replaces this process's clocks, for tests. By default, wall time comes from the server. Leases
+            always use the server's clock.
 
-    Raises ConfigurationError for a URL or a schema name that can't work.
+    Each duration may also be a timedelta. Raises ConfigurationError for an invalid URL or schema name.
     """
 
     def __init__(
@@ -99,11 +96,11 @@ class PostgresStore(PostgresReads):
         self._sql = postgres_schema.statements_for(schema)
         server_clock = ServerClock()
         self._clock = clock or server_clock
-        self._suspicion = Suspicion()
+        self._suspicion = TimeoutCounter()
         self._database: Database | None = None
-        self._asked_at = 0.0
+        self._identified_at = 0.0
         self.migrated: tuple[str, ...] = ()
-        """What ``open`` added to the schema."""
+        """The names of the migrations that ``open`` applied."""
         self._users = Pool(
             self._url,
             self._suspicion,
@@ -131,7 +128,7 @@ class PostgresStore(PostgresReads):
             schema,
             self.name,
             server_clock,
-            freed=lambda: self._news.set(),  # noqa: PLW0108 - a new event comes with each open
+            freed=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
         )
         self._session: Session | None = None
         self._pooled = False
@@ -154,15 +151,14 @@ class PostgresStore(PostgresReads):
     # --- life ------------------------------------------------------------------------------------
 
     def for_reading(self) -> None:
-        """Ask for no right but SELECT when the store is opened: nothing is going to be written."""
+        """Make ``open`` require only the SELECT privilege, for callers that won't write."""
         self._writes = False
 
     async def open(self) -> None:
-        """Connect, check server and rights, and bring the schema up to date where this role may.
+        """Connect, check the server and the role's privileges, and migrate the schema if permitted.
 
-        Raises StoreRefused for a standby, a server older than 14, a newer schema, a schema that somebody with
-        more rights has to create (``effectlog migrate``), and a role that lacks a right or can't see every
-        row.
+        Raises StoreRefused for a standby, a server older than 14, a newer schema, a schema that needs
+        ``effectlog migrate`` under another role, or a role that lacks a privilege or can't see every row.
         """
         self._pid = os.getpid()
         try:
@@ -180,15 +176,15 @@ class PostgresStore(PostgresReads):
             self._session.start()
         elif self._url.pooled is None:
             self._liveness.advice = (
-                f"a transaction pooler seems to stand before {self.name}, so the runs of a killed worker wait "
-                "for the end of its lease. Where there is none, add ?pooler=none to the URL: Neon's direct "
-                "endpoints and session poolers only look like one. ?pooler=transaction says that there is"
+                f"{self.name} seems to be behind a transaction pooler, so a killed worker's runs wait for "
+                "the end of its lease. Where there is none, add ?pooler=none to the URL: Neon's direct "
+                "endpoints and session poolers only look like one. Otherwise add ?pooler=transaction"
             )
         if self._writes:
             await self._tidy()
 
     async def _tidy(self) -> None:
-        """Remove what processes that did not close left behind long ago."""
+        """Delete old writer and owner rows left by processes that didn't close the store."""
         await self._write_one("remove_old_writers", _LONG_AGO)
         if not self._pooled:
             await self._write_one("remove_old_owners", _LONG_AGO)
@@ -207,14 +203,14 @@ class PostgresStore(PostgresReads):
         self._commits.pooled = self._effects.pooled = self._pooled
 
     async def _see_database(self, connection: Connection) -> None:
-        """Ask a new connection: an upgrade, or a move behind the same address, makes another database of it.
+        """Refresh the database's identity from a new connection, at most once per second.
 
-        Of many that are opened at once, one is enough.
+        An upgrade or a move can put a different database behind the same address.
         """
         now = time.monotonic()
-        if self._database is not None and now - self._asked_at < _ASKED_FOR:
+        if self._database is not None and now - self._identified_at < _IDENTIFY_INTERVAL:
             return
-        self._asked_at = now
+        self._identified_at = now
         await connection.execute(self._sql["begin_read"])
         self._database = await which_database(connection, self._sql)
         await connection.execute("ROLLBACK")
@@ -226,13 +222,13 @@ class PostgresStore(PostgresReads):
             token=secrets.token_hex(8),
             notify=self._sql["notify"],
             on_open=self._liveness.take_again,
-            on_loss=self._suspicion.rise,
-            on_news=lambda: self._news.set(),  # noqa: PLW0108 - a new event comes with each open
+            on_loss=self._suspicion.record_timeout,
+            on_news=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
             described=lambda error: f"{self.name}: {self._url.hide(str(error)) or type(error).__name__}",
         )
 
     async def migrate(self) -> None:
-        """Create or update the schema, one migrator at a time; needs no ``open``. Raises StoreRefused."""
+        """Create or update the schema under a lock. Works without ``open``. Raises StoreRefused."""
         try:
             async with apart(self._url) as connection:
                 await postgres_schema.migrate(connection, self._sql, self._schema, self.name)
@@ -258,13 +254,13 @@ class PostgresStore(PostgresReads):
         if os.getpid() != self._pid:
             raise StoreClosed(
                 f"{self.name} was opened by process {self._pid} and can't be used in its forked child "
-                f"{os.getpid()}; open a log of its own in the child"
+                f"{os.getpid()}; open a new log in the child"
             )
         if not self._open:
             raise StoreClosed(f"{self.name} is not open; open the log with 'async with EffectLog(...)'")
 
     async def _call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run to the end whatever becomes of the caller, and raise nothing but StoreError."""
+        """Run the coroutine shielded from cancellation, and convert its errors to StoreError."""
         try:
             self._check_usable()
         except StoreClosed:
@@ -278,10 +274,10 @@ class PostgresStore(PostgresReads):
     # --- writing ---------------------------------------------------------------------------------
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
-        """Apply all commands in one durable transaction, tried again after collisions and lost connections.
+        """Apply all commands in one durable transaction, retrying after conflicts and lost connections.
 
-        A command whose run is kept locked by somebody else's open transaction comes back
-        ``Refusal.BUSY`` beside others, and raises a transient StoreError where it is alone.
+        A command whose run is locked by another open transaction returns ``Refusal.BUSY``. If every command
+        in the batch is blocked, the call raises a transient StoreError instead.
         """
         return await self._call(self._applier.apply(commands))
 
@@ -299,7 +295,7 @@ class PostgresStore(PostgresReads):
         await self._write_one("save_mark", mark)
 
     async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
-        """Run ``use`` in one transaction, on a connection of its own, that is rolled back."""
+        """Run ``use`` in a transaction on a separate connection, then roll the transaction back."""
         return await self._call(self._dry_run(use))
 
     async def _dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
@@ -307,23 +303,22 @@ class PostgresStore(PostgresReads):
             return await dry_run(connection, self._sql, self._schema, self._clock, use)
 
     async def apply_within(self, transaction: Any, commands: Sequence[c.Command]) -> list[c.Outcome]:
-        """Apply inside the caller's own open transaction: seen when it commits, gone if it rolls back.
+        """Apply the commands in the caller's transaction, so that they commit or roll back with it.
 
-        For ``CreateRuns``, and for ``FinishEffect`` as the last thing before the caller commits.
-        ``transaction``: a connection of asyncpg, psycopg 3 or SQLAlchemy (or its session), in a transaction
-        on this database. Where an outcome is ``Refused`` or late, nothing of this call is stored, and the
-        caller must roll back. Raises ConfigurationError for anything else, and StoreError, after which the
-        caller must roll back too.
+        Use this for ``CreateRuns``, or for ``FinishEffect`` just before committing. ``transaction`` is an
+        asyncpg, psycopg 3 or SQLAlchemy connection (or session) with an open transaction on the store's
+        database. Other values raise ConfigurationError. If any outcome is ``Refused`` or late, this call
+        stores nothing and the caller must roll back. The caller must also roll back after a StoreError.
         """
         if self._database is None:
             self._check_usable()
-            raise AssertionError  # An open store has seen its database.
+            raise AssertionError  # An open store has always identified its database.
         return await caller_transaction.apply(
-            transaction, commands, self._sql, self._schema, self._url, self._database, self._ask_for_database
+            transaction, commands, self._sql, self._schema, self._url, self._database, self._refresh_database
         )
 
-    def _ask_for_database(self) -> Future[Database]:
-        """Ask anew which database this is: a restart or a fail-over may just have been. On any thread."""
+    def _refresh_database(self) -> Future[Database]:
+        """Query the database's identity again, in case of a recent restart or failover. Thread-safe."""
         self._check_usable()
 
         async def use(connection: Connection) -> Database:
@@ -333,14 +328,14 @@ class PostgresStore(PostgresReads):
         return asyncio.run_coroutine_threadsafe(self._read(use), self._loop)
 
     def apply_within_sync(self, transaction: Any, commands: Sequence[c.Command]) -> list[c.Outcome]:
-        """As ``apply_within``, on a connection of a blocking driver."""
+        """Call ``apply_within`` synchronously, for a connection of a blocking driver."""
         refuse_awaited(transaction)
         return without_waiting(self.apply_within(transaction, commands))
 
     def transaction(self) -> AbstractAsyncContextManager[OpenTransaction]:
-        """A transaction for an effect's own writes, on the calling loop.
+        """Open a transaction for an effect's own writes, on the caller's event loop.
 
-        Rolled back unless ``commit`` is called.
+        The transaction is rolled back unless ``commit`` is called.
         """
         self._check_usable()
         return self._effects.open()
@@ -348,11 +343,11 @@ class PostgresStore(PostgresReads):
     # --- reading ---------------------------------------------------------------------------------
 
     async def confirm(self) -> None:
-        """Return once all that reads have shown so far is as durable as a write of now, standby included."""
+        """Wait until all data read so far is durable, including on any synchronous standby."""
         await self._call(self._confirmation.confirm())
 
     async def changed(self) -> None:
-        """Return when another process announced a change, and after ``POLL_INTERVAL`` at the latest."""
+        """Wait for another process's change notification, for at most ``POLL_INTERVAL`` seconds."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(POLL_INTERVAL):
                 await self._news.wait()
@@ -365,7 +360,6 @@ class PostgresStore(PostgresReads):
         one_statement: bool = False,
         limit: float | None = None,
     ) -> T:
-        """Read in one snapshot; tried again where the connection breaks."""
 
         async def work(connection: Connection, _: TransactionState) -> T:
             return await use(connection)

@@ -1,4 +1,4 @@
-"""What only a schema that was made for one test has to bear."""
+"""Provides test helpers for disposable PostgreSQL schemas."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ async def drop_schema(dsn: str, schema: str) -> None:
 
 
 async def let_time_pass(dsn: str, schema: str, seconds: float) -> None:
-    """Make all waits older, as if so much time had passed; nobody can move the server's clock."""
+    """Backdate all stored waits by ``seconds``, because tests can't advance the server's clock."""
     sql = statements_for(schema)
     async with apart(parse_url(dsn)) as connection:
         await connection.execute("BEGIN")

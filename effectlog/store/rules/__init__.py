@@ -1,20 +1,20 @@
-"""What each command decides, on rows that a dialect has loaded. Pure: no clock, no driver, no waiting.
+"""Decides each command with pure functions over loaded rows, without clocks or I/O.
 
-A run (``runs``):
+The states of a run:
 
     pending ──claim──▶ running ──end──▶ succeeded | failed | cancelled
        ▲                  │ │
-       │     error left,  │ └──an effect waits──▶ held ──resolve──▶ pending
+       │  retried error,  │ └──decision needed──▶ held ──resolve──▶ pending
        └── expired, released
     failed, cancelled ──retry──▶ pending
 
-An effect (``effects``, ``late_outcomes``):
+The states of an effect:
 
     (none) ──start──▶ started ──completed──▶ completed
                         │ │
                         │ └──not applied, and no earlier request is open──▶ failed ──start──▶ started
-                        └──final──▶ failed for good
+                        └──final──▶ failed permanently
 
-``started`` without anybody executing it is *in doubt*: a resend, a look-up or a decision leads out of it.
-Whatever comes too late to decide anything is kept as evidence.
+A ``started`` effect that no attempt is executing is *in doubt* and needs a resend, a look-up or a decision.
+An outcome that arrives too late to settle the effect is kept as evidence.
 """

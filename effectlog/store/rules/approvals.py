@@ -1,7 +1,7 @@
-"""Which requests need a person's approval, and what may be asked and answered.
+"""Decides which requests need approval, and records questions and answers.
 
-The invariants, whatever the worker's code says: an effect that a person was ever asked about starts only as
-the newest question has it, approved; a rejection is final; the first answer stays.
+These rules apply regardless of the worker's code. Once a person was asked about an effect, a request must
+match the newest question and be approved. A rejection is final. The first answer to a question wins.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import Verdict
 from effectlog.store.rules.questions import (
-    Standing,
+    ApprovalStatus,
     answer_mark,
     differing,
     id_of,
@@ -33,25 +33,25 @@ if TYPE_CHECKING:
 
 
 def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: EffectRow | None) -> bool:
-    """Whether a request must not begin, because nobody has approved just this one."""
+    """Whether the request needs an approval and no person has approved this exact request."""
     run = working_set.runs[command.fence.run_id]
     if command.question is None and not run.asked:
         return False
     stands, asked = standing(working_set, run.id, command.key, effect)
-    if stands is Standing.APPROVED and asked is not None and command.question is not None:
+    if stands is ApprovalStatus.APPROVED and asked is not None and command.question is not None:
         return bool(differing(question_of(asked), command.question))
-    needed = stands is not Standing.UNASKED or command.question is not None
-    return needed and stands is not Standing.FREE
+    needed = stands is not ApprovalStatus.UNASKED or command.question is not None
+    return needed and stands is not ApprovalStatus.FREE
 
 
 def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
-    """Put a question, unless the request may begin (``Done``); one that is open comes back as it is.
+    """Record a question or return the open one. Return ``Done`` if the request may already begin.
 
-    Refused, so that nothing is asked:
+    No question is recorded if the command is refused:
 
-    - ``NOT_OWNER``, ``CANCELLING``: as for a request;
-    - ``CONFLICT``: another call was asked about, and nobody has decided or used that; it comes back;
-    - ``REJECTED``: a person said no, or nobody answered in time. That is final, so it is recorded.
+    - ``NOT_OWNER``, ``CANCELLING``: the attempt has lost its run, or the run is being cancelled.
+    - ``CONFLICT``: an open question or unused approval covers a different call. That question is returned.
+    - ``REJECTED``: a person rejected the request, or the question expired. Expiry is recorded as final.
     """
     run = working_set.runs.get(command.fence.run_id)
     if run is None or not working_set.owns(command.fence):
@@ -61,46 +61,46 @@ def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
     effect = working_set.effects.get((run.id, command.key))
     stands, asked = standing(working_set, run.id, command.key, effect)
     match stands:
-        case Standing.FREE:
+        case ApprovalStatus.FREE:
             return c.Done()
-        case Standing.REJECTED:
+        case ApprovalStatus.REJECTED:
             return c.Refused(c.Refusal.REJECTED, run.state, mark=asked)
-        case Standing.EXPIRED if asked is not None:
+        case ApprovalStatus.EXPIRED if asked is not None:
             expired = answer_mark(asked, Verdict(approved=False, expired=True), working_set.now, None)
             working_set.add_mark(expired)
             return c.Refused(c.Refusal.REJECTED, run.state, mark=expired)
-        case Standing.OPEN | Standing.APPROVED if asked is not None:
+        case ApprovalStatus.OPEN | ApprovalStatus.APPROVED if asked is not None:
             if differing(question_of(asked), command.question):
                 return c.Refused(c.Refusal.CONFLICT, run.state, mark=asked)
-            approved = stands is Standing.APPROVED
+            approved = stands is ApprovalStatus.APPROVED
             return c.Done() if approved else c.MarkStored(asked, run.state, working_set.now)
         case _:
             return c.MarkStored(_put(working_set, run, command, asked), run.state, working_set.now)
 
 
 def _put(working_set: WorkingSet, run: RunRow, command: c.Ask, before: MarkRow | None) -> MarkRow:
-    """Record the next question about the effect, with the attempt that asks and the time that is left."""
+    """Record the next question about the effect, with the asking attempt and the expiry time."""
     now, within = working_set.now, command.question.within
     until = None if within is None else now + within
     question = replace(command.question, attempt=command.fence.attempt, until=until)
     asked = question_mark(run.id, command.key, number_of(before) + 1, question, now)
     working_set.add_mark(asked)
     run.asked = True
-    working_set.change_run(run)  # Or a store that keeps the row wouldn't look for the question again.
+    working_set.change_run(run)  # Otherwise a store that caches the row wouldn't load the question.
     return asked
 
 
 def answer(working_set: WorkingSet, command: c.AnswerQuestion) -> c.Outcome:
-    """Record what a person says to a question. A held run goes on with that.
+    """Record a person's answer to a question, and resume the run if it is held.
 
-    Refused, with the mark that tells why:
+    A refusal includes the relevant mark, if there is one:
 
-    - ``NOT_FOUND``: there is no such run;
-    - ``NOT_ASKED``: nothing was asked about this effect, or the run began anew since;
-    - ``CONFLICT``: it has another answer, or the same from somebody else, which comes back;
-    - ``CHANGED``: it is not the newest question, or there were several and none was named;
-    - ``WRONG_STATE``: the run has ended;
-    - ``LATE``: it has expired.
+    - ``NOT_FOUND``: the run doesn't exist.
+    - ``NOT_ASKED``: no question was asked about this effect, or the run has been retried since.
+    - ``CONFLICT``: the question already has a different answer, or an answer from another person.
+    - ``CHANGED``: the question is not the newest, or the command names none and there are several.
+    - ``WRONG_STATE``: the run has ended.
+    - ``LATE``: the question has expired.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:
@@ -114,7 +114,7 @@ def answer(working_set: WorkingSet, command: c.AnswerQuestion) -> c.Outcome:
     )
     refusal, stands = _refusal(working_set, run, command, asked)
     if stands is not None and (stands.value, stands.by) == (given.value, given.by):
-        return c.MarkStored(stands, run.state, working_set.now)  # The answer to the first may have been lost.
+        return c.MarkStored(stands, run.state, working_set.now)  # The first acknowledgement may be lost.
     if refusal is not None:
         return c.Refused(refusal, run.state, mark=stands or asked)
     working_set.add_mark(given)
@@ -126,7 +126,7 @@ def answer(working_set: WorkingSet, command: c.AnswerQuestion) -> c.Outcome:
 def _refusal(
     working_set: WorkingSet, run: RunRow, command: c.AnswerQuestion, asked: MarkRow
 ) -> tuple[c.Refusal | None, MarkRow | None]:
-    """Why the newest question does not take this answer, and the one that it has."""
+    """Return the reason to refuse this answer, if any, and the question's existing answer."""
     if id_of(asked) != command.question if command.question is not None else number_of(asked) > 1:
         return c.Refusal.CHANGED, None
     stands = working_set.marks.get((run.id, MarkKind.ANSWER, asked.key))

@@ -1,8 +1,7 @@
-"""When a run goes on that waits for others: once all of them have ended.
+"""Resumes a waiting run once all the runs that it awaits have ended.
 
-No command ends one run and wakes another. Whoever ends a run notes, in the same transaction, that the waits
-for it are to be looked at; ``wake_parent`` is that look. The invariant: a wait that is over is noted, or was
-seen.
+No command both ends one run and wakes another. The transaction that ends a run flags the waits on that run,
+and ``wake_parent`` checks them later. Every finished wait is therefore flagged or already checked.
 """
 
 from __future__ import annotations
@@ -18,10 +17,10 @@ if TYPE_CHECKING:
 
 
 def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
-    """Let the run go on if all that it waits for have ended, or wait for it; else ``changed`` is false.
+    """Resume the run if all its awaited runs have ended or form a cycle. Otherwise ``changed`` is false.
 
-    The note is taken back, unless one of them is being changed by somebody: that may be its end, so another
-    look has to follow. Refused as ``NOT_FOUND`` only.
+    The wait stays flagged for another check if a transaction is changing an awaited run, because that run may
+    be ending. The only refusal is ``NOT_FOUND``.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:

@@ -1,7 +1,7 @@
-"""Which runs a claim may take: what is due, the room that limits leave, and how many suspects.
+"""Selects the due runs that a claim may take within concurrency limits.
 
-A search asks the store questions and decides by the answers, so that no dialect decides anything. What it
-finds is a proposal: ``runs.claim`` takes what is still pending and due once its row is locked.
+A search yields queries for the store to execute, so dialects contain no selection logic. The results are only
+candidates: ``claim`` checks each run again once its row is locked.
 """
 
 from __future__ import annotations
@@ -17,22 +17,22 @@ if TYPE_CHECKING:
 
 
 class CountRunning(NamedTuple):
-    """How many runs of these tasks are running? Answer: one row with the count."""
+    """A query that counts the running runs of these tasks. It returns one row."""
 
     names: tuple[str, ...]
 
 
 class BusyKey(NamedTuple):
-    """Which running runs of these tasks have the concurrency key of this run? Answer: any rows."""
+    """A query for running runs of these tasks that share this run's concurrency key."""
 
     names: tuple[str, ...]
     run_id: str
 
 
 class FindDue(NamedTuple):
-    """Which pending runs of these tasks are due? Answer: candidates, the first ``limit`` of each task.
+    """A query for the first ``limit`` due runs of each of these tasks.
 
-    With ``suspects`` also the first suspect of each task; without, none.
+    Suspects (runs that crashed repeatedly) are excluded. ``suspects`` adds the first one of each task.
     """
 
     names: tuple[str, ...]
@@ -41,9 +41,9 @@ class FindDue(NamedTuple):
 
 
 class FindDueKeyed(NamedTuple):
-    """As ``FindDue``, but only the first run of each concurrency key, and none of a key that is busy.
+    """Like ``FindDue``, but returns only the first run for each concurrency key that is not in use.
 
-    The limit is for all of the tasks together.
+    ``limit`` applies to all the tasks together.
     """
 
     names: tuple[str, ...]
@@ -57,12 +57,12 @@ Row: TypeAlias = "Sequence[Any]"
 T = TypeVar("T")
 
 MOST_RECORDS = 10_000
-"""Effects that one claim reads: a hundred long journals would keep heartbeats waiting for seconds."""
+"""The most effects that one claim reads. A hundred long journals would delay heartbeats for seconds."""
 Search: TypeAlias = "Generator[Question, Sequence[Row], T]"
 
 
 def limited_names(commands: Iterable[c.Command]) -> set[str]:
-    """The names of the tasks that have a limit, so that their claimers have to take turns."""
+    """Return the names of tasks with a concurrency limit, whose claims must be serialized."""
     return {
         name
         for command in commands
@@ -78,13 +78,12 @@ def _limited(task: c.TaskLimit) -> bool:
 
 
 def candidates(command: c.Claim) -> Search[list[str]]:
-    """Find the runs to claim, the longest due first: at most ``command.limit``, and one suspect.
+    """Find up to ``command.limit`` runs, longest overdue first, with at most one repeatedly crashed run.
 
-    A claim that names its run is offered that run, or nothing where the limits of its task leave no room for
-    it.
+    A claim for a specific run gets that run, unless the task's concurrency limits are reached.
     """
     if command.run_id is not None:
-        return [command.run_id] if (yield from _has_room(command, command.run_id)) else []
+        return [command.run_id] if (yield from _has_capacity(command, command.run_id)) else []
     free = tuple(name for task in command.tasks if not _limited(task) for name in task.names)
     found = yield from _due(command, free, command.limit)
     for task in command.tasks:
@@ -100,7 +99,7 @@ def _due_order(row: Row) -> tuple[float, int]:
     return due_at, seq
 
 
-def _has_room(command: c.Claim, run_id: str) -> Search[bool]:
+def _has_capacity(command: c.Claim, run_id: str) -> Search[bool]:
     for task in command.tasks:
         if (yield from _room(task, 1)) < 1:
             return False
@@ -110,7 +109,7 @@ def _has_room(command: c.Claim, run_id: str) -> Search[bool]:
 
 
 def _room(task: c.TaskLimit, wanted: int) -> Search[int]:
-    """How many of ``wanted`` runs the task's limit lets start beside those that are running."""
+    """Return how many more runs, up to ``wanted``, the task's concurrency limit allows."""
     if task.concurrency is None:
         return wanted
     ((running,),) = yield CountRunning(task.names)
@@ -125,7 +124,7 @@ def _due_within_limits(command: c.Claim, task: c.TaskLimit) -> Search[list[Row]]
 
 
 def _due(command: c.Claim, names: tuple[str, ...], limit: int) -> Search[list[Row]]:
-    """The first of all these tasks together: each was asked for as many."""
+    """Return the first ``limit`` due runs overall. The query returns up to ``limit`` for each task."""
     if not names or limit <= 0:
         return []
     found = yield FindDue(names, limit, command.suspects)
@@ -133,12 +132,12 @@ def _due(command: c.Claim, names: tuple[str, ...], limit: int) -> Search[list[Ro
 
 
 def with_history(working_set: WorkingSet, found: Iterable[str]) -> list[str]:
-    """Those of these runs that were executed before, so that a claim reads what they have recorded."""
+    """Return the runs that have earlier attempts, whose history the claim must load."""
     return [run_id for run_id in found if (run := working_set.runs.get(run_id)) and run.attempt]
 
 
 def readable_at_once(found: Sequence[str], records: Mapping[str, int]) -> list[str]:
-    """The first of these runs whose journals have ``MOST_RECORDS`` together, and at least one."""
+    """Return the leading runs whose journals total at most ``MOST_RECORDS``, and always at least one."""
     taken: list[str] = []
     total = 0
     for run_id in found:
@@ -150,17 +149,17 @@ def readable_at_once(found: Sequence[str], records: Mapping[str, int]) -> list[s
 
 
 def give_up_damaged(working_set: WorkingSet, run_id: str, error: Exception) -> str:
-    """Forget what was decided of a run whose row the database refuses to write, and return why it fails.
+    """Discard the claim of a run whose row the database refuses to write, and return the error message.
 
-    It is claimed apart from the others then, and failed by a statement of its own, so that it keeps none of
-    them waiting. The transaction is back where it was before this run was looked at.
+    The store claims such a run separately and fails it with its own statement, so other runs aren't blocked.
+    The caller must already have rolled back to the point before this run was claimed.
     """
     forget_claim(working_set, (run_id,))
     return f"the row of run {run_id} is damaged in the store: {error}"
 
 
 def forget_claim(working_set: WorkingSet, run_ids: Iterable[str]) -> None:
-    """Forget a claim that was rolled back: its rows, and all that it was going to write."""
+    """Discard the loaded rows and pending writes of a claim that was rolled back."""
     for run_id in run_ids:
         working_set.runs.pop(run_id, None)
     working_set.clear_changes()

@@ -1,8 +1,8 @@
-"""When a schedule ticks, and which of its ticks are made up for once they are found late. Pure.
+"""Computes a schedule's ticks and decides which missed ticks get a run.
 
-Cron expressions are read as Debian's cron reads them, in the schedule's time zone. A time that a clock
-change leaves out comes right after the gap, and one that comes twice counts once; only wildcards (``*/30``)
-follow the clock on the wall. An interval ticks at its multiples since the epoch, so that all workers agree.
+Expressions follow Debian's cron, in the schedule's time zone. A time skipped by a clock change ticks right
+after the gap, and a repeated time ticks once. Only wildcards (``*/30``) follow the wall clock through a
+change. An interval ticks at its multiples since the epoch, so that all workers agree.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ if TYPE_CHECKING:
     from effectlog.store.rows import ScheduleRow
 
 MISSED_AFTER = 60.0
-"""Seconds after which a tick that nobody has made a run for counts as missed."""
+"""Seconds after which a tick without a run counts as missed."""
 MOST = 100
-"""Ticks that are made up for at a time."""
+"""The maximum number of missed ticks that get runs at once."""
 _FIELDS = 5
 _FIRST_LOOK, _LONGER = 3600.0, 4
 
 
 class Due(NamedTuple):
-    """What is to be done about a schedule: the ticks to make runs for, the last decided one, and the next."""
+    """The ticks that need runs, and the times of the last processed tick and the next tick."""
 
     ticks: tuple[float, ...]
     last_at: float
@@ -36,12 +36,11 @@ class Due(NamedTuple):
 
 
 def interval(seconds: int) -> str:
-    """The expression of a schedule that ticks every so many seconds."""
     return f"every {seconds} s"
 
 
 def zone(name: str) -> tzinfo:
-    """The time zone of this name. Raises ConfigurationError if this machine doesn't know it."""
+    """Return the named time zone. Raises ConfigurationError if this machine doesn't know it."""
     from zoneinfo import ZoneInfo  # noqa: PLC0415 - most tasks have no schedule
 
     if name == "UTC":
@@ -50,15 +49,15 @@ def zone(name: str) -> tzinfo:
         return ZoneInfo(name)
     except (KeyError, ValueError, OSError) as error:
         raise ConfigurationError(
-            f"timezone={name!r} is not known here; give a name such as 'Europe/Paris' (the package tzdata "
-            "brings them where the system has none)"
+            f"timezone={name!r} is not known here; give a name such as 'Europe/Paris' (install tzdata if "
+            "the system has no time zone database)"
         ) from error
 
 
 def ticks_after(expression: str, timezone: str, after: float) -> Iterator[float]:
-    """The times at which a schedule ticks, from the first one later than ``after`` on.
+    """Return an iterator over the schedule's tick times later than ``after``.
 
-    Raises ConfigurationError for an expression that can't be read, or that never comes true.
+    Raises ConfigurationError if the expression is invalid or never matches.
     """
     if expression.startswith("every "):
         step = int(expression.split()[1])
@@ -71,8 +70,8 @@ def _cron_ticks(expression: str, where: tzinfo, after: float) -> Iterator[float]
 
     if len(expression.split()) != _FIELDS:
         raise ConfigurationError(
-            f"{expression!r} is no cron expression; give five fields (minute, hour, day of the month, month, "
-            "day of the week) as in '30 2 * * *', a name such as '@daily', or a timedelta"
+            f"{expression!r} is not a cron expression; give five fields (minute, hour, day of the month, "
+            "month, day of the week) as in '30 2 * * *', a name such as '@daily', or a timedelta"
         )
     try:
         found = CronSim(expression, datetime.fromtimestamp(after, where))
@@ -81,21 +80,20 @@ def _cron_ticks(expression: str, where: tzinfo, after: float) -> Iterator[float]
         raise ConfigurationError(f"{expression!r} can't be read as a cron expression: {error}") from error
     if first is None:
         raise ConfigurationError(f"{expression!r} never comes true, so its task would never run")
-    # Within a doubled hour it begins with the first of the two, which may be over.
+    # In a repeated hour, CronSim starts with the first occurrence, which may be in the past.
     return (at for tick in itertools.chain((first,), found) if (at := tick.timestamp()) > after)
 
 
 def next_tick(expression: str, timezone: str, after: float) -> float:
-    """The first tick later than ``after``. Raises as ``ticks_after``."""
     return next(ticks_after(expression, timezone, after), FOREVER)
 
 
 def due_ticks(schedule: ScheduleRow, now: float) -> Due | None:
-    """What is to be done about a schedule now; None before its next tick, and while it is paused.
+    """Return the schedule's due ticks, or None if it is paused or its next tick is in the future.
 
-    Ticks that come within a minute are made one by one. Where one is older, nobody was there to make it, and
-    ``missed`` says what follows: one run of the newest tick, runs of the newest hundred, or none of those
-    that are late. With ``overlap="skip"`` there is room for one run, that of the newest.
+    Normally each tick gets a run. If a tick is over a minute old, ``missed`` selects which ticks get runs:
+    the newest one, the newest hundred, or only those under a minute old. With ``overlap="skip"``, only the
+    newest selected tick gets a run.
     """
     if schedule.paused or schedule.next_at > now:
         return None
@@ -114,15 +112,15 @@ def due_ticks(schedule: ScheduleRow, now: float) -> Due | None:
 
 
 def is_ahead(schedule: ScheduleRow, now: float) -> bool:
-    """Whether the next tick is later than the schedule says: a clock ran ahead, and was set back since."""
+    """Whether the stored next tick is too far ahead, because a fast clock has since been set back."""
     try:
         return schedule.next_at > next_tick(schedule.expression, schedule.timezone, now + MISSED_AFTER)
-    except ConfigurationError:  # Who declared it can read it, and this machine can't.
+    except ConfigurationError:  # The worker that declared the schedule can parse it; this one can't.
         return False
 
 
 def _newest(schedule: ScheduleRow, now: float) -> list[float]:
-    """The newest ``MOST`` ticks from the next one up to now, without counting through years of them."""
+    """Return the latest ``MOST`` due ticks, without iterating over years of older ones."""
     span = _FIRST_LOOK
     while True:
         first = max(schedule.next_at, now - span)

@@ -1,8 +1,8 @@
-"""What may happen to an effect: a request begins, its outcome comes back, or doubt is settled.
+"""Starts an effect's requests, records their outcomes and resolves effects in doubt.
 
-The invariants: one completed record a key; nothing is started without a live fence and sight of
-the newest row; an outcome that comes too late for its attempt is evidence and settles the effect
-only where nobody else is executing it.
+Each effect key has at most one completed record. A request starts only with a valid fence and the current row
+version. An outcome that arrives too late for its attempt is kept as evidence, and settles the effect only if
+no other attempt is executing the effect.
 """
 
 from __future__ import annotations
@@ -36,22 +36,22 @@ _GIVEN_AWAY = frozenset(
 )
 
 
-ASKED_AGAIN = "again:"
-"""How the key of the mark begins that has a doubt looked up anew; its version and the effect's key follow."""
+LOOK_AGAIN_PREFIX = "again:"
+"""The key prefix of a mark that requests a new look-up. The effect's row version and key follow it."""
 
 
 def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
-    """Begin a request of an effect: the record that there may be one comes before the request itself.
+    """Record that a request is starting. The record is written before the request is sent.
 
-    Refused, so that nothing is sent:
+    Nothing is sent if the command is refused:
 
-    - ``NOT_OWNER``: the fence no longer holds; another attempt may be sending the same.
-    - ``CANCELLING``: the run is to be cancelled, so it begins nothing new.
-    - ``CHANGED``: the caller decided by an older row than this one, or the effect is settled for good.
-    - ``UNAPPROVED``: a person has to be asked first.
-    - ``LATER``: the destination takes no more now. Asked last, so that what is refused uses nothing up.
+    - ``NOT_OWNER``: the fence is stale, and another attempt may be sending the same request.
+    - ``CANCELLING``: the run is being cancelled, so it starts no new requests.
+    - ``CHANGED``: the caller read an outdated row, or the effect is permanently settled.
+    - ``UNAPPROVED``: a person must approve the request first.
+    - ``LATER``: the rate limit is reached. This is checked last, so that refused requests aren't counted.
 
-    A refusal brings the newest row along, so that the caller need not read it.
+    A refusal includes the effect's current row, which saves the caller a read.
     """
     run = working_set.runs.get(command.fence.run_id)
     effect = working_set.effects.get((command.fence.run_id, command.key))
@@ -71,7 +71,7 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
 
 
 def _shown(effect: EffectRow | None) -> EffectRow | None:
-    """A row as an outcome hands it out: a copy, because a store may keep its own and go on changing it."""
+    """Copy a row for an outcome, because the store may cache and keep changing the original."""
     return None if effect is None else effect.copy()
 
 
@@ -88,7 +88,7 @@ def _begin_request(working_set: WorkingSet, effect: EffectRow | None, command: c
             started_at=working_set.now,
         )
     if effect.open_requests == 0:
-        # No earlier request of this operation can have done anything, so its horizon begins here.
+        # No earlier request of this operation can have been applied, so the send horizon starts now.
         effect.first_request = command.clock
         effect.destination = command.destination
     effect.state = EffectState.STARTED
@@ -106,10 +106,10 @@ def _begin_request(working_set: WorkingSet, effect: EffectRow | None, command: c
 
 
 def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
-    """Record the outcome of a request, whoever owns the run by now; see ``note_outcome``.
+    """Record a request's outcome, regardless of who now owns the run. See ``note_outcome``.
 
-    It has happened, so it isn't refused for a lost fence: it settles the effect or is kept as evidence.
-    Refused as ``NOT_FOUND`` where the run or the effect is gone.
+    The request has already happened, so even with a stale fence its outcome settles the effect or is kept as
+    evidence. The command is refused as ``NOT_FOUND`` if the run or the effect no longer exists.
     """
     run = working_set.runs.get(command.fence.run_id)
     effect = working_set.effects.get((command.fence.run_id, command.key))
@@ -120,13 +120,13 @@ def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
 
 
 def note_outcome(working_set: WorkingSet, run: RunRow, effect: EffectRow, command: c.FinishEffect) -> bool:
-    """Bring the outcome of one request into the effect's row; True if it could only be kept as evidence.
+    """Apply a request's outcome to the effect's row. Return True if it was only kept as evidence.
 
-    In time it settles the effect: completed, failed for good, or failed where no other request is open. Too
-    late, a value still settles an effect that nobody else is executing, and a held run goes on with that. The
-    same outcome told again changes nothing, because the answer to the first may have been lost.
+    A timely outcome completes the effect, fails it permanently, or fails it if no other request is open. A
+    late result still settles an effect that no other attempt is executing, and resumes a held run. Repeating
+    an outcome changes nothing, because a caller may repeat it after a lost acknowledgement.
     """
-    if _told_before(effect, command):
+    if _already_recorded(effect, command):
         return False
     attempt = command.fence.attempt
     timely = run.attempt == attempt and run.attempt_outcome not in _GIVEN_AWAY
@@ -142,10 +142,10 @@ def note_outcome(working_set: WorkingSet, run: RunRow, effect: EffectRow, comman
     return late
 
 
-def _told_before(effect: EffectRow, command: c.FinishEffect) -> bool:
-    """Nothing new: the commit had succeeded and its answer was lost, or this attempt's request was over.
+def _already_recorded(effect: EffectRow, command: c.FinishEffect) -> bool:
+    """Whether the outcome is redundant: it was already committed, or the attempt's request had ended.
 
-    A value, or a failure for good, counts whenever it comes: it tells of the effect, not of the request.
+    A new result or permanent failure is never redundant, because it applies to the whole effect.
     """
     if command.fence.attempt in effect.executing:
         return False
@@ -162,9 +162,8 @@ def _told_before(effect: EffectRow, command: c.FinishEffect) -> bool:
 def _record(
     working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *, timely: bool, contested: bool
 ) -> bool:
-    """Apply one request's outcome; True if it could only be kept as evidence."""
-    # A failure says nothing of a request that a later attempt has made since; and whether its own one is
-    # still counted as open nobody knows, because a decision may have settled it: so it stays evidence.
+    # If a later attempt has sent a request, this failure is only evidence. It says nothing about the later
+    # request, and a decision may already have removed the failed request from the open count.
     open_still = effect.unsettled and effect.attempt == command.fence.attempt
     match command.outcome:
         case c.RequestOutcome.COMPLETED:
@@ -173,7 +172,7 @@ def _record(
             if timely and effect.unsettled:
                 effect.error = command.error
             if command.hold and effect.unsettled:
-                effect.policy = Policy.HOLD  # Workers of earlier builds heed that, too.
+                effect.policy = Policy.HOLD  # Workers of earlier builds honour this policy too.
         case _ if not open_still:
             add_evidence(effect, f"{late_outcome_of(command.fence.attempt)}: {command.outcome}")
             return True
@@ -194,7 +193,7 @@ def _record(
 def _complete(
     working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *, timely: bool, contested: bool
 ) -> bool:
-    """Complete the effect with the value, or keep that apart where another value or attempt has priority."""
+    """Complete the effect, or store the result as late if another outcome or attempt has priority."""
     if effect.settled_for_good or contested:
         keep_late_value(effect, unless=command.result)
         effect.late_result = command.result
@@ -203,13 +202,13 @@ def _complete(
     if not timely or not effect.unsettled:
         credit(effect, late_outcome_of(command.fence.attempt))
     else:
-        credit(effect, None)  # The value is the function's own; a decision before was about another request.
+        credit(effect, None)  # The function returned this value; earlier decisions were about other requests.
     succeed(working_set, effect, command.result, command.result_error)
     return False
 
 
 def _fail(working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *, final: bool) -> None:
-    """Make the effect failed: for good, or free for another request, with a new operation id if asked for."""
+    """Fail the effect. Unless ``final``, another request may follow, optionally with a new operation id."""
     effect.state = EffectState.FAILED
     effect.final = final
     effect.error = command.error
@@ -220,9 +219,9 @@ def _fail(working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *
 
 
 def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
-    """Decide an effect in doubt, by a person's word or a look-up: applied with a value, or not applied.
+    """Resolve an effect in doubt as applied or not applied, based on an operator's decision or a look-up.
 
-    Refused as ``NOT_FOUND``; and as ``_settle_refusal`` says. A held run goes on with that.
+    A held run resumes. The command is refused as ``NOT_FOUND``, or for the reasons in ``_settle_refusal``.
     """
     run = working_set.runs.get(command.run_id)
     effect = working_set.effects.get((command.run_id, command.key))
@@ -249,11 +248,11 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
 
 
 def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
-    """Have the next attempt look up a doubt anew: the run becomes due, and no attempt is used.
+    """Make the run due so that it looks up an effect in doubt again, without using up an attempt.
 
-    What holds the effect is taken back, and a mark begins a new budget. Refused as ``NOT_FOUND``; as
-    ``NOT_IN_DOUBT`` where it is settled, or a late outcome is about to; as ``CHANGED`` by an older row than
-    this one; as ``WRONG_STATE`` where the effect is being executed, or the run has ended.
+    The effect's hold is lifted, and a mark starts a new look-up budget. The refusals are ``NOT_FOUND``,
+    ``NOT_IN_DOUBT`` (the effect is settled or has a late outcome), ``CHANGED`` (the caller read an outdated
+    row) and ``WRONG_STATE`` (the effect is being executed or the run has ended).
     """
     run = working_set.runs.get(command.run_id)
     effect = working_set.effects.get((command.run_id, command.key))
@@ -270,7 +269,7 @@ def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
         return c.Refused(refusal, run.state, effect.copy())
     effect.policy = Policy.LOOK_UP
     working_set.change_effect(effect)
-    asked = f"{ASKED_AGAIN}{command.seen}:{effect.key}"  # No other has seen this version.
+    asked = f"{LOOK_AGAIN_PREFIX}{command.seen}:{effect.key}"  # The row version makes this key unique.
     working_set.add_mark(MarkRow(run.id, MarkKind.DOUBT, asked, None, working_set.now))
     if run.state is RunState.HELD or run.waits_for_doubt:
         run.crashes = 0
@@ -281,15 +280,14 @@ def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
 def _settle_refusal(
     working_set: WorkingSet, run: RunRow, effect: EffectRow, command: c.SettleEffect
 ) -> c.Refusal | None:
-    """Why this decision can't be taken.
+    """Return the reason to refuse this resolution, or None.
 
-    - ``NOT_OWNER``: the caller decides as an attempt (by look-up), and its fence no longer holds.
-    - ``CHANGED``: it decided by an older row than this one.
-    - ``BEING_EXECUTED``: the owner's request is under way, and its outcome will say what a
-      person could only guess. Beside somebody else's transaction, whose lock would stop the owner's
-      heartbeats, whatever the owner does.
-    - ``NOT_IN_DOUBT``: there is nothing to decide, or a late outcome decides it when the attempt ends.
-      Completed without a storable value is as good as in doubt: a person may supply the value.
+    - ``NOT_OWNER``: the resolution comes from an attempt's look-up, and the attempt's fence is stale.
+    - ``CHANGED``: the caller read an outdated row.
+    - ``BEING_EXECUTED``: the owner's request is in flight, so an operator could only guess its outcome.
+      In a caller's transaction any owned run is refused, because the lock would block the owner's heartbeats.
+    - ``NOT_IN_DOUBT``: the effect is settled, or a late outcome will settle it when the attempt ends.
+      An operator may still supply the result of a completed effect whose result couldn't be stored.
     """
     if command.fence is not None and not working_set.owns(command.fence):
         return c.Refusal.NOT_OWNER
@@ -299,7 +297,7 @@ def _settle_refusal(
     if owned and executing_now(run, effect):
         return c.Refusal.BEING_EXECUTED
     if effect.late_attempt is not None and effect.unsettled:
-        return c.Refusal.NOT_IN_DOUBT  # What a late outcome says settles it as soon as the attempt is ended.
+        return c.Refusal.NOT_IN_DOUBT  # The late outcome settles the effect as soon as the attempt ends.
     if effect.unsettled or (effect.value_missing and command.applied):
         return c.Refusal.BEING_EXECUTED if owned and command.beside else None
     return c.Refusal.NOT_IN_DOUBT

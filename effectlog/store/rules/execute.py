@@ -48,7 +48,7 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
 
 
 def execute(working_set: WorkingSet, command: c.Command) -> c.Outcome:
-    """Decide one command. Claims, upkeep and subscriptions are not decided by rows, so a store does those."""
+    """Apply the rule for one command. The store itself handles claims, maintenance and subscriptions."""
     rule = _RULES.get(type(command))
     if rule is None:
         raise TypeError(f"{type(command).__name__} is not decided by the rules")

@@ -1,4 +1,4 @@
-"""When an effect counts as being executed, and how a late outcome settles one that is not."""
+"""Settles effects from outcomes that arrive after their attempt has lost the run."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ if TYPE_CHECKING:
 
 
 def executing_now(run: RunRow, effect: EffectRow | UnsettledEffect) -> bool:
-    """The attempt that owns the run has a request of this effect under way."""
+    """Whether the run's current attempt has a request in flight for this effect."""
     return run.state is RunState.RUNNING and run.attempt in effect.executing
 
 
 def returned(executing: tuple[int, ...], attempt: int) -> tuple[int, ...]:
-    """The attempts that still execute a request once this one's has returned."""
+    """Return ``executing`` without the attempt whose request has returned."""
     return () if executing == (attempt,) else tuple(number for number in executing if number != attempt)
 
 
 def succeed(
     working_set: WorkingSet, effect: EffectRow, result: bytes | None, result_error: str | None
 ) -> None:
-    """Make an effect completed; the caller marks the row as changed."""
+    """Set the effect to completed. The caller must mark the row as changed."""
     effect.state = EffectState.COMPLETED
     effect.result = result
     effect.result_error = result_error
@@ -34,7 +34,7 @@ def succeed(
 
 
 def settle_by_late_outcome(working_set: WorkingSet, effect: EffectRow) -> None:
-    """Settle an effect by the value that a fenced-out attempt reported, so that nobody sends it again."""
+    """Complete an effect with the result that a fenced-out attempt reported, to prevent a resend."""
     if effect.late_attempt is None or effect.settled_for_good:
         return
     problem = None if effect.late_result is not None else "the late outcome could not be encoded"
@@ -43,7 +43,7 @@ def settle_by_late_outcome(working_set: WorkingSet, effect: EffectRow) -> None:
 
 
 def keep_late_value(effect: EffectRow, *, unless: bytes | None) -> None:
-    """Keep an earlier late value in words before another replaces it: it is of an effect that happened."""
+    """Copy a late result into the evidence before it is replaced, since it proves that the effect ran."""
     if effect.late_attempt is None or effect.late_result == unless:
         return
     value = (effect.late_result or b"").decode(errors="replace")
@@ -51,7 +51,7 @@ def keep_late_value(effect: EffectRow, *, unless: bytes | None) -> None:
 
 
 def shortened(text: str) -> str:
-    """One line of at most ``_LONGEST_VALUE`` characters."""
+    """Collapse the text to one line and truncate it after ``_LONGEST_VALUE`` characters."""
     line = " ".join(text.split())
     return line if len(line) <= _LONGEST_VALUE else f"{line[:_LONGEST_VALUE]}…"
 
@@ -61,19 +61,19 @@ _LONGEST_VALUE = 200
 
 
 def late_outcome_of(attempt: int) -> str:
-    """Names the source of an outcome that came after its attempt had lost the run."""
+    """Return the source label for an outcome that arrived after its attempt had lost the run."""
     return f"{_LATE} {attempt}"
 
 
 def is_late_outcome(source: str) -> bool:
-    """Whether the effect's own function returned the outcome, and nobody decided it."""
+    """Whether the source label denotes a late return of the effect's function rather than a decision."""
     return source.startswith(_LATE)
 
 
 def credit(effect: EffectRow, by: str | None) -> None:
-    """Name who settles the effect now, if not its own request.
+    """Record who settled the effect. ``by`` is None if the effect's own request settled it.
 
-    Whoever had settled it before stays visible.
+    Any previous resolver is kept in the evidence.
     """
     if effect.resolved_by is not None and effect.state is not EffectState.COMPLETED:
         add_evidence(effect, f"settled as not applied by {effect.resolved_by} before")
@@ -81,7 +81,7 @@ def credit(effect: EffectRow, by: str | None) -> None:
 
 
 def add_evidence(effect: EffectRow, text: str | None) -> None:
-    """Keep a line for people to read; a line told again is kept once."""
+    """Append a human-readable line to the effect's evidence, unless the line is already there."""
     lines = (effect.evidence or "").splitlines()
     if text and text not in lines:
         effect.evidence = "\n".join([*lines, text])

@@ -1,8 +1,8 @@
-"""What may be recorded as a mark: a timer, a fact, a deadline that has passed, or a signal from outside.
+"""Records marks: timers, facts, passed deadlines and external signals.
 
-The invariants: the first value stays, whoever records it, unless it has made its run a dead letter and
-decided nothing; what a deadline has decided is recorded once and
-never taken back; a signal wakes the run that waits for it, in the same transaction.
+The first value recorded for a mark wins. The only exception is an unusable signal that made its run a dead
+letter. A passed deadline is recorded once and never revoked. A signal wakes the waiting run in the
+transaction that records the signal.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ if TYPE_CHECKING:
 
 
 def mark(working_set: WorkingSet, command: c.Mark) -> c.Outcome:
-    """Record a mark, or return the one that is there.
+    """Record a mark, or return the existing one.
 
-    Refused as
+    The command can be refused:
 
-    - ``NOT_FOUND``: there is no such run;
-    - ``NOT_OWNER``: it is recorded by an attempt that no longer owns its run;
-    - ``CANCELLING``: as for effects, a run that is to be cancelled begins nothing new;
-    - ``CONFLICT``: a signal with another value is stored, which comes back with the refusal. One that the
-      run could not take is replaced: while it is a dead letter for that, no attempt can be taking it;
-    - ``WRONG_STATE``: the run has succeeded, so nothing can wait for the signal any more;
-    - ``EARLY``: a deadline has not passed yet;
-    - ``CHANGED``: what the deadline is about came in time; it comes back with the refusal.
+    - ``NOT_FOUND``: the run doesn't exist.
+    - ``NOT_OWNER``: the recording attempt no longer owns its run.
+    - ``CANCELLING``: the run is being cancelled, so its attempt records no new marks.
+    - ``CONFLICT``: the signal is stored with a different value, which is returned. However, a value that
+      made the run a dead letter is replaced, because no attempt can be reading it.
+    - ``WRONG_STATE``: the run has succeeded, so it can no longer receive the signal.
+    - ``EARLY``: the deadline has not passed yet.
+    - ``CHANGED``: the awaited signal arrived before the deadline, and is returned with the refusal.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:
@@ -76,21 +76,21 @@ def _is_another_answer(command: c.Mark, stored: MarkRow) -> bool:
 
 
 def is_unfit(run: RunRow | RunRecord, key: str) -> bool:
-    """Whether the run is a dead letter because it could not take this signal's value."""
+    """Whether the run is a dead letter because this signal's value was unusable."""
     error = run.error if run.state is RunState.FAILED else None
     return error is not None and error.type == UNFIT_SIGNAL and error.message.startswith(name_of_signal(key))
 
 
 def name_of_signal(key: str) -> str:
-    """How the message of an error begins that is about this signal alone."""
+    """Return the prefix of error messages about this signal."""
     return f"signal {key!r} "
 
 
 def _not_over(working_set: WorkingSet, run: RunRow, command: c.Mark) -> c.Refused | None:
-    """Why the deadline can't be recorded as passed.
+    """Return a refusal if the deadline can't be recorded as passed.
 
-    Decided under the run's lock, where no sender can be in between: comparing two stored times alone would
-    let a signal that was stamped before the deadline be committed after somebody has read that none came.
+    The check holds the run's lock, which excludes signal senders. With timestamps alone, a signal stamped
+    before the deadline could commit after a reader had concluded that no signal arrived.
     """
     end = end_of_timer(working_set, run.id, command.key)
     if end is not None and working_set.now < end:

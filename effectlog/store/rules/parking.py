@@ -1,6 +1,6 @@
-"""When a wait is over: decided from the marks of a run, under the run's lock.
+"""Decides from a run's marks, under the run's lock, whether its wait has ended.
 
-One decision for a mark that came before the run was parked, between, or after: so no wake-up can be lost.
+The same rule covers a mark that arrives before, during or after parking, so no wake-up is lost.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import WorkingSet
 
 FOREVER = 253402214400.0
-"""When a wait without a deadline is due: 9999-12-31, the last day that a datetime can show."""
+"""The due time of a wait without a deadline: 9999-12-31, the last day that a datetime can represent."""
 
 TOGETHER = 0.25
-"""Seconds within which runs go on at once that wait for a rate: one claim takes them all."""
+"""Rate waits are rounded down to multiples of this many seconds, so that one claim resumes several runs."""
 
 
 def parked(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None:
-    """What the run is to wait for; None where that is over already, so that it goes on at once.
+    """Return the wait to store, or None if the wait has already ended and the run should resume.
 
-    A wait whose timer is missing or can't be read is over too: the next attempt finds out, and says so.
+    A wait with a missing or unreadable timer counts as ended, so that the next attempt reports the damage.
     """
     if wait.kind is MarkKind.RESULT:
         return _parked_for_others(working_set, run_id, wait)
@@ -32,7 +32,7 @@ def parked(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None
         turn = (working_set.now + wait.delay) // TOGETHER * TOGETHER
         return WaitRow(wait.kind, wait.key, working_set.now, turn, lane=wait.lane)
     if wait.kind is MarkKind.DOUBT:
-        return _parked_for_answer(working_set, run_id, wait)
+        return _parked_for_look_up(working_set, run_id, wait)
     if wait.kind is MarkKind.SIGNAL and (run_id, wait.kind, wait.key) in working_set.marks:
         return None
     until = None
@@ -45,9 +45,9 @@ def parked(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None
 
 
 def _parked_for_others(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None:
-    """Note which runs it waits for, so that whoever ends one of them lets somebody look.
+    """Record the awaited runs, so that the end of any of them triggers a check of this wait.
 
-    One that somebody is changing this moment may be ending without having seen the note: it is looked at.
+    If a transaction is changing an awaited run, it may miss this record, so a check is requested at once.
     """
     ended = [working_set.has_ended(awaited) for awaited in wait.runs]
     if all(ended):
@@ -58,27 +58,27 @@ def _parked_for_others(working_set: WorkingSet, run_id: str, wait: c.Wait) -> Wa
     return WaitRow(wait.kind, wait.key, working_set.now)
 
 
-def _parked_for_answer(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None:
-    """It waits to ask about a doubt again, unless somebody has answered that meanwhile."""
+def _parked_for_look_up(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | None:
+    """Return a wait until the next look-up, or None if the effect has been resolved meanwhile."""
     if not is_open(working_set, run_id, wait.key):
         return None
     return WaitRow(wait.kind, wait.key, working_set.now, working_set.now + wait.delay)
 
 
 def is_open(working_set: WorkingSet, run_id: str, effect_key: str) -> bool:
-    """Whether nobody has answered the doubt about this effect."""
+    """Whether this effect's outcome is still unknown."""
     return any(effect.key == effect_key for effect in working_set.unsettled(run_id))
 
 
-def goes_on_soon(working_set: WorkingSet, run_id: str, wait: c.Wait | None) -> bool:
-    """Whether it waits for a rate, or to ask about a doubt again, and no doubt of it is a person's."""
+def resumes_soon(working_set: WorkingSet, run_id: str, wait: c.Wait | None) -> bool:
+    """Whether the run waits for a rate limit or a look-up, and none of its effects needs an operator."""
     if wait is None or wait.kind not in (MarkKind.RATE, MarkKind.DOUBT):
         return False
     return all(effect.policy is not Policy.HOLD for effect in working_set.unsettled(run_id))
 
 
 def end_of_timer(working_set: WorkingSet, run_id: str, key: str) -> float | None:
-    """When the timer is over; None where there is none that can be read."""
+    """Return the timer's expiry time, or None if the timer is missing or unreadable."""
     timer = working_set.marks.get((run_id, MarkKind.TIMER, key))
     try:
         return None if timer is None else timer.end

@@ -1,6 +1,6 @@
-"""What was asked about an effect, what was answered, and what that allows: decided from a run's marks.
+"""Derives an effect's approval status from the question and answer marks of its run.
 
-The nth question about an effect is the mark ``n:key``. Its answer, and what makes it void, have the same key.
+The nth question about an effect has the mark key ``n:key``. Its answer mark and void mark share that key.
 """
 
 from __future__ import annotations
@@ -25,52 +25,51 @@ _question = msgspec.json.Decoder(Question).decode
 _verdict = msgspec.json.Decoder(Verdict).decode
 
 
-class Standing(Enum):
-    """What the questions about an effect say of its next request."""
+class ApprovalStatus(Enum):
+    """The approval status of an effect's next request."""
 
     FREE = "free"
-    """No approval is needed: one was used and the run has not ended since, or there is a doubt to answer."""
+    """No new approval is needed: the effect is in doubt, or used one and the run hasn't ended since."""
     UNASKED = "unasked"
-    """Nobody was ever asked."""
     VOID = "void"
-    """The newest question or its approval counts no more, so a person is asked anew."""
+    """The newest question or its approval is no longer valid, so a person must be asked again."""
     OPEN = "open"
     APPROVED = "approved"
     REJECTED = "rejected"
     EXPIRED = "expired"
-    """Nobody answered in time, and that is not recorded yet."""
+    """The question expired unanswered, and the expiry is not recorded yet."""
 
 
 def standing(
     working_set: WorkingSet, run_id: str, key: str, effect: EffectRow | None
-) -> tuple[Standing, MarkRow | None]:
-    """How it stands with the newest question, and its mark; of a rejected one the mark of the answer.
+) -> tuple[ApprovalStatus, MarkRow | None]:
+    """Return the approval status and the newest question's mark, or the answer's mark after a rejection.
 
-    An approval is used up by the first *started* record after the question. It covers every later request
-    of the operation until the run ends: a resend, another try after a definite failure.
+    The first *started* record after the question uses the approval. The approval then covers the operation's
+    later requests until the run ends, including resends and retries after a definite failure.
     """
     if effect is not None and effect.unsettled:
-        return Standing.FREE, None
+        return ApprovalStatus.FREE, None
     asked = newest_of(working_set, run_id, key)
     if asked is None:
-        return Standing.UNASKED, None
+        return ApprovalStatus.UNASKED, None
     answer = working_set.marks.get((run_id, MarkKind.ANSWER, asked.key))
     if answer is not None and not verdict_of(answer).approved:
-        return Standing.REJECTED, answer
+        return ApprovalStatus.REJECTED, answer
     if (run_id, MarkKind.VOID, asked.key) in working_set.marks:
-        return Standing.VOID, asked
+        return ApprovalStatus.VOID, asked
     question = question_of(asked)
     if answer is None:
-        return (Standing.EXPIRED if _expired(question, working_set.now) else Standing.OPEN), asked
+        return (ApprovalStatus.EXPIRED if _expired(question, working_set.now) else ApprovalStatus.OPEN), asked
     if effect is not None and effect.attempt > question.attempt:
-        return Standing.FREE, asked
+        return ApprovalStatus.FREE, asked
     if question.within is not None and working_set.now > answer.at + question.within:
-        return Standing.VOID, asked
-    return Standing.APPROVED, asked
+        return ApprovalStatus.VOID, asked
+    return ApprovalStatus.APPROVED, asked
 
 
 def open_until(working_set: WorkingSet, run_id: str, keys: Iterable[str], forever: float) -> float | None:
-    """When the first of these questions expires; None unless all of them are open, and there is one."""
+    """Return the earliest expiry of these questions, or None if there are none or any is not open."""
     ends = []
     for key in keys:
         asked = newest_of(working_set, run_id, key)
@@ -82,13 +81,13 @@ def open_until(working_set: WorkingSet, run_id: str, keys: Iterable[str], foreve
 
 
 def is_open(marks: Mapping[MarkId, MarkRow], asked: MarkRow, now: float) -> bool:
-    """The question has no answer, is not void, and has not expired; whether it is the newest is not asked."""
+    """Whether the question is unanswered, not void and not expired. It need not be the newest question."""
     over = any((asked.run_id, kind, asked.key) in marks for kind in (MarkKind.ANSWER, MarkKind.VOID))
     return not over and not _expired(question_of(asked), now)
 
 
 def make_void(working_set: WorkingSet, run: RunRow) -> None:
-    """Let no question of before count for a run that begins anew; a rejection stays."""
+    """Void the earlier questions of a run that is being retried. Rejections remain in force."""
     mine = [mark for mark in working_set.marks.values() if mark.run_id == run.id]
     for asked in [mark for mark in mine if mark.kind is MarkKind.QUESTION]:
         answer = working_set.marks.get((run.id, MarkKind.ANSWER, asked.key))
@@ -101,12 +100,11 @@ def make_void(working_set: WorkingSet, run: RunRow) -> None:
 
 
 def newest_of(working_set: WorkingSet, run_id: str, key: str) -> MarkRow | None:
-    """The newest question about an effect of a run."""
     return newest(lambda mark_key: working_set.marks.get((run_id, MarkKind.QUESTION, mark_key)), key)
 
 
 def newest(find: Callable[[str], MarkRow | None], key: str) -> MarkRow | None:
-    """The newest question about an effect; ``find`` returns the question with a mark's key."""
+    """Return the newest question about an effect. ``find`` looks up a question by its mark key."""
     found = None
     while (asked := find(_nth(number_of(found) + 1, key))) is not None:
         found = asked
@@ -122,12 +120,12 @@ def answer_mark(asked: MarkRow, verdict: Verdict, at: float, by: str | None) -> 
 
 
 def question_of(asked: MarkRow) -> Question:
-    """What a question's mark holds. Raises ValueError where that is damaged."""
+    """Decode a question's mark. Raises ValueError if the mark is damaged."""
     return _question(asked.value or b"")
 
 
 def verdict_of(answer: MarkRow) -> Verdict:
-    """What an answer's mark holds. Raises ValueError where that is damaged."""
+    """Decode an answer's mark. Raises ValueError if the mark is damaged."""
     return _verdict(answer.value or b"")
 
 
@@ -136,17 +134,16 @@ def _nth(number: int, key: str) -> str:
 
 
 def number_of(asked: MarkRow | None) -> int:
-    """Which question about its effect it is, from 1; 0 for none."""
+    """Return the question's number among its effect's questions, starting at 1, or 0 for None."""
     return 0 if asked is None else int(asked.key.partition(":")[0])
 
 
 def effect_key_of(asked: MarkRow) -> str:
-    """The effect that a question, or its answer, is about."""
     return asked.key.partition(":")[2]
 
 
 def id_of(asked: MarkRow) -> str:
-    """The id of a question: it stands for run, effect, number and all that a person was shown."""
+    """Return the question's id: a hash of its run, effect, number and everything shown to the approver."""
     digest = blake2b(digest_size=16)
     for part in (asked.run_id.encode(), asked.key.encode(), asked.value or b""):
         digest.update(b"%d:%b" % (len(part), part))
@@ -158,7 +155,7 @@ def _expired(question: Question, now: float) -> bool:
 
 
 def differing(asked: Question, wanted: Question) -> list[str]:
-    """What of a call is not what was asked about; an absent parameter is not its default here."""
+    """List how a call differs from the question. A missing parameter differs from its default."""
     found = [] if asked.effect == wanted.effect else ["effect"]
     found += [] if asked.contract == wanted.contract else ["destination"]
     names = dict.fromkeys((*asked.fingerprints, *wanted.fingerprints))

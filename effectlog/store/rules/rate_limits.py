@@ -1,11 +1,11 @@
-"""When a request may begin by the limit of its destination, and when who may not has to ask again.
+"""Decides whether a rate limit admits a request, and when a refused caller should retry.
 
-Two things are kept apart. *The limit* moves with real requests only, so nothing but them uses it up. *The
-queue* tells each who is refused a time of its own to ask again: a place, and no right to send. So after a
-standstill, in which many places have passed, no more goes than at any other time.
+Only actual requests consume the rate limit. A separate queue gives each refused caller a *slot*, which is a
+time to retry and not a permission to send. The rate therefore holds even after an outage during which many
+slots have passed.
 
-The queue has lanes: those before mine go first. Times are by the store's lease clock, which nobody can step
-on one machine.
+The queue has lanes, and lower-numbered lanes go first. Times use the store's lease clock, which can't be
+adjusted in a single-machine store.
 """
 
 from __future__ import annotations
@@ -21,23 +21,23 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import WorkingSet
 
 URGENT, AGAIN, NEW = range(3)
-"""Resends and look-ups, whose send horizon runs; who had a place and could not go; everybody else."""
+"""The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others."""
 LONGEST_PAUSE = 3600.0
-"""Seconds for which a destination is heeded at most when it asks for a pause."""
+"""The longest pause, in seconds, that is honoured when a destination requests one."""
 _AFTER_A_PAUSE = 0.001
-"""Seconds between two places where there is no rate."""
+"""Seconds between slots if no rate is set."""
 _SOON = 1.0
-"""Seconds within which who could not go at its place gets another before all others, and not behind them.
+"""A caller refused at its slot gets a priority slot if one is free within this many seconds.
 
-Else, after a standstill, everybody who waits would be put off once more.
+Without this bound, every waiting caller would be postponed again after an outage.
 """
 _IDLE_BEFORE = 1.0
 _ROUNDING = 1e-5
-"""Seconds that sums of large times may be off."""
+"""The tolerance, in seconds, for floating-point error in sums of large timestamps."""
 
 
 def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | None:
-    """Count one request, and return None; or count none, and return the place of who has to wait."""
+    """Count one request and return None, or return a slot without counting if the caller must wait."""
     limits, now = working_set.limits, working_set.lease_now
     row = limits.get(limit.name)
     if row is None and not limit.interval:
@@ -46,60 +46,60 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     free = free_at(row)
     lane = URGENT if urgent else NEW
     ahead = row.places[: lane + 1] if limit.lane is None else row.places[: limit.lane]
-    # Where those who have a place don't come, whoever is there goes: the limit would be wasted.
+    # If slot holders don't return, admit the current caller rather than waste capacity.
     wasted = now >= free + max(1, row.burst // 2) * row.interval
     if now >= free and (wasted or now >= max(ahead, default=0.0)):
         if row.interval:
             row.full_at = max(row.full_at, now) + row.interval
             working_set.change_limit(row)
         return None
-    if lane == NEW and limit.lane is not None and _next_place(row, AGAIN) <= now + max(_SOON, row.interval):
+    if lane == NEW and limit.lane is not None and _next_slot(row, AGAIN) <= now + max(_SOON, row.interval):
         lane = AGAIN
-    at = _next_place(row, lane)
+    at = _next_slot(row, lane)
     row.places[lane] = at
     working_set.change_limit(row)
     return c.Turn(max(0.0, at - now), lane)
 
 
-def _next_place(row: LimitRow, lane: int) -> float:
+def _next_slot(row: LimitRow, lane: int) -> float:
     return max(free_at(row), max(row.places[: lane + 1]) + (row.interval or _AFTER_A_PAUSE))
 
 
 def at_once(limit: c.Limit, requests: int) -> tuple[float, float]:
-    """By how much so many requests together move ``full_at``, and how far ahead of now it may be then.
+    """Return how far these requests advance ``full_at``, and how far into the future it may then be.
 
-    For a store that counts them without loading the row; where anybody waits, ``count`` decides.
+    A store uses this to count requests without loading the row. If any caller is queued, ``count`` decides.
     """
     return requests * limit.interval, limit.burst * limit.interval + _ROUNDING
 
 
 def free_at(row: LimitRow) -> float:
-    """When the limit lets the next request go, whoever waits for it."""
+    """Return when the rate limit next admits a request, ignoring the queue."""
     return max(row.full_at - (row.burst - 1) * row.interval - _ROUNDING, row.paused_until)
 
 
 def _current(working_set: WorkingSet, row: LimitRow, limit: c.Limit) -> LimitRow:
-    """The limit as it stands now: begun anew after a reboot, and with the rate of who opened last."""
+    """Refresh the row: reset it after a reboot, and use the rate of the last process to open the store."""
     now = working_set.lease_now
     if row.clock != working_set.lease_clock:
         row.clock = working_set.lease_clock
         row.full_at, row.paused_until, row.places = 0.0, 0.0, [0.0, 0.0, 0.0]
     if limit.interval and limit.since >= row.since:
         row.interval, row.burst, row.since = limit.interval, limit.burst, limit.since
-    # Later than anything can have made it, it was written before the clock was set back.
+    # Cap times that are impossibly far ahead: they were written before the clock was set back.
     row.full_at = min(row.full_at, now + row.burst * row.interval)
     row.paused_until = min(row.paused_until, now + LONGEST_PAUSE)
     return row
 
 
 def count_look_up(working_set: WorkingSet, command: c.CountLookUp) -> c.Outcome:
-    """Count a look-up. Refused as ``LATER``, with its place."""
+    """Count a look-up against the rate limit, or refuse it as ``LATER`` with a slot."""
     turn = count(working_set, command.limit, urgent=True)
     return c.Done() if turn is None else c.Refused(c.Refusal.LATER, turn=turn)
 
 
 def slow_down(working_set: WorkingSet, command: c.SlowDownAll) -> c.Outcome:
-    """Let nobody begin a request before this pause is over. Of two pauses the one that ends later holds."""
+    """Block new requests until the pause ends. If pauses overlap, the later end applies."""
     limit = c.Limit(command.name)
     row = _current(working_set, working_set.limits.get(command.name) or LimitRow(command.name), limit)
     row.paused_until = max(row.paused_until, working_set.lease_now + min(command.seconds, LONGEST_PAUSE))
@@ -108,7 +108,7 @@ def slow_down(working_set: WorkingSet, command: c.SlowDownAll) -> c.Outcome:
 
 
 def forget(working_set: WorkingSet, command: c.ForgetLimit) -> c.Outcome:
-    """Remove a limit that has not been used for long; what is left of it would let everything go anyway."""
+    """Delete a long-unused rate limit, whose stored state would no longer delay any request."""
     row, now = working_set.limits.get(command.name), working_set.lease_now
     if row is not None and (
         row.clock != working_set.lease_clock or last_use(row) <= now - command.unused_for
@@ -118,22 +118,22 @@ def forget(working_set: WorkingSet, command: c.ForgetLimit) -> c.Outcome:
 
 
 def last_use(row: LimitRow) -> float:
-    """When the last request was counted or put off at the latest, by the limit's own clock."""
+    """Return an upper bound on when a request was last counted or deferred, by the rate limit's clock."""
     return max(row.full_at, row.paused_until, *row.places)
 
 
-def stands_idle(row: LimitRow, now: float) -> bool:
-    """Whether a request could go and none does, while others wait for places that are still to come.
+def is_idle(row: LimitRow, now: float) -> bool:
+    """Whether the rate limit has unused capacity while callers wait for future slots.
 
-    So it is where waiting runs were cancelled, or the rate was raised.
+    This happens after waiting runs are cancelled or the rate is raised.
     """
     return max(row.full_at, row.paused_until) <= now and max(row.places) > now + _IDLE_BEFORE
 
 
 def dealt_at(working_set: WorkingSet, command: c.DealPlaces) -> float:
-    """The seconds between two places, if they are to be dealt anew; 0 where the limit doesn't stand idle."""
+    """Return the seconds between reassigned slots, or 0 if the rate limit is not idle."""
     row = working_set.limits.get(command.name)
-    if row is None or row.clock != working_set.lease_clock or not stands_idle(row, working_set.lease_now):
+    if row is None or row.clock != working_set.lease_clock or not is_idle(row, working_set.lease_now):
         return 0.0
     return row.interval or _AFTER_A_PAUSE
 
@@ -141,7 +141,7 @@ def dealt_at(working_set: WorkingSet, command: c.DealPlaces) -> float:
 def put_last_places(
     working_set: WorkingSet, command: c.DealPlaces, last: Iterable[tuple[int | None, float]]
 ) -> None:
-    """Let the queue end where its last parked runs have their places now, given as (lane, due_at)."""
+    """Move the end of each lane to the slot of its last parked run. ``last`` holds (lane, due_at) pairs."""
     row = working_set.limits[command.name]
     row.places = [0.0, 0.0, 0.0]
     for lane, due_at in last:

@@ -1,7 +1,7 @@
-"""What may happen to a run: created, claimed, renewed, ended, cancelled, retried.
+"""Defines how runs are created, claimed, renewed, ended, cancelled and retried.
 
-The invariants: one owner at a time, each claim with a higher fence; one terminal state, reached
-once; no run ends ``succeeded`` or ``failed`` over an effect that waits for a decision.
+A run has one owner at a time, and each claim increases its fence. A run reaches one terminal state, once. No
+run ends ``succeeded`` or ``failed`` while one of its effects needs a decision.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from effectlog.model import AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
 from effectlog.store.rules.late_outcomes import settle_by_late_outcome
-from effectlog.store.rules.parking import FOREVER, goes_on_soon, is_open, parked
+from effectlog.store.rules.parking import FOREVER, is_open, parked, resumes_soon
 from effectlog.store.rules.questions import make_void, open_until
 from effectlog.store.rules.working_set import KeyRow
 
@@ -27,16 +27,16 @@ if TYPE_CHECKING:
 
 
 _CLAIMABLE = frozenset({RunState.PENDING, RunState.WAITING, RunState.HELD})
-"""A wait that is over by its time stays ``waiting`` until it is claimed, an expired question ``held``."""
+"""A run stays ``waiting`` after its wait expires, or ``held`` after its question expires, until claimed."""
 
 
 def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
-    """Store new runs, or return those that have the idempotency key already.
+    """Store new runs, or return the runs that already have the idempotency key.
 
-    A key is known by its scope and by the scopes that the task had under earlier names. What was found is
-    returned with the fingerprints of its arguments: whether they differ is the caller's to say. Refused as
-    ``NOT_OWNER`` where a run makes children that it no longer owns, because whoever took it over makes them
-    itself; as ``CANCELLING`` where it is to be cancelled, or a child could escape that is to go with it.
+    The key is looked up under the task's current and former names. Existing runs are returned with their
+    argument fingerprints, for the caller to compare. Child runs are refused as ``NOT_OWNER`` if the attempt
+    has lost the parent run, because the new owner will create them. They are refused as ``CANCELLING`` if the
+    parent is being cancelled, because a new child could escape the cancellation.
     """
     if command.fence is not None:
         parent = working_set.runs.get(command.fence.run_id)
@@ -57,11 +57,11 @@ def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
 def _insert(
     working_set: WorkingSet, runs: tuple[NewRun, ...], scope: str, key: str | None, fingerprints: str
 ) -> None:
-    """Make the rows of new runs and of their idempotency key, as they are due by the store's clock."""
+    """Add rows for new runs and their idempotency key, with due times by the store's clock."""
     for run in runs:
         due_at = working_set.now + run.delay if run.due_at is None else run.due_at
         since = working_set.now if run.due_at_once else None
-        # A copy: the command is applied anew if its transaction fails and is tried again.
+        # Copy the run, because the command is applied again if its transaction is retried.
         working_set.new_runs.append(
             replace(
                 run,
@@ -79,10 +79,10 @@ def _insert(
 
 
 def claim(working_set: WorkingSet, command: c.Claim, candidates: list[str]) -> list[RunRow]:
-    """Assign the candidates that still wait and are due to the claim's owner; pass over the others.
+    """Assign the candidates that are still claimable and due to the claim's owner, and skip the others.
 
-    Each begins an attempt, whose number is the fence: whatever an earlier attempt still sends in is refused
-    by it. The store adds payloads and history afterwards.
+    Each claimed run begins a new attempt, whose number fences out commands from earlier attempts. The store
+    loads payloads and history afterwards.
     """
     claimed = []
     for run_id in candidates:
@@ -108,11 +108,11 @@ def claim(working_set: WorkingSet, command: c.Claim, candidates: list[str]) -> l
 
 
 def renew(working_set: WorkingSet, command: c.Renew) -> c.Outcome:
-    """Lengthen the leases of the fences that their owner still holds, counted from the store's now.
+    """Extend the leases that the owner still holds, counting from the store's current time.
 
-    It is never refused as a whole: a run that is no longer the caller's comes back as lost, and its attempt
-    has to stop. One that somebody asked to cancel comes back as cancelling, and keeps its lease until it has
-    stopped.
+    The command is never refused as a whole. A run that the caller no longer owns is reported as lost, and its
+    attempt must stop. A run with a cancellation request is reported as cancelling, and keeps its lease until
+    its attempt stops.
     """
     lost, cancelling = set(), set()
     for fence in command.fences:
@@ -128,9 +128,9 @@ def renew(working_set: WorkingSet, command: c.Renew) -> c.Outcome:
 
 
 def mark_releasing(working_set: WorkingSet, command: c.MarkReleasing) -> c.Outcome:
-    """Note that the owner is about to give the run back, so that its death meanwhile counts as no crash.
+    """Record that the owner is releasing the run, so that the owner's death won't count as a crash.
 
-    Refused as ``NOT_OWNER`` where the fence no longer holds.
+    The command is refused as ``NOT_OWNER`` if the fence is stale.
     """
     if not working_set.owns(command.fence):
         return c.Refused(c.Refusal.NOT_OWNER)
@@ -141,10 +141,7 @@ def mark_releasing(working_set: WorkingSet, command: c.MarkReleasing) -> c.Outco
 
 
 def note_trace(working_set: WorkingSet, command: c.NoteTrace) -> c.Outcome:
-    """Keep the trace context of an attempt, which links a later attempt's trace to it.
-
-    Refused as ``NOT_OWNER`` where the fence no longer holds.
-    """
+    """Store an attempt's trace context for later attempts to link to. A stale fence gets ``NOT_OWNER``."""
     if not working_set.owns(command.fence):
         return c.Refused(c.Refusal.NOT_OWNER)
     working_set.traced.append((command.fence.run_id, command.fence.attempt, command.trace))
@@ -152,19 +149,19 @@ def note_trace(working_set: WorkingSet, command: c.NoteTrace) -> c.Outcome:
 
 
 def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
-    """End the attempt, and decide what becomes of its run: ``command.state`` is what the caller asks for.
+    """End the attempt and decide the run's next state. ``command.state`` is the state the caller requests.
 
-    - Effects that a late outcome has settled are settled first, and count no longer as in doubt.
-    - A run doesn't succeed or fail over an effect in doubt whose policy is not to send it again: it is held.
-      Nor is it retried after an error where that could only hold it again.
-    - A run that was to be held, and was decided meanwhile, goes on. So does one that was to wait for what has
-      come meanwhile; and what got on before it waits begins to count errors and crashes anew.
-    - One that somebody asked to cancel is cancelled, unless it has succeeded.
-    - One that was being given back when its owner died was released, and not a crash.
-    - A run that fails for good makes its dead-letter run, once.
+    - Effects that have a late outcome are settled first, so they are no longer in doubt.
+    - If an effect is in doubt and its policy is not to resend, the run is held rather than ended.
+      The run is also held after an error if a retry could only hold it again.
+    - The run resumes if the decision or event that it would wait for has already arrived.
+    - A run that made progress before a wait has its error and crash counts reset.
+    - A run with a cancellation request is cancelled, unless it has succeeded.
+    - If the owner died while releasing the run, the attempt counts as released rather than crashed.
+    - If the run fails permanently, its ``on_dead`` run is created exactly once.
 
-    Refused as ``NOT_OWNER`` where the caller is the owner and its fence no longer holds, or takes over and
-    the lease has not lapsed: somebody else decides about the run then.
+    The command is refused as ``NOT_OWNER`` if an owner's fence is stale, or if a takeover finds that the
+    lease is still valid.
     """
     run = working_set.runs.get(command.fence.run_id)
     if run is None or not _may_end(working_set, run, command):
@@ -176,7 +173,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     _end_requests(working_set, run, command.dead_owners)
     _hold(working_set, run, command.holds)
     held_until = _held_until(working_set, run, command)
-    if _must_hold(working_set, run, command, outcome, state) and not goes_on_soon(
+    if _must_hold(working_set, run, command, outcome, state) and not resumes_soon(
         working_set, run.id, command.wait
     ):
         state, held_until = RunState.HELD, FOREVER
@@ -195,13 +192,13 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     if command.delay > 0 or (state is RunState.PENDING and not _keeps_its_place(run, outcome)):
         run.due_at = working_set.now + command.delay
     elif state is RunState.PENDING:
-        run.due_at = min(run.due_at, working_set.now)  # The clock may have been set back since it was due.
+        run.due_at = min(run.due_at, working_set.now)  # The clock may have been set back.
     if state is RunState.WAITING and waiting is not None:
         run.due_at = FOREVER if waiting.until is None else waiting.until
     if state is RunState.HELD and held_until is not None:
         looked_up = (
             command.state is RunState.HELD and command.delay > 0
-        )  # Else it is the pause after an error.
+        )  # Otherwise the delay is the backoff after an error.
         run.due_at = min(held_until, working_set.now + command.delay) if looked_up else held_until
     _move(working_set, run, state, error=command.error, result=command.result, waiting=waiting)
     if state is RunState.FAILED and command.on_dead is not None:
@@ -212,7 +209,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
 
 
 def _may_end(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> bool:
-    """Whether the caller may end this attempt: as its owner, or over an owner that is gone."""
+    """Whether the caller owns this attempt, or is taking it over from a dead or expired owner."""
     if command.guard is c.Guard.OWNER:
         return working_set.owns(command.fence)
     return (
@@ -223,7 +220,7 @@ def _may_end(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> boo
 
 
 def _settle_by_evidence(working_set: WorkingSet, run: RunRow) -> None:
-    """Settle what outcomes that came too late say, now that no attempt executes these effects any more."""
+    """Settle the effects that have a late outcome, now that no attempt is executing them."""
     for effect in list(working_set.unsettled(run.id)):
         if effect.late_attempt is not None:
             settle_by_late_outcome(working_set, effect)
@@ -231,7 +228,7 @@ def _settle_by_evidence(working_set: WorkingSet, run: RunRow) -> None:
 
 
 def _end_requests(working_set: WorkingSet, run: RunRow, dead_owners: frozenset[str]) -> None:
-    """A dead owner executes nothing any more; one whose lease merely lapsed may still be calling."""
+    """Mark a dead owner's requests as ended. An owner whose lease merely expired may still be sending."""
     if run.owner not in dead_owners:
         return
     for effect in list(working_set.unsettled(run.id)):
@@ -241,7 +238,7 @@ def _end_requests(working_set: WorkingSet, run: RunRow, dead_owners: frozenset[s
 
 
 def _hold(working_set: WorkingSet, run: RunRow, keys: tuple[str, ...]) -> None:
-    """Make these effects wait for a decision, also where their declared policy is to send again."""
+    """Make these effects wait for a decision, even if their declared policy is to resend."""
     for effect in list(working_set.unsettled(run.id)):
         if effect.key in keys and effect.policy is not Policy.HOLD:
             effect.policy = Policy.HOLD
@@ -251,9 +248,9 @@ def _hold(working_set: WorkingSet, run: RunRow, keys: tuple[str, ...]) -> None:
 def _must_hold(
     working_set: WorkingSet, run: RunRow, command: c.EndAttempt, outcome: AttemptOutcome, state: RunState
 ) -> bool:
-    """Whether a doubt keeps the run from ending, or from a retry that could only hold it again.
+    """Whether an effect in doubt must hold the run instead of letting it end or retry pointlessly.
 
-    Nor does it wait for days over one: a person must learn of it now.
+    The run is also held rather than parked, because a wait can take days and an operator must know now.
     """
     if state in (RunState.SUCCEEDED, RunState.FAILED, RunState.WAITING):
         return undecided(working_set, run.id)
@@ -262,9 +259,9 @@ def _must_hold(
 
 
 def _held_until(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> float | None:
-    """Until when the run is held at most: the first question's end; None where nothing holds it.
+    """Return when the hold expires (the earliest question expiry), or None if nothing holds the run.
 
-    One answer lets it go on, whatever else is open: a call beside the others may wait for just that.
+    Any single answer resumes the run, because a concurrent call may need only that answer.
     """
     unsettled = {effect.key for effect in working_set.unsettled(run.id)}
     if not unsettled.issuperset(command.holds):
@@ -275,19 +272,19 @@ def _held_until(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> 
 
 
 def undecided(working_set: WorkingSet, run_id: str) -> bool:
-    """An effect of the run is in doubt, and its policy is not simply to send it again."""
+    """Whether the run has an effect in doubt whose policy is not to resend."""
     return any(effect.policy is not Policy.RESEND for effect in working_set.unsettled(run_id))
 
 
 def needs_decision(working_set: WorkingSet, run_id: str) -> bool:
-    """An effect of the run is in doubt, and no further attempt would settle it, by a look-up or otherwise."""
+    """Whether the run has an effect in doubt that no further attempt or look-up would settle."""
     return any(effect.policy is Policy.HOLD for effect in working_set.unsettled(run_id))
 
 
 def doubts_that_hold(effects: Iterable[EffectRow], *, asked: bool) -> list[str]:
-    """The effects in doubt for which a run is held; ``asked``: it is held for a question anyway.
+    """Return the keys of the effects in doubt that hold a run. ``asked`` means a question also holds it.
 
-    One that may be sent again needs nobody, nor does a look-up, unless the run would end without it.
+    Resendable effects never hold a run. An effect awaiting a look-up holds it only if it would otherwise end.
     """
     doubts = [effect for effect in effects if effect.unsettled and effect.policy is not Policy.RESEND]
     for_a_person = [effect.key for effect in doubts if effect.policy is Policy.HOLD]
@@ -295,19 +292,18 @@ def doubts_that_hold(effects: Iterable[EffectRow], *, asked: bool) -> list[str]:
 
 
 def resume_if_decided(working_set: WorkingSet, run: RunRow) -> None:
-    """Let a run go on of which something was decided: a held one, or one that waits for just this doubt."""
+    """Resume a run after a decision, if the run is held or is waiting for the effect just resolved."""
     if run.waiting is not None and run.waits_for_doubt:
         if not is_open(working_set, run.id, run.waiting.key):
             wake(working_set, run)
         return
     if run.state is RunState.HELD:
         run.due_at = working_set.now
-        run.crashes = 0  # Decided, it goes on with at least one attempt.
+        run.crashes = 0  # After a decision, the run gets at least one more attempt.
         _move(working_set, run, RunState.PENDING)
 
 
 def wake(working_set: WorkingSet, run: RunRow) -> None:
-    """Let a waiting run go on, because what it waits for has come."""
     run.due_at = working_set.now
     _move(working_set, run, RunState.PENDING)
 
@@ -315,7 +311,7 @@ def wake(working_set: WorkingSet, run: RunRow) -> None:
 def _close_attempt(
     working_set: WorkingSet, run: RunRow, outcome: AttemptOutcome, error: ErrorInfo | None
 ) -> None:
-    """Record how the attempt ended, and take the run from its owner."""
+    """Record how the attempt ended, and clear the run's owner and lease."""
     working_set.ended.append(
         AttemptRow(run.id, run.attempt, run.owner or "", "", working_set.now, working_set.now, outcome, error)
     )
@@ -335,12 +331,10 @@ def _count(run: RunRow, outcome: AttemptOutcome) -> None:
 
 
 def _keeps_its_place(run: RunRow, outcome: AttemptOutcome) -> bool:
-    """Whether a run goes on before what waits.
+    """Whether the run keeps its position in the queue instead of moving to the back.
 
-    What failed goes behind it, or it could keep others from ever starting.
-
-    So does a suspect. One that has only lost its process may have an effect in doubt, which should not wait
-    for a whole queue.
+    A run that raised an error or crashed repeatedly moves to the back, so it can't starve other runs. A run
+    that only lost its process may have an effect in doubt, which should not wait behind the whole queue.
     """
     crashed_before = run.crashes >= c.SUSPECT_CRASHES
     return outcome is AttemptOutcome.RELEASED or (outcome is AttemptOutcome.EXPIRED and not crashed_before)
@@ -355,7 +349,7 @@ def _move(
     result: bytes | None = None,
     waiting: WaitRow | None = None,
 ) -> None:
-    """Bring a run into a state, with what belongs to it alone: error, result, times, what it waits for."""
+    """Set the run's state, and set or clear its error, result, timestamps and wait to match."""
     run.state = state
     run.error = error if state is not RunState.SUCCEEDED else None
     run.result = result if state is RunState.SUCCEEDED else None
@@ -368,10 +362,10 @@ def _move(
 
 
 def cancel(working_set: WorkingSet, command: c.CancelRun) -> c.Outcome:
-    """Cancel a run: at once where nobody executes it, else by asking its owner, who stops the attempt.
+    """Cancel a run immediately if it has no live owner. Otherwise request that the owner stop the attempt.
 
-    ``force`` doesn't wait for the owner: its attempt is closed, and whatever it sends in later is evidence. A
-    run that has ended stays as it is (``changed`` is false). Refused as ``NOT_FOUND`` only.
+    ``force`` closes the attempt without waiting for the owner, whose later outcomes are kept as evidence. An
+    ended run is left as it is (``changed`` is false). The only refusal is ``NOT_FOUND``.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:
@@ -392,11 +386,11 @@ def cancel(working_set: WorkingSet, command: c.CancelRun) -> c.Outcome:
 
 
 def retry(working_set: WorkingSet, command: c.RetryRun) -> c.Outcome:
-    """Let a run begin anew that has failed or was cancelled, with its counts of errors and crashes at 0.
+    """Restart a failed or cancelled run, and reset its error and crash counts.
 
-    Its journal stays: what is recorded as completed isn't sent again. A running one is taken from an owner
-    whose lease lapsed, and with ``force`` from any. Refused as ``NOT_FOUND``; as ``OWNER_ALIVE`` where an
-    owner still executes it; as ``WRONG_STATE`` where it succeeded, is held, or is pending anyway.
+    The journal is kept, so completed effects aren't resent. A running run is restarted only if its ownership
+    has lapsed or ``force`` is set, and is otherwise refused as ``OWNER_ALIVE``. A run in any other state is
+    refused as ``WRONG_STATE``, and an unknown run as ``NOT_FOUND``.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:

@@ -1,7 +1,7 @@
-"""What may happen to a schedule: declared by a worker, ticked, paused, resumed.
+"""Defines how schedules are declared, ticked, paused and resumed.
 
-The invariant: a tick and the move to the next one are one decision, conditional on what its caller saw. So
-of any number of workers one makes the run, and after a crash there are both or neither.
+A tick creates its run and advances the schedule atomically, and only if the schedule is unchanged since the
+caller read it. Exactly one worker therefore creates the run, and a crash can't leave a tick half done.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 
 
 def put(working_set: WorkingSet, command: c.PutSchedules) -> c.Outcome:
-    """Replace the schedules of these tasks; the last worker that opened decides.
+    """Replace the schedules of these tasks. The most recently started worker's declaration wins.
 
-    What is still declared alike keeps its next tick. A changed expression goes on from now, and never from
-    before the last tick. A task that was renamed, or whose old code opens again, keeps its one schedule under
-    the name that it has there. Whether it is paused stays.
+    An unchanged schedule keeps its next tick. A changed expression continues from now or from the last tick,
+    whichever is later. A renamed task keeps a single schedule, under the name that the declaring worker uses,
+    even if that is the old name. A paused schedule stays paused.
     """
     kept = set()
     for declared in command.schedules:
@@ -43,7 +43,7 @@ def put(working_set: WorkingSet, command: c.PutSchedules) -> c.Outcome:
 
 
 def _known_as(working_set: WorkingSet, names: tuple[str, ...]) -> list[ScheduleRow]:
-    """The rows of a task by its names, and by those that newer code has given it, in this order."""
+    """Return the schedules stored under these names, then any that list the first name as an alias."""
     rows = working_set.schedules
     found = [rows[name] for name in names if name in rows]
     return found + [row for row in rows.values() if names[0] in row.aliases and row not in found]
@@ -68,19 +68,19 @@ def _declared(declared: c.Schedule, before: ScheduleRow | None, now: float) -> S
 
 
 def tick(working_set: WorkingSet, command: c.Tick) -> c.Outcome:
-    """Make the runs of ticks whose time has come, and move the schedule on.
+    """Create the runs for due ticks, and advance the schedule.
 
-    With ``overlap="skip"`` no run is made while the last one is not over, a held one included. A key that has
-    a run already, because a person resumed the schedule from before it, makes no other.
+    With ``overlap="skip"``, no run is created while the previous run is unfinished or held. A tick never gets
+    a second run, even if an operator resumed the schedule from an earlier time.
 
-    Refused as ``CHANGED`` where somebody else has made the tick, is making it, or has changed, paused or
-    removed the schedule meanwhile.
+    The command is refused as ``CHANGED`` if another worker has taken the tick, or if the schedule was
+    changed, paused or removed meanwhile.
     """
     schedule = working_set.schedules.get(command.task)
     if schedule is None or schedule.paused or schedule.seen != command.seen:
         return c.Refused(c.Refusal.CHANGED)
     moved = replace(schedule, last_at=command.last_at, next_at=command.next_at)
-    if command.runs and schedule.overlap == "skip" and not _last_is_over(working_set, schedule):
+    if command.runs and schedule.overlap == "skip" and not _last_run_ended(working_set, schedule):
         working_set.put_schedule(replace(moved, skipped=schedule.skipped + 1))
         return c.Ticked((), skipped_for=schedule.last_run)
     made = [outcome for run in command.runs if isinstance(outcome := create(working_set, run), c.Created)]
@@ -91,18 +91,18 @@ def tick(working_set: WorkingSet, command: c.Tick) -> c.Outcome:
     return c.Ticked(run_ids)
 
 
-def _last_is_over(working_set: WorkingSet, schedule: ScheduleRow) -> bool:
-    """Whether the run of the last tick has ended, or is gone; a dead letter is over as well."""
+def _last_run_ended(working_set: WorkingSet, schedule: ScheduleRow) -> bool:
+    """Whether the last tick's run has ended or been deleted. A dead letter counts as ended."""
     run = working_set.runs.get(schedule.last_run or "")
     state = schedule.last_state if run is None else run.state
     return state is None or state.ended
 
 
 def pause(working_set: WorkingSet, command: c.PauseSchedule) -> c.Outcome:
-    """Pause a schedule, or let it go on from now: what came meanwhile is not made up for.
+    """Pause a schedule, or resume it from now. Ticks that fell within the pause get no runs.
 
-    One that is not paused goes on from now as well, if a clock that ran ahead has moved it into the future.
-    Refused as ``NOT_FOUND`` where the task has no schedule.
+    Resuming also resets an unpaused schedule whose next tick a fast clock moved too far ahead. The command is
+    refused as ``NOT_FOUND`` if the task has no schedule.
     """
     known = _known_as(working_set, (command.task,))
     if not known:

@@ -1,6 +1,6 @@
-"""Taking back a person's answer: the effect's code can't take it, so the doubt is open again.
+"""Revokes an operator's resolution if the effect's code can't use the supplied value.
 
-The invariant: what has returned by itself is never in doubt again; only its value is missing once more.
+The effect is then in doubt again. If its function had returned, it stays completed and only lacks a value.
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import WorkingSet
 
 BY_LOOK_UP = "look-up"
-"""Who has settled an effect that a look-up found."""
+"""The ``resolved_by`` value of an effect that a look-up settled."""
 _VALUE_WAS_MISSING = "completed, but its result could not be stored: "
 
 
 def value_was_missing(problem: str | None) -> str:
-    """The evidence that an effect has returned by itself, and that a person supplied only its value."""
+    """Return the evidence line for an effect that completed but whose value an operator had to supply."""
     return _VALUE_WAS_MISSING + " ".join((problem or "").split())
 
 
 def is_decided(effect: EffectRow) -> bool:
-    """Whether a person or a program has settled it, and neither the destination nor the effect itself."""
+    """Whether an operator or a program settled the effect, rather than a look-up or its own function."""
     by = effect.resolved_by
     return by is not None and by != BY_LOOK_UP and not is_late_outcome(by)
 
 
 def is_answered(effect: EffectRow) -> bool:
-    """Whether the result is what a person or a program said."""
+    """Whether an operator or a program supplied the effect's result."""
     return is_decided(effect) and effect.state is EffectState.COMPLETED and effect.result is not None
 
 
 def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
-    """Open an answered doubt again; it waits for a decision, as any other that is held, for older builds too.
+    """Put a resolved effect back in doubt, with the ordinary hold policy that older builds also honour.
 
-    The answer stays as evidence. Refused as ``NOT_OWNER`` where the fence no longer holds; as ``CHANGED`` by
-    an older row than this one, and where nobody has answered.
+    The revoked value is kept as evidence. The refusals are ``NOT_OWNER`` (the fence is stale) and ``CHANGED``
+    (the caller read an outdated row, or no operator or program supplied the result).
     """
     run = working_set.runs.get(command.fence.run_id)
     effect = working_set.effects.get((command.fence.run_id, command.key))
@@ -65,7 +65,7 @@ def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
 
 
 def _missing_before(effect: EffectRow) -> str | None:
-    """Why the effect's own result could not be stored, where it had returned; None where it was in doubt."""
+    """Return why the effect's own result couldn't be stored, or None if the effect had been in doubt."""
     lines = (effect.evidence or "").splitlines()
     found = next((line for line in lines if line.startswith(_VALUE_WAS_MISSING)), None)
     return None if found is None else found.removeprefix(_VALUE_WAS_MISSING)

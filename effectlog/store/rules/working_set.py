@@ -1,4 +1,4 @@
-"""The working set of one transaction: which rows a batch needs, and which it changed."""
+"""Tracks the rows that one transaction needs and the rows that it has changed."""
 
 from __future__ import annotations
 
@@ -26,30 +26,30 @@ MarkId = tuple[str, MarkKind, str]
 """(run id, kind, key)"""
 
 DECIDED = "decided:"
-"""Begins the names under which an attempt's trace holds the spans of decisions made since."""
+"""The key prefix under which an attempt's trace stores the spans of later decisions."""
 
 
 class RowsNeeded(Struct):
-    """What must be loaded, and kept from others, before a batch is executed."""
+    """The rows that must be loaded and locked before a batch is executed."""
 
     runs: set[str] = field(default_factory=set)
     effects: set[EffectId] = field(default_factory=set)
     unsettled_of: set[str] = field(default_factory=set)
-    """Runs of which every effect without a known outcome is needed."""
+    """Runs whose unsettled effects must all be loaded."""
     keys: set[IdempotencyKey] = field(default_factory=set)
     marks: set[MarkId] = field(default_factory=set)
     woken: set[str] = field(default_factory=set)
-    """Runs that are sent something from outside, and go on if they wait for it."""
+    """Runs that receive a signal or an answer, and resume if they are waiting for it."""
     ticks: set[str] = field(default_factory=set)
-    """Tasks whose schedule is needed, unless somebody else is changing it."""
+    """Tasks whose schedule must be loaded, unless another transaction has locked it."""
     schedules: bool = False
-    """Every schedule is needed."""
+    """Whether all schedules must be loaded."""
     awaited_by: set[str] = field(default_factory=set)
-    """Runs of which it is needed whose ends they wait for."""
+    """Runs whose lists of awaited runs must be loaded."""
     ends: set[str] = field(default_factory=set)
-    """Runs of which it is needed whether they have ended."""
+    """Runs for which the store must check whether they have ended."""
     limits: dict[str, bool] = field(default_factory=dict)
-    """Limits of destinations, by name; True where one is made if there is none."""
+    """The rate limits to load, by name. True means that a missing row must be created."""
 
 
 class KeyRow(Struct):
@@ -60,17 +60,17 @@ class KeyRow(Struct):
 
 
 class Purged(Struct):
-    """What a purge removes, and what the rest of its batch has to load anew."""
+    """The runs and keys that a purge deletes, and the keys that the rest of the batch must reload."""
 
     runs: list[str] = field(default_factory=list)
     keys: set[IdempotencyKey] = field(default_factory=set)
-    """Keys of the removed runs, each of which may be another run's as well."""
+    """The idempotency keys of the deleted runs. Remaining runs may share these keys."""
     keys_to_load: set[IdempotencyKey] = field(default_factory=set)
-    """Those of the keys that the batch had loaded."""
+    """The subset of ``keys`` that the batch had already loaded."""
 
 
 class WorkingSet(Struct):
-    """Rows by identity, with the store's clocks; ``changed_*`` and ``new_*`` are to be written back."""
+    """A transaction's rows and clock readings. ``changed_*`` and ``new_*`` track the pending writes."""
 
     now: float
     lease_now: float
@@ -80,15 +80,15 @@ class WorkingSet(Struct):
     keys: dict[IdempotencyKey, KeyRow] = field(default_factory=dict)
     marks: dict[MarkId, MarkRow] = field(default_factory=dict)
     schedules: dict[str, ScheduleRow] = field(default_factory=dict)
-    """By task."""
+    """Schedules by task name."""
     awaited_by: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """Run id: the runs whose ends it waits for."""
+    """Maps a run id to the ids of the runs that it awaits."""
     ends: dict[str, bool] = field(default_factory=dict)
-    """Whether others' runs have ended, or are gone; without those that somebody is changing now."""
+    """Whether each awaited run has ended or been deleted. Omits runs that another transaction is changing."""
     limits: dict[str, LimitRow] = field(default_factory=dict)
     changed_runs: set[str] = field(default_factory=set)
     changed_effects: dict[EffectId, bool] = field(default_factory=dict)
-    """True where the row was completed and nothing else: only its success columns are to be written."""
+    """True if the effect's only change is its completion, so only the success columns need writing."""
     new_runs: list[NewRun] = field(default_factory=list)
     new_keys: list[tuple[IdempotencyKey, KeyRow]] = field(default_factory=list)
     begun: list[AttemptRow] = field(default_factory=list)
@@ -96,29 +96,29 @@ class WorkingSet(Struct):
     traced: list[tuple[str, int, str]] = field(default_factory=list)
     """(run id, attempt, trace)"""
     deciders: dict[tuple[str, int], dict[str, str]] = field(default_factory=dict)
-    """(run id, attempt): what to add to the object that its trace is"""
+    """Maps (run id, attempt) to the entries to add to that attempt's JSON trace object."""
     new_marks: list[MarkRow] = field(default_factory=list)
     removed_marks: set[MarkId] = field(default_factory=set)
     new_schedules: set[str] = field(default_factory=set)
     changed_schedules: set[str] = field(default_factory=set)
     removed_schedules: set[str] = field(default_factory=set)
     new_waits: list[tuple[str, str, int]] = field(default_factory=list)
-    """(run id, awaited run, look)"""
+    """(run id, awaited run id, 1 if the wait needs checking)"""
     seen_waits: list[tuple[str]] = field(default_factory=list)
-    """(run id): somebody has looked whether its wait is over."""
+    """The ids of runs whose wait has been checked, as 1-tuples."""
     changed_limits: set[str] = field(default_factory=set)
     removed_limits: set[str] = field(default_factory=set)
     used_migrations: set[str] = field(default_factory=set)
-    """Migrations whose tables this batch writes: builds without them refuse the store from then on."""
+    """Migrations whose tables this batch writes to. Builds that lack them will then refuse the store."""
     _by_run: dict[str, list[EffectRow]] = field(default_factory=dict)
     _indexed: int = 0
     """How many of the effects are in ``_by_run``."""
 
     def pending(self) -> Iterator[tuple[str, Sequence[Any]]]:
-        """What is to be written back, as (statement, rows), in the order in which it has to be written.
+        """Yield the pending writes as (statement name, rows), in the order in which they must be executed.
 
-        Keys come first: who lost one to somebody else finds out before anything else is written. Effects and
-        attempts come before their run, and all of them in the order of their identities, as locks are taken.
+        Idempotency keys come first, so that a lost race for a key is detected before any other write. Effects
+        and attempts precede their run's update. Rows are sorted by identity, to match the lock order.
         """
         if self.new_keys:
             yield "insert_key", self.new_keys
@@ -157,14 +157,14 @@ class WorkingSet(Struct):
             yield "use_migration", sorted(self.used_migrations)
 
     def noted_deciders(self) -> list[tuple[str, int, str]]:
-        """What is to be added to the traces of attempts, as (run id, attempt, an object in JSON).
+        """Return the additions to attempts' traces as (run id, attempt, JSON object).
 
-        Apart from ``pending``: a store of somebody else's may leave it out, and loses a link in a trace.
+        These are separate from ``pending`` so that a third-party store can skip them and lose only links.
         """
         return [(*attempt, dumps(found)) for attempt, found in sorted(self.deciders.items())]
 
     def clear_changes(self) -> None:
-        """Forget what was to be written, because it has been, or because the transaction was rolled back."""
+        """Clear the pending writes after they were written or the transaction was rolled back."""
         for pending in (self.changed_runs, self.changed_effects, self.new_schedules):
             pending.clear()
         for names in (
@@ -182,9 +182,9 @@ class WorkingSet(Struct):
             waits.clear()
 
     def purged(self, rows: Iterable[tuple[str, str, str | None]]) -> Purged:
-        """Forget the runs that a purge removes, given as (id, scope, idempotency key).
+        """Drop purged runs, given as (id, scope, idempotency key), from the working set.
 
-        Their keys are forgotten as well, and go from the store where no run is left that has them.
+        Their idempotency keys are dropped too. The store deletes a key once no remaining run has it.
         """
         found = Purged()
         for run_id, scope, key in rows:
@@ -198,10 +198,10 @@ class WorkingSet(Struct):
         return found
 
     def need_unsettled(self, wanted: RowsNeeded) -> set[str]:
-        """The runs of which every unsettled effect is needed, once the wanted runs are loaded.
+        """Return the runs whose unsettled effects must all be loaded. Call this after loading the runs.
 
-        An outcome or a decision lets a held run go on only if it was the last one missing, and one that waits
-        for a doubt only if it was about that.
+        Held runs and runs parked on an effect in doubt are included, because their unsettled effects can
+        determine whether an outcome or a decision resumes them.
         """
         resumable = {
             run.id for run in self.runs.values() if run.state is RunState.HELD or run.waits_for_doubt
@@ -209,7 +209,7 @@ class WorkingSet(Struct):
         return wanted.unsettled_of | resumable
 
     def asked(self) -> list[str]:
-        """The loaded runs about which a person was ever asked: all their questions and answers are needed."""
+        """Return the loaded runs that ever asked for approval, whose questions and answers must be loaded."""
         return [run.id for run in self.runs.values() if run.asked]
 
     def forget_runs(self, run_ids: set[str]) -> None:
@@ -224,13 +224,13 @@ class WorkingSet(Struct):
         self._indexed = 0
 
     def lapsed(self, run: RunRow, dead_owners: frozenset[str] = frozenset()) -> bool:
-        """Nobody owns the run any more: its lease ran out by our clock, or its owner is known dead."""
+        """Whether the run's lease has expired by the store's clock, or its owner is known to be dead."""
         if run.owner in dead_owners:
             return True
         return run.lease_clock == self.lease_clock and run.lease_expires <= self.lease_now
 
     def owns(self, fence: c.Fence) -> bool:
-        """The fence: state running, this attempt, an unexpired lease."""
+        """Whether the run is running under the fence's attempt with an unexpired lease."""
         run = self.runs.get(fence.run_id)
         return (
             run is not None
@@ -240,24 +240,23 @@ class WorkingSet(Struct):
         )
 
     def await_ends(self, rows: Iterable[Sequence[str]]) -> None:
-        """Take in who waits for whom, as (run id, awaited run) in the order of the run ids."""
+        """Fill ``awaited_by`` from (run id, awaited run id) rows that are sorted by run id."""
         for run_id, awaited in groupby(rows, itemgetter(0)):
             self.awaited_by[run_id] = tuple(row[1] for row in awaited)
 
     def has_ended(self, run_id: str) -> bool | None:
-        """Whether a run that another one waits for has ended, or is gone; None while somebody changes it."""
+        """Whether an awaited run has ended or been deleted. None while another transaction changes it."""
         run = self.runs.get(run_id)
         return self.ends.get(run_id) if run is None else run.state.ended
 
     def just_ended(self) -> list[str]:
-        """The runs that are to be written as ended."""
         return sorted(run_id for run_id in self.changed_runs if self.runs[run_id].state.ended)
 
     def change_run(self, run: RunRow) -> None:
         self.changed_runs.add(run.id)
 
     def note_decider(self, run: RunRow, decided: str, key: str, trace: str | None) -> None:
-        """Store the span of a decision with the last attempt: the next one links to it."""
+        """Store a decision's span with the latest attempt, so that the next attempt can link to the span."""
         if trace is not None and run.attempt:
             self.deciders.setdefault((run.id, run.attempt), {})[f"{DECIDED}{decided}:{key}"] = trace
 
@@ -311,14 +310,14 @@ class WorkingSet(Struct):
 
 
 def mark_id(mark: MarkRow) -> MarkId:
-    """What names a mark: a signal named like a sleep must not end it."""
+    """Return a mark's identity. It includes the kind, so a signal can't end a sleep with the same key."""
     return mark.run_id, mark.kind, mark.key
 
 
 def awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
-    """The marks that decide whether a wait is over."""
+    """Return the ids of the marks that determine whether a wait has ended."""
     if wait.kind is MarkKind.RESULT:
-        return []  # The runs themselves decide.
+        return []  # This wait depends on the awaited runs' states, not on marks.
     found: list[MarkId] = [(run_id, wait.kind, wait.key)]
     if wait.deadline is not None:
         found += [(run_id, MarkKind.TIMER, wait.deadline), (run_id, MarkKind.OVER, wait.deadline)]
@@ -326,7 +325,7 @@ def awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
 
 
 def needs(commands: Iterable[c.Command]) -> RowsNeeded:
-    """Name the rows that these commands read or change; a claim's candidates are the store's to find."""
+    """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
     found = RowsNeeded()
     for command in commands:
         _add_needs(found, command)

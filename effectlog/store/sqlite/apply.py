@@ -1,7 +1,7 @@
-"""One batch of commands as one SQLite transaction: load what the rules need, decide, write back.
+"""Applies a batch of commands in one SQLite transaction.
 
-Runs on the writer connection's own thread, from ``BEGIN IMMEDIATE`` to ``COMMIT`` without a gap, so no
-cancelled caller can leave a transaction open.
+A batch loads rows, calls the rules and writes the changes back. All steps from ``BEGIN IMMEDIATE`` to
+``COMMIT`` run in one call on the writer's thread, so a cancelled caller can't leave a transaction open.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from effectlog.store.rules.execute import execute
 from effectlog.store.rules.working_set import RowsNeeded, WorkingSet, mark_id, needs
 from effectlog.store.sqlite.bulk_write import write_rows
 from effectlog.store.sqlite.errors import UNSTORABLE
-from effectlog.store.sqlite.file.file_guard import apart_from_checkpoints
+from effectlog.store.sqlite.file.file_guard import blocking_checkpoints
 from effectlog.store.sqlite.savepoint import savepoint
 from effectlog.store.statements import statements
 
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 SQL = statements("sqlite")
 R = TypeVar("R", "StoredRun", "StoredSummary")
 _CLOCKS_DIFFER = 1.0
-"""Seconds by which a run's age may differ between the clocks, without one having been set."""
+"""Tolerance in seconds between a run's age on the wall clock and its age on the boot clock."""
 
 
 def apply_batch(
@@ -53,10 +53,10 @@ def apply_batch(
     guard: FileGuard | None,
     commands: Sequence[c.Command],
 ) -> list[c.Outcome]:
-    """Apply the commands in one durable transaction, or none of them."""
+    """Apply the commands atomically, in one durable transaction."""
     connection.execute("BEGIN IMMEDIATE")
     try:
-        with apart_from_checkpoints(guard):
+        with blocking_checkpoints(guard):
             outcomes = perform(connection, clock, live, commands)
             connection.execute("COMMIT")
     except BaseException:
@@ -73,7 +73,7 @@ def perform(
     """Perform the commands in the connection's open transaction."""
     live.check(connection)
     wanted = needs(commands)
-    # The clocks are read under the write lock: a wait for it must not lengthen anybody's lease.
+    # Read the clocks after taking the write lock, so that waiting for the lock doesn't extend a lease.
     working_set = WorkingSet(now=clock.wall(), lease_now=clock.monotonic(), lease_clock=clock.identity)
     live.fill(working_set, wanted)
     _load(connection, working_set, wanted)
@@ -153,15 +153,14 @@ def _load(connection: sqlite3.Connection, working_set: WorkingSet, wanted: RowsN
 
 
 def _load_ends(connection: sqlite3.Connection, working_set: WorkingSet, wanted: RowsNeeded) -> None:
-    """Load who waits for whom, and which of those have ended."""
+    """Load which runs each waiting run awaits, and whether the awaited runs have ended."""
     working_set.await_ends(_rows(connection, "load_waits", wanted.awaited_by) if wanted.awaited_by else ())
     asked = wanted.ends.union(*working_set.awaited_by.values())
     working_set.ends |= {row[0]: bool(row[1]) for row in _rows(connection, "load_whether_ended", asked)}
 
 
 def _rows(connection: sqlite3.Connection, statement: str, wanted: Iterable[Any]) -> list[Any]:
-    # Fetched to the end: a statement that is left halfway, by a row that can't be read, would keep its moment
-    # open.
+    # Fetch all rows first: a statement left unfinished by an unreadable row would hold its snapshot open.
     return connection.execute(SQL[statement], (as_json(wanted),)).fetchall()
 
 
@@ -178,7 +177,7 @@ def _flush(connection: sqlite3.Connection, working_set: WorkingSet, live: Runnin
 
 
 def _note_ends(connection: sqlite3.Connection, run_ids: Iterable[str]) -> None:
-    """Let somebody look at the waits for these runs, which wait for nobody themselves any more."""
+    """Delete these ended runs' own waits, and flag the runs that await them for another check."""
     ended = [(run_id,) for run_id in run_ids]
     _write(connection, "forget_waits", ended)
     _write(connection, "note_end", ended)
@@ -216,7 +215,7 @@ _COLUMNS: Mapping[str, Callable[[Any], row_mapping.Columns]] = {
 def _write_effects(
     connection: sqlite3.Connection, only_completed: Mapping[EffectId, bool], effects: Iterable[EffectRow]
 ) -> None:
-    """Most effects are begun or completed: only columns that can have changed are written then."""
+    """Write the effects. For a start or a completion, write only the columns that can have changed."""
     begun, completed, other = [], [], []
     for effect in effects:
         if effect.version == 1:
@@ -237,14 +236,14 @@ def _write(connection: sqlite3.Connection, name: str, rows: Sequence[row_mapping
 def _claim(
     connection: sqlite3.Connection, working_set: WorkingSet, live: RunningRuns, command: c.Claim
 ) -> c.Outcome:
-    # What earlier commands of the batch changed must be seen by the queries below.
+    # The queries below must see the changes made by earlier commands in the batch.
     _flush(connection, working_set, live)
     found = _candidates(connection, working_set, command)
     try:
         with savepoint(connection):
             stored = _take(connection, working_set, live, command, found)
     except UNSTORABLE:
-        stored = _take_apart(connection, working_set, live, command, found)
+        stored = _take_individually(connection, working_set, live, command, found)
     live.claimed(stored)
     return c.Claimed(tuple(stored), working_set.now)
 
@@ -263,7 +262,7 @@ def _take(
     first = [attempt for attempt in working_set.begun if attempt.number == 1]
     _flush(connection, working_set, live)
     payloads = _rows(connection, "load_payloads", [run.id for run in claimed]) if claimed else []
-    # Nothing can be recorded of a run before its first attempt, apart from signals.
+    # Before its first attempt, a run has no history to load except signals.
     again = [run.id for run in claimed if run.attempt > 1]
     history = [_rows(connection, part, again) if again else [] for part in ("load_attempts", "load_journal")]
     marked = with_marks(payloads)
@@ -271,14 +270,14 @@ def _take(
     return claimed_runs(claimed, first, payloads, *history)
 
 
-def _take_apart(
+def _take_individually(
     connection: sqlite3.Connection,
     working_set: WorkingSet,
     live: RunningRuns,
     command: c.Claim,
     found: list[str],
 ) -> list[StoredRun]:
-    """Claim one by one: a row that breaks the database's rules fails its own run alone."""
+    """Claim the runs one at a time, so that a row that violates a constraint fails only its own run."""
     claims.forget_claim(working_set, found)
     live.forget()
     stored: list[StoredRun] = []
@@ -298,13 +297,15 @@ def _candidates(connection: sqlite3.Connection, working_set: WorkingSet, command
     try:
         question = next(search)
         while True:
-            question = search.send(_answer(connection, working_set.now, question))
+            question = search.send(_run_claim_query(connection, working_set.now, question))
     except StopIteration as done:
         found: list[str] = done.value
         return found
 
 
-def _answer(connection: sqlite3.Connection, now: float, question: claims.Question) -> list[claims.Row]:
+def _run_claim_query(
+    connection: sqlite3.Connection, now: float, question: claims.Question
+) -> list[claims.Row]:
     names = as_json(question.names)
     match question:
         case claims.CountRunning():
@@ -350,7 +351,7 @@ def _purge(
 
 
 def load_runs(connection: sqlite3.Connection, run_ids: Sequence[str]) -> list[StoredRun]:
-    """Read runs whole, in the order of the ids; unknown ids are left out."""
+    """Load runs with their full history, in the order of ``run_ids``. Skip unknown ids."""
     if not run_ids:
         return []
     parts = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
@@ -360,7 +361,7 @@ def load_runs(connection: sqlite3.Connection, run_ids: Sequence[str]) -> list[St
 
 
 def load_summaries(connection: sqlite3.Connection, run_ids: Sequence[str]) -> list[StoredSummary]:
-    """Read runs for a list, in the order of the ids; unknown ids are left out."""
+    """Load run summaries in the order of ``run_ids``. Skip unknown ids."""
     if not run_ids:
         return []
     rows, unsettled = (_rows(connection, part, run_ids) for part in ("load_summaries", "list_unsettled"))
@@ -374,5 +375,5 @@ def _with_awaited(connection: sqlite3.Connection, runs: list[R]) -> list[R]:
 
 
 def as_json(values: Iterable[Any]) -> str:
-    """A list for ``json_each``: one parameter, whatever its length."""
+    """Encode the values as a JSON array, which ``json_each`` takes as a single SQL parameter."""
     return json.dumps(list(values))

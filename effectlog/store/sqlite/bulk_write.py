@@ -1,7 +1,7 @@
-"""Writes many rows with few statement steps.
+"""Writes many rows with few SQL statements.
 
-``sqlite3`` gives up the interpreter lock at every step and has to win it back from the threads that run user
-code, so a hundred single-row steps cost far more than one step over a hundred rows.
+``sqlite3`` releases the GIL at every statement step and then competes for it with threads that run user code.
+A hundred single-row statements therefore cost far more than one statement with a hundred rows.
 """
 
 from __future__ import annotations
@@ -16,15 +16,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 _CHUNKS = (64, 32, 16, 8, 4, 2, 1)
-"""Rows in one step, so that six steps write any remainder.
-
-Few sizes, so that the statements stay prepared.
-"""
+"""Row counts per statement. There are few sizes, so that the prepared statements stay cached."""
 _ROW = re.compile(r"VALUES (\((?:\?|, |[^()?])*\))")
 
 
 def write_rows(connection: sqlite3.Connection, statement: str, rows: Sequence[tuple[Any, ...]]) -> None:
-    """Execute a statement with one ``VALUES (…)`` for all rows."""
+    """Execute the statement for all rows, repeating its ``VALUES (…)`` tuple to write them in chunks."""
     at = 0
     for size in _CHUNKS:
         while len(rows) - at >= size:

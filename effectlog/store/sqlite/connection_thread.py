@@ -1,6 +1,6 @@
-"""A connection that only one thread uses: others hand it functions, and it calls them in their order.
+"""Runs submitted functions in order on the one thread that uses a SQLite connection.
 
-A batch is one such function, so a caller that is cancelled in the middle leaves no transaction open.
+A whole batch is submitted as one function, so a cancelled caller can't leave a transaction open.
 """
 
 from __future__ import annotations
@@ -21,19 +21,19 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Calls: TypeAlias = "SimpleQueue[Callable[[sqlite3.Connection], object] | None]"
-"""What waits for the connection; None ends its thread."""
+"""The queue of functions to call with the connection. A None entry stops the thread."""
 
 
 class ConnectionThread:
-    """Uses a connection that was made with ``check_same_thread=False``, and closes it in the end.
+    """A thread that uses and finally closes a connection opened with ``check_same_thread=False``.
 
-    The thread is a daemon, because a log that was never closed must not keep its process from ending.
+    The thread is a daemon, so that an unclosed ``EffectLog`` doesn't prevent the process from exiting.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._calls: Calls = SimpleQueue()
         self._connection = connection
-        # The thread refers to the queue and not to this object, so that a forgotten one is collected.
+        # The thread has no reference to this object, so an unclosed instance can be garbage-collected.
         self._thread = threading.Thread(
             target=_serve, args=(connection, self._calls), name="effectlog-sqlite", daemon=True
         )
@@ -44,27 +44,26 @@ class ConnectionThread:
 
     @property
     def in_transaction(self) -> bool:
-        """Whether the connection is in one, at this moment."""
         return self._connection.in_transaction
 
     async def call(self, function: Callable[..., T], *args: Any) -> T:
-        """Return ``function(connection, *args)``; it is called even if its caller is cancelled meanwhile."""
+        """Return ``function(connection, *args)``. The function runs even if the caller is cancelled."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._calls.put(partial(_answer, answer, function, args))
+        self._calls.put(partial(_call_and_resolve, answer, function, args))
         return await answer
 
     def hand_over(self, function: Callable[[sqlite3.Connection], object]) -> None:
-        """Call the function, which must not raise, without waiting for it. Any thread may do so."""
+        """Queue the function and return immediately. Thread-safe. The function must not raise."""
         self._calls.put(function)
 
     async def close(self) -> None:
-        """Close the connection after what was handed over before, and end the thread."""
+        """Close the connection once the queued functions have run, and stop the thread."""
         try:
-            # By its name: a tracing library may have put an object of its own around the connection.
+            # Look the method up by name, because a tracing library may have wrapped the connection.
             await self.call(methodcaller("close"))
         finally:
             self._calls.put(None)
-            # It has nothing left to do; but a thread that is still seen after a close is taken for a leak.
+            # Wait for the thread to exit: a thread that outlives close() would look like a leak.
             self._thread.join(1.0)
 
 
@@ -72,10 +71,10 @@ def _serve(connection: sqlite3.Connection, calls: Calls) -> None:
     with contextlib.closing(connection):
         while (function := calls.get()) is not None:
             function(connection)
-            del function  # Nothing of the last caller stays in memory until the next one comes.
+            del function  # Don't keep the caller's objects alive while the thread is idle.
 
 
-def _answer(
+def _call_and_resolve(
     answer: asyncio.Future[T],
     function: Callable[..., T],
     args: tuple[Any, ...],
@@ -84,8 +83,8 @@ def _answer(
     try:
         result = at_work(function, connection, *args)
     except BaseException as error:
-        if isinstance(error, StopIteration):  # A future can't carry it, so the caller would wait for ever.
-            error = RuntimeError(f"SQLite's thread met a StopIteration: {error}")
+        if isinstance(error, StopIteration):  # Futures refuse StopIteration; the caller would hang.
+            error = RuntimeError(f"StopIteration was raised on the SQLite thread: {error}")
         _settle_soon(answer, answer.set_exception, error)
     else:
         _settle_soon(answer, answer.set_result, result)
@@ -96,5 +95,5 @@ def _settle_soon(answer: asyncio.Future[T], settle: Callable[[Any], None], value
         if not answer.done():
             settle(value)
 
-    with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing waits for the answer.
+    with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller awaits the result.
         answer.get_loop().call_soon_threadsafe(settle_if_awaited)

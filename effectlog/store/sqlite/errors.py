@@ -1,4 +1,4 @@
-"""SQLite's errors in effectlog's words, each with what to do next."""
+"""Translates SQLite errors into ``StoreError`` messages that say what to do next."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ import sqlite3
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
 
 UNSTORABLE = (sqlite3.IntegrityError, OverflowError)
-"""What was to be written breaks the rules of the tables, or is no 64-bit integer."""
+"""The errors raised when a value violates a table constraint or doesn't fit in a 64-bit integer."""
 
 
 def translated(error: Exception, name: str) -> StoreError:
-    """A driver's error in our words; ``transient`` says whether trying again can help."""
+    """Convert a driver error to a StoreError, which is ``transient`` if a retry may succeed."""
     text, reason = str(error), None
     if not hasattr(error, "sqlite_errorcode") and "closed" in text.lower():
         return StoreClosed(f"{name} is closed; open the log again")
     match getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF:
         case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED:
             return StoreError(
-                f"store locked by another connection, of another process or of this one: {name}. It is "
-                "retried while leases last; find who keeps a write transaction on the file open. If the calling "
-                "code does: commit first, or use log.within(connection)",
+                f"store locked by another connection, in this or another process: {name}. effectlog retries "
+                "while its leases last; find the open write transaction on the file. If it belongs to the "
+                "calling code, commit first, or use log.within(connection)",
                 transient=True,
             )
         case sqlite3.SQLITE_FULL:
@@ -37,7 +37,7 @@ def translated(error: Exception, name: str) -> StoreError:
             )
         case sqlite3.SQLITE_NOTADB | sqlite3.SQLITE_CORRUPT:
             advice = (
-                f"it is damaged or no database ({text}); restore it from a backup, or choose another path"
+                f"it is damaged or not a database ({text}); restore it from a backup, or choose another path"
             )
         case _:
             advice = text
@@ -45,11 +45,11 @@ def translated(error: Exception, name: str) -> StoreError:
 
 
 _IN_THE_WAY = (
-    "look for a full disk or quota, a limit of this process (RLIMIT_FSIZE, open files), missing rights and, "
-    "in the system's log, a failing disk"
+    "check for a full disk or quota, a process limit (RLIMIT_FSIZE, open files), missing permissions, and "
+    "disk errors in the system log"
 )
 
 
 def _named(error: Exception) -> str:
-    """The error with SQLite's own name for it, which tells one failing call from another."""
+    """Format the error with SQLite's error code name, which identifies the operation that failed."""
     return f"{error}, {getattr(error, 'sqlite_errorname', 'no code')}"

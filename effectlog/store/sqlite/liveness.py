@@ -1,13 +1,12 @@
-"""Liveness on one machine: an owner is alive while it holds an ``flock`` on a file of its own.
+"""Detects dead run owners on one machine: each live owner holds an ``flock`` on its own file.
 
-The kernel frees the lock the moment the process is gone, however it went, and keeps it while the process
-is merely stopped. ``flock`` belongs to the open file, so two owners in one process see each
-other (POSIX ``lockf`` belongs to the process and would not). A file is put in place already
-locked, so a file that can be locked proves that its owner is gone. A missing file proves nothing
-(somebody may have tidied up), unless the machine has been restarted since.
+The kernel releases the lock when the process exits for any reason, but not when the process is suspended. An
+``flock`` belongs to the open file, so two owners in one process see each other's locks, unlike with
+``lockf``. A lock file is locked before it is renamed into place, so an unlocked file proves that its owner is
+dead. A missing file may just have been cleaned up, so it proves an owner dead only after a reboot.
 
-The files lie in one folder beside the store, which ``OwnersFolder`` guards. Owners' names come out of rows,
-so one that no owner of ours can have is never looked for.
+The lock files are in a folder next to the database, managed by ``OwnersFolder``. Owner names come from
+database rows, so a name that isn't in effectlog's format is never used as a path.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ _LOOK = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os
 
 
 def liveness_beside(path: str) -> Liveness:
-    """Who is alive among the owners of a store in this file; Windows has no flock, so leases decide there."""
+    """Return the liveness checker for a database file. Windows has no flock and relies on leases alone."""
     if sys.platform == "win32":
         return NoLiveness()
     return FlockLiveness(f"{path}-owners", store=path)
 
 
 def has_live_owner(path: str) -> bool:
-    """Whether any process owns runs of the store in this file, or could claim some at any moment."""
+    """Whether a live process owns runs in this database file or could claim runs at any moment."""
     if sys.platform == "win32":
         return False
     with contextlib.suppress(FileNotFoundError), OwnersFolder(f"{path}-owners", path).opened() as folder:
@@ -64,29 +63,29 @@ if hasattr(os, "register_at_fork"):
 
 
 def share_folder(path: str) -> None:
-    """Make the owners' folder of a shared store: users who don't own the file could not make it."""
+    """Create the owners folder of a multi-user store, which only the file's owner or root can do."""
     if sys.platform != "win32":
         OwnersFolder(f"{path}-owners", path).make_if_shared()
 
 
 class NoLiveness:
-    """Where nothing can prove an owner's death, only its lease ends it."""
+    """The fallback without lock files: an owner keeps its runs until lease expiry or a reboot."""
 
     async def hold(self, owner: str) -> None:
-        """Nothing to hold."""
+        """Do nothing."""
 
     async def drop(self, owner: str) -> None:
-        """Nothing to drop."""
+        """Do nothing."""
 
     async def dead(self, owners: frozenset[str], *, rebooted: bool = False) -> frozenset[str]:
         return owners if rebooted else frozenset()
 
     async def forget(self, owner: str) -> None:
-        """Nothing was left."""
+        """Do nothing."""
 
 
 class FlockLiveness:
-    """One locked file an owner, in one folder beside the store."""
+    """Keeps one locked file per run owner, in a folder next to the database."""
 
     def __init__(self, folder: str, *, store: str | None = None) -> None:
         self._folder = OwnersFolder(folder, store)
@@ -94,7 +93,7 @@ class FlockLiveness:
         _holders.add(self)
 
     def abandon(self) -> None:
-        """Close the files without a word: in a forked child they would keep a dead parent looking alive."""
+        """Close the lock files in a forked child, where they would make a dead parent appear alive."""
         for descriptor in self._held.values():
             with contextlib.suppress(OSError):
                 os.close(descriptor)
@@ -102,27 +101,25 @@ class FlockLiveness:
 
     async def hold(self, owner: str) -> None:
         if not _OWNER.fullmatch(owner):
-            raise StoreError(f"{owner!r} is no owner's name: 32 hexadecimal digits, as of UUID.hex")
+            raise StoreError(f"{owner!r} is not a valid owner name: use 32 hex digits, like UUID.hex")
         for _ in range(_TRIES):
             try:
                 with self._folder.opened(make=True) as folder:
                     self._held[owner] = self._put_in_place(folder, owner)
             except FileNotFoundError:
-                continue  # The last owner to leave has removed the folder in between.
+                continue  # The last remaining owner has just exited and removed the folder.
             except OSError as error:
                 raise StoreError(
-                    f"{self._folder} can't hold the lock of a worker: {error}", transient=True
+                    f"can't create a worker's lock file in {self._folder}: {error}", transient=True
                 ) from error
             return
-        raise StoreError(
-            f"{self._folder} can't be made, or is removed again and again; see what lies beside it"
-        )
+        raise StoreError(f"{self._folder} can't be created or keeps being removed; check its parent folder")
 
     def _put_in_place(self, folder: int, owner: str) -> int:
         fresh = f".{owner}"
         descriptor = self._folder.create(folder, fresh)
         try:
-            # Nobody else can have it; where somebody has, waiting for it would wait for ever.
+            # The new file should be unlocked. If it isn't, fail rather than block forever.
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             os.rename(fresh, owner, src_dir_fd=folder, dst_dir_fd=folder)
         except OSError:
@@ -150,11 +147,11 @@ class FlockLiveness:
 
 
 def _is_dead(folder: int, owner: str, *, missing: bool) -> bool:
-    """Whether the owner's lock is free; ``missing`` is the answer where there is no file."""
+    """Whether the owner's lock is free. Return ``missing`` if the owner has no lock file."""
     if not _OWNER.fullmatch(owner):
         return missing
     try:
-        descriptor = os.open(owner, os.O_RDONLY | _LOOK, dir_fd=folder)  # Another user's, too.
+        descriptor = os.open(owner, os.O_RDONLY | _LOOK, dir_fd=folder)  # May be another user's file.
     except FileNotFoundError:
         return missing
     except OSError:
@@ -162,7 +159,7 @@ def _is_dead(folder: int, owner: str, *, missing: bool) -> bool:
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
             return False
-        # Shared, so that two who look at the same time don't take each other for the owner.
+        # Use a shared lock, so that two concurrent checks don't mistake each other for the owner.
         fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except OSError:
         return False

@@ -1,8 +1,8 @@
-"""The folder beside a SQLite store in which its owners' locks lie.
+"""Manages the folder next to a SQLite database that holds the lock files of run owners.
 
-Whoever may write it can make live owners look dead. So the invariant: it is used only while it is a folder of
-the user whose the store's file is (or root's), and nobody may write it who may not write that file.
-Everything in it is opened relative to the folder that was checked, never through a link.
+A user with write access to the folder could make live workers appear dead. The folder must therefore belong
+to the database file's owner or to root, and be writable only by users who can write the database. Lock files
+are opened relative to the checked folder, never through a symlink.
 """
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 
 
 class _Rights(NamedTuple):
-    """Who may read and write the store's file."""
+    """The owner, group and permission bits of the database file."""
 
     uid: int
     gid: int
     mode: int
 
     def hand_on(self, descriptor: int, mode: int) -> None:
-        """As SQLite does with its files: whoever may use the store's file may use what lies beside it."""
+        """Give the database's users access to this file, as SQLite does for its own side files."""
         with contextlib.suppress(OSError):
             os.fchown(descriptor, self.uid if os.geteuid() == 0 else -1, self.gid)
         if os.fstat(descriptor).st_gid != self.gid:
-            mode &= ~stat.S_IRWXG  # That is another group than the store's.
+            mode &= ~stat.S_IRWXG  # Grant nothing to a group that isn't the database file's group.
         os.fchmod(descriptor, mode)
 
 
@@ -47,7 +47,7 @@ def _rights_of(store: str | None) -> _Rights:
 
 
 class OwnersFolder:
-    """Opens, makes and removes the folder of one store."""
+    """Creates, opens and removes a store's folder of lock files."""
 
     def __init__(self, path: str, store: str | None) -> None:
         self._path = Path(path)
@@ -58,10 +58,7 @@ class OwnersFolder:
 
     @contextlib.contextmanager
     def opened(self, *, make: bool = False) -> Iterator[int]:
-        """A descriptor of the folder.
-
-        Raises FileNotFoundError if it is not there, StoreError if it can't be trusted.
-        """
+        """Yield the folder's descriptor. Raises FileNotFoundError, or StoreError for an unsafe folder."""
         rights = _rights_of(self._store)
         if make:
             self._make(rights)
@@ -73,7 +70,7 @@ class OwnersFolder:
             raise self._not_writable() from error
         except OSError as error:
             if error.errno in (errno.ENOTDIR, errno.ELOOP):
-                self._refuse("is no folder, or a link to one")
+                self._refuse("is not a folder, or is a symlink")
             raise StoreError(f"{self._path} can't be opened: {error.strerror}", transient=True) from error
         try:
             self._check(os.fstat(folder), rights)
@@ -86,8 +83,8 @@ class OwnersFolder:
             return
         if os.geteuid() not in (rights.uid, 0):
             raise StoreError(
-                f"{self._path} is not there, and only the user whose the store's file is can make it: open "
-                "the log once as that user, after the file was made writable for others",
+                f"{self._path} does not exist, and only the owner of the store's file can create it: make "
+                "the file writable for the other users, then open the log once as its owner",
                 transient=False,
             )
         try:
@@ -96,7 +93,7 @@ class OwnersFolder:
             return
         except PermissionError as error:
             raise self._not_writable() from error
-        # Until then it is this user's alone, so nobody has put anything else in its place.
+        # The folder is still private to this user, so no other user can have tampered with it.
         folder = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
             rights.hand_on(folder, rights.mode | (rights.mode & 0o444) >> 2)
@@ -112,20 +109,20 @@ class OwnersFolder:
 
     def _refuse(self, what: str) -> NoReturn:
         raise StoreError(
-            f"{self._path} {what}, so somebody else could make live workers look dead. See who put it "
-            "there, remove it while no worker runs, and start again: effectlog makes it as it should be",
+            f"{self._path} {what}, so another user could make live workers look dead. Find out who created "
+            "it, stop all workers, remove it, and start again: effectlog recreates it correctly",
             transient=False,
         )
 
     def _not_writable(self) -> StoreError:
         return StoreError(
-            f"{self._path} can't be written by this user, so nobody could tell whether this process is "
-            "alive; give the folder the same owner, group and rights as the store's file",
+            f"{self._path} can't be written by this user, so this process can't show that it is alive; give "
+            "the folder the same owner, group and rights as the store's file",
             transient=False,
         )
 
     def create(self, folder: int, name: str) -> int:
-        """A new file in the opened folder, with the store's own rights, open for writing."""
+        """Create a file in the folder with the database's permissions. Return a writable descriptor."""
         flags = os.O_CREAT | os.O_EXCL | os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC
         try:
             with contextlib.suppress(FileNotFoundError):
@@ -138,7 +135,7 @@ class OwnersFolder:
         return descriptor
 
     def remove(self, name: str) -> None:
-        """Remove a file and, unless several users share the store, the folder after the last one."""
+        """Remove a lock file. Remove the folder too if it is empty and the store has only one user."""
         with contextlib.suppress(OSError, StoreError), self.opened() as folder:
             os.unlink(name, dir_fd=folder)
         with contextlib.suppress(OSError):
@@ -146,7 +143,7 @@ class OwnersFolder:
                 self._path.rmdir()
 
     def make_if_shared(self) -> None:
-        """Make the folder where only this user can and others, who write the store, need it."""
+        """Create the folder if other users can write the database, because they can't create it."""
         rights = _rights_of(self._store)
         with contextlib.suppress(OSError, StoreError):
             if rights.mode & _OTHERS_WRITE:

@@ -1,4 +1,4 @@
-"""What is read of a SQLite store, outside of any write: whole runs, lists, what is due, who owns what."""
+"""Implements the read-only queries of the SQLite store."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ R = TypeVar("R")
 
 
 class SqliteReads:
-    """The reads of a store, over whatever runs a function on its reading connection."""
+    """The store's read methods. A subclass provides ``_read``, which runs a function on a connection."""
 
     _clock: Clock
     _path: str
@@ -49,7 +49,7 @@ class SqliteReads:
 
     @property
     def name(self) -> str:
-        """The store's address."""
+        """The store's URL."""
         return f"sqlite:///{self._path}"
 
     async def _read(self, function: Callable[..., T], *args: Any) -> T:
@@ -102,7 +102,7 @@ class SqliteReads:
         return [row[0] for row in await self._rows("ids_with", part=part, limit=limit)]
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
-        # Where such a key first differs from this one, it has a blank: each is a narrow range of the index.
+        # A matching key has a blank where it first differs from ``key``, so scan only those index prefixes.
         starts = [
             key[:at] + blank for at in range(len(key) + 1) for blank in blanks if blank != key[at : at + 1]
         ]
@@ -121,7 +121,7 @@ class SqliteReads:
     async def due(self, tasks: Sequence[str]) -> Due:
         check_not_moved(
             self._guard
-        )  # A worker that has nothing to write would look into a file of its own for long.
+        )  # Otherwise an idle worker would keep polling a file that was deleted or replaced.
         return await self._read(_due, as_json(tasks), self._clock.wall())
 
     async def owners(self) -> dict[str, str]:
@@ -220,7 +220,7 @@ def _due(connection: sqlite3.Connection, tasks: str, now: float) -> Due:
 
 
 def _snapshot(connection: sqlite3.Connection, read: Callable[[sqlite3.Connection, T], R], what: T) -> R:
-    """Read a run's rows as of one moment, and let go of that moment at once."""
+    """Call ``read`` in one consistent snapshot, and release the snapshot immediately afterwards."""
     connection.execute("BEGIN")
     try:
         return read(connection, what)

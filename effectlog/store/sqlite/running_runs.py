@@ -1,8 +1,7 @@
-"""The rows of the runs that this process executes, kept between transactions while nobody else writes.
+"""Caches the rows of the runs that this process is executing between SQLite transactions.
 
-SQLite's ``data_version`` tells, inside the write transaction, whether another connection has committed
-since: then, and after any failure, everything kept is forgotten. So a record costs its write alone and no
-read, and a row that another process changed is always read anew.
+With the cache, recording an effect needs a write but no read. Each write transaction checks ``data_version``
+and clears the cache if another connection has committed. A failed transaction also clears the cache.
 """
 
 from __future__ import annotations
@@ -24,29 +23,29 @@ if TYPE_CHECKING:
 class _Live:
     run: RunRow
     effects: dict[str, EffectRow] = field(default_factory=dict)
-    """Every effect of the run, so that a missing one is known not to exist."""
+    """All effects of the run. An effect that is missing here doesn't exist in the database either."""
 
 
 class RunningRuns:
-    """What one writer connection knows without reading."""
+    """The writer connection's cache of running runs and their effects."""
 
     def __init__(self) -> None:
         self._runs: dict[str, _Live] = {}
         self._version: int | None = None
 
     def check(self, connection: sqlite3.Connection) -> None:
-        """Forget everything if another connection has written; to be called inside the transaction."""
+        """Clear the cache if another connection has committed. Call this inside the transaction."""
         (version,) = connection.execute("PRAGMA data_version").fetchone()
         if version != self._version:
             self._runs.clear()
             self._version = version
 
     def forget(self) -> None:
-        """Forget everything: what was changed in memory may not have been committed."""
+        """Clear the cache, which may contain changes that were never committed."""
         self._runs.clear()
 
     def fill(self, working_set: WorkingSet, wanted: RowsNeeded) -> None:
-        """Answer what is known, and take it off what has to be read."""
+        """Add the cached rows to the working set, and remove them from ``wanted``."""
         known = [run_id for run_id in wanted.runs if run_id in self._runs]
         for run_id in known:
             working_set.runs[run_id] = self._runs[run_id].run
@@ -63,7 +62,7 @@ class RunningRuns:
             wanted.unsettled_of.discard(run_id)
 
     def claimed(self, runs: list[StoredRun]) -> None:
-        """Know these runs whole from now on; their rows are copied, because the caller hands them on."""
+        """Cache newly claimed runs. The rows are copied, because the caller passes the originals on."""
         for run in runs:
             if run.damage is not None:
                 continue
@@ -71,7 +70,7 @@ class RunningRuns:
             self._runs[run.row.id] = _Live(run.row.copy(), effects)
 
     def written(self, working_set: WorkingSet) -> None:
-        """Keep up with what a batch wrote."""
+        """Update the cache with the rows that a batch wrote."""
         for run_id, key in working_set.changed_effects:
             live = self._runs.get(run_id)
             if live is not None:
@@ -83,6 +82,6 @@ class RunningRuns:
                     del self._runs[run_id]
 
     def removed(self, run_ids: Iterable[str]) -> None:
-        """Runs were purged; none of them can be executing, but better to ask than to be wrong."""
+        """Evict purged runs as a precaution, although a running run is never purged."""
         for run_id in run_ids:
             self._runs.pop(run_id, None)

@@ -1,4 +1,4 @@
-"""A part of a SQLite transaction that can be undone alone."""
+"""Provides a context manager for SQLite savepoints."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ if TYPE_CHECKING:
 
 @contextlib.contextmanager
 def savepoint(connection: sqlite3.Connection) -> Iterator[Callable[[], None]]:
-    """Undo what is written inside if it raises; what is yielded undoes it without an error.
+    """Roll back the block's writes if it raises. Yield a function that rolls them back explicitly.
 
-    Nothing is left to undo where SQLite has ended the whole transaction, as for a full disk.
+    The rollback is skipped if SQLite has aborted the whole transaction, for example on a full disk.
     """
 
     def undo() -> None:

@@ -55,7 +55,7 @@ SELECT run_id, kind, mark_key, value, at, by, evidence FROM effectlog_marks
 WHERE run_id IN (SELECT value FROM json_each(?)) AND (kind = 'question' OR kind = 'answer' OR kind = 'void');
 
 -- name: unanswered
--- Expired ones too: only what a question holds says until when it can be answered.
+-- Includes expired questions, because a question's deadline is stored only inside its value.
 SELECT q.run_id, q.kind, q.mark_key, q.value, q.at, q.by, q.evidence
 FROM effectlog_marks AS q JOIN effectlog_runs AS r ON r.id = q.run_id
 WHERE q.kind = 'question' AND r.finished_at IS NULL AND NOT EXISTS (
@@ -145,7 +145,7 @@ FROM (VALUES (?, ?, ?)) AS new
 WHERE effectlog_attempts.run_id = new.column1 AND effectlog_attempts.number = new.column2;
 
 -- name: note_decider
--- An object in JSON is joined to another as text, so that whatever stands there can't fail the decision.
+-- Merges the JSON objects as text, so that a malformed stored trace can't make the decision fail.
 UPDATE effectlog_attempts SET trace = CASE
     WHEN trace IS NULL THEN new.column3
     WHEN trace LIKE '{%}' AND length(trace) < 10000
@@ -184,8 +184,7 @@ FROM (VALUES (?, ?, ?, ?, ?, ?, ?)) AS new
 WHERE effectlog_effects.run_id = new.column6 AND effectlog_effects.effect_key = new.column7;
 
 -- name: claimable
--- A run that waits since later than now waits by a clock that was set back: it is due, and has waited
--- longest.
+-- A waits_since in the future means that the clock was set back. Such a run is due and is claimed first.
 SELECT r.id, iif(r.waits_since > :now, 0, r.due_at), r.seq, r.crashes
 FROM json_each(:tasks) AS wanted
 JOIN effectlog_runs AS r ON r.seq IN (
@@ -246,8 +245,7 @@ WHERE mine.id = :run_id AND busy.state = 'running' AND busy.task IN (SELECT valu
 SELECT count(*) FROM effectlog_runs WHERE state = 'running' AND task IN (SELECT value FROM json_each(?));
 
 -- name: find_runs
--- By a named index: the planner, which counts no rows, takes any that fits, such as one of all runs that
--- succeeded.
+-- Forces the index: without statistics, the planner might pick a poor one and scan all succeeded runs.
 SELECT id FROM effectlog_runs INDEXED BY effectlog_runs_by_{index}
 WHERE {conditions} ORDER BY created_at DESC, seq DESC LIMIT {limit};
 
@@ -279,7 +277,7 @@ error_type IS NOT NULL
 AND substr(error_type, length(rtrim(error_type, replace(error_type, '.', ''))) + 1) = {value};
 
 -- name: find_runs_where_error_type
--- Our own errors had their module in it once.
+-- Earlier versions stored effectlog's own error types with the module name.
 replace(error_type, 'effectlog.errors.', 'effectlog.') = {value};
 
 -- name: find_runs_where_message
@@ -295,7 +293,7 @@ created_at < {value};
 (created_at, seq) < ({value}, {value});
 
 -- name: place_in_list
--- Where a run is gone by now, the nearest older id leads on, itself included: ids sort by time.
+-- Ids sort by time. If the cursor's run was purged, the next page starts with the nearest older run.
 SELECT created_at, seq + (id <> :run_id) FROM effectlog_runs WHERE id <= :run_id ORDER BY id DESC LIMIT 1;
 
 -- name: keys_that_begin
@@ -307,7 +305,7 @@ SELECT id FROM effectlog_runs
 WHERE substr(id, 1, length(:part)) = :part OR substr(id, -length(:part)) = :part LIMIT :limit;
 
 -- name: task_names
--- From one name to the next in the index: one look for each, however many runs it has.
+-- Skips through the index with one seek per task name, however many runs the task has.
 WITH RECURSIVE names(task) AS (
     SELECT min(task) FROM effectlog_runs
     UNION ALL
@@ -316,8 +314,7 @@ WITH RECURSIVE names(task) AS (
 SELECT task FROM names WHERE task IS NOT NULL;
 
 -- name: load_summaries
--- Reads no values: they stand last in the row, and SQLite reads a row up to the last column that is asked
--- for.
+-- Arguments and results are not read: they come last in the row, and SQLite stops at the last column needed.
 WITH wanted AS MATERIALIZED (SELECT value AS run_id FROM json_each(?))
 SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        (SELECT a.worker FROM effectlog_attempts AS a WHERE a.run_id = r.id AND a.number = r.attempt),
@@ -330,15 +327,15 @@ SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        )
 FROM effectlog_runs AS r
 LEFT JOIN (
-    -- sum() would raise where damaged counts exceed an integer, and fail the list for it.
+    -- Use total(): sum() would raise if damaged counts overflow, and the whole listing would fail.
     SELECT run_id, CAST(total(requests) AS INTEGER) AS requests, count(*) FILTER (WHERE state = 'completed') AS completed
     FROM effectlog_effects WHERE run_id IN (SELECT run_id FROM wanted) GROUP BY run_id
 ) AS e ON e.run_id = r.id
 WHERE r.id IN (SELECT run_id FROM wanted);
 
 -- name: measure_runs
--- Bytes that each run takes when it is read whole. SQLite knows the length of a BLOB without reading it. Each
--- row counts a kilobyte more, for the columns that are not measured.
+-- Estimates the size in bytes of each fully loaded run. SQLite gets a BLOB's length without reading it. One
+-- kilobyte is added per row for the columns that are not measured.
 SELECT run_id, sum(1000 + bytes) FROM (
     SELECT id AS run_id, length(args) + COALESCE(length(result), 0) AS bytes
     FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(:run_ids))
@@ -358,8 +355,7 @@ SELECT run_id, effect_key, executing FROM effectlog_effects
 WHERE state = 'started' AND run_id IN (SELECT value FROM json_each(?)) ORDER BY run_id, started_at, effect_key;
 
 -- name: find_unsettled
--- The bare comparison of times is what the index is asked for; the row of three only orders those of one
--- moment.
+-- The plain comparison on started_at uses the index. The tuple comparison only breaks ties.
 SELECT {effect_columns} FROM effectlog_effects
 WHERE state = 'started' AND started_at >= :since AND (started_at, run_id, effect_key) > (:since, :run_id, :effect_key)
   AND (:operation_id IS NULL OR operation_id = :operation_id)
@@ -372,7 +368,7 @@ WHERE (run_id, effect_key) > (:run_id, :effect_key)
 ORDER BY run_id, effect_key LIMIT :limit;
 
 -- name: load_ends
--- Those that are still to end are left out; an unknown one comes without a state.
+-- Omits pending, running and waiting runs. An unknown id is returned with a NULL state.
 SELECT wanted.value, r.state, r.result, r.error_type, r.error_message, r.error_traceback
 FROM json_each(?) AS wanted LEFT JOIN effectlog_runs AS r ON r.id = wanted.value
 WHERE r.state IS NULL OR (r.state <> 'pending' AND r.state <> 'running' AND r.state <> 'waiting');
@@ -477,8 +473,8 @@ ON CONFLICT (owner) DO UPDATE SET
 SELECT beat_at FROM effectlog_workers WHERE owner = ?;
 
 -- name: go_by_clock_set_back
--- Runs that wait for a limit, or to ask about a doubt again, wait as long as they were to and no longer.
--- Pending ones need no help: they tell by waits_since that the clock was set back.
+-- After the clock is set back, caps rate waits and in-doubt retry delays at their original duration. Pending
+-- runs need no update, because their waits_since already shows that the clock was set back.
 UPDATE effectlog_runs SET due_at = min(due_at, :now + json_extract(waiting, '$.until') - json_extract(waiting, '$.since'))
 WHERE state = 'waiting' AND due_at > :now AND json_extract(waiting, '$.since') > :now
   AND json_extract(waiting, '$.kind') IN ('rate', 'doubt');
@@ -491,9 +487,9 @@ SELECT owner, worker, host, pid, concurrency, beat_at, claimed_at, tasks
 FROM effectlog_workers ORDER BY beat_at DESC;
 
 -- name: purgeable
--- Where a run sent something since this boot, its age is also told by the clock that nobody can set: a wall
--- clock that jumps ahead must not take the keys that keep a second charge away. That is asked of the oldest
--- alone: where they stay, the younger ones need no look.
+-- If a run sent a request since this boot, its age is also checked on the boot clock, which can't be set.
+-- Otherwise a forward jump of the wall clock could purge idempotency keys that still prevent duplicates. Only
+-- the oldest runs are checked: if they must be kept, so must the newer runs.
 SELECT r.id, r.scope, r.idempotency_key
 FROM json_each(:states) AS wanted
 JOIN effectlog_runs AS r ON r.seq IN (
@@ -554,12 +550,12 @@ SELECT min(e.started_at) FROM effectlog_effects AS e JOIN effectlog_runs AS r ON
 WHERE e.state = 'started' AND r.state <> 'running';
 
 -- name: count_open_states
--- One range of an index for each: the runs that have ended are not read.
+-- Scans one index range per state, so ended runs are never read.
 SELECT wanted.column1, (SELECT count(*) FROM effectlog_runs WHERE state = wanted.column1)
 FROM (VALUES ('pending'), ('running'), ('waiting'), ('held')) AS wanted;
 
 -- name: backlog_by_task
--- From one name to the next in the index, as for task_names.
+-- Skips through the index with one seek per task name, like task_names.
 WITH RECURSIVE names(task) AS (
     SELECT min(task) FROM effectlog_runs
     UNION ALL
@@ -572,7 +568,7 @@ SELECT task,
 FROM names WHERE task IS NOT NULL;
 
 -- name: doubts_left
--- Since when there is one, and how many no attempt is going to answer.
+-- Returns the start time of the oldest in-doubt effect, and how many such effects no attempt will resolve.
 SELECT min(CASE WHEN r.state <> 'running' THEN e.started_at END),
        count(CASE WHEN r.state = 'held' OR r.finished_at IS NOT NULL OR (e.policy = 'hold' AND NOT (
            r.state = 'running' AND EXISTS (SELECT 1 FROM json_each(e.executing) WHERE value = r.attempt))) THEN 1 END)
@@ -593,5 +589,5 @@ UPDATE effectlog_migrations SET mark = ?
 WHERE abs(number) = (SELECT max(abs(number)) FROM effectlog_migrations);
 
 -- name: use_migration
--- A build without this migration refuses the store from now on.
+-- Marks the migration as required: builds that lack it will refuse to open the store.
 UPDATE effectlog_migrations SET number = abs(number) WHERE name IN (VALUES (?)) AND number < 0;

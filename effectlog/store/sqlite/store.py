@@ -1,8 +1,8 @@
 """The embedded store: one SQLite file, shared by the processes of one machine.
 
-WAL with ``synchronous=FULL``: what ``apply`` reported survives a power failure. One writer connection
-takes whole batches as one function on its thread; a second connection reads outside any
-transaction, so that no snapshot is held open.
+The store uses WAL with ``synchronous=FULL``, so a batch survives a power failure once ``apply`` returns. One
+connection writes each batch in a single call on its own thread. A second connection serves reads and holds no
+snapshot open between them.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from effectlog.store.sqlite.file import database_file
 from effectlog.store.sqlite.file.change_watch import ChangeWatch, data_version
 from effectlog.store.sqlite.file.file_guard import (
     FileGuard,
-    apart_from_checkpoints,
+    blocking_checkpoints,
     check_not_moved,
     real_path,
 )
@@ -55,16 +55,16 @@ T = TypeVar("T")
 R = TypeVar("R")
 
 _SOON = 1.0
-"""Seconds after which whoever waits for changes is told of a commit that was this store's own."""
+"""Seconds by which ``changed`` delays its return after a commit made by this store itself."""
 _inherited: list[object] = []
 
 
 class SqliteStore(SqliteReads):
-    """A store in one local SQLite file, or in memory (``":memory:"``, gone with the log).
+    """A store in a local SQLite file, or in memory (``":memory:"``, discarded when the log closes).
 
     Args:
-        path: the file; it is created if missing, its folder must exist. A relative one is looked for where
-            the process is when the store is made, whatever it changes to later.
+        path: the database file, which is created if missing. Its folder must exist. A relative path is
+            resolved when the store is constructed, so a later change of working directory has no effect.
         clock: replaces the machine's clocks, for tests.
         busy_timeout: seconds (or a timedelta) to wait for another process's write before a call fails.
     """
@@ -73,8 +73,7 @@ class SqliteStore(SqliteReads):
         self, path: str | os.PathLike[str], *, clock: Clock | None = None, busy_timeout: Duration = 5.0
     ) -> None:
         self._in_memory = path == ":memory:"
-        # Whoever changes the folder, or a link, while the store is in use must not send the next connection
-        # elsewhere.
+        # Resolve the path now, so that a later chdir or symlink change can't redirect new connections.
         self._path = ":memory:" if self._in_memory else real_path(path)
         self._clock = clock or SystemClock()
         self._busy_timeout = seconds(busy_timeout, "SqliteStore(busy_timeout")
@@ -85,11 +84,11 @@ class SqliteStore(SqliteReads):
         self._guard: FileGuard | None = None
         self._watcher: ChangeWatch | None = None
         self.migrated: tuple[str, ...] = ()
-        """What ``open`` added to the schema."""
+        """The names of the migrations that ``open`` applied."""
         self._seen = -1
-        """The writer's data version: what it has committed itself is no news."""
+        """The writer connection's last ``data_version``, which its own commits don't change."""
         self._lent = 0
-        """Transactions of effects that are open."""
+        """The number of transactions that effects currently have open."""
         self._pid = os.getpid()
 
     @property
@@ -103,12 +102,12 @@ class SqliteStore(SqliteReads):
     async def open(self) -> None:
         """Open, check and migrate the file.
 
-        Raises StoreRefused where the file is no database, is read-only, lies on a network file
-        system, or was written by a newer effectlog.
+        Raises StoreRefused if the file is not a database, is read-only, is on a network file system, or was
+        written by a newer effectlog.
         """
         self._pid = os.getpid()
         if not self._in_memory:
-            database_file.check_place(self._path)
+            database_file.check_path(self._path)
             self._guard = database_file.guarded(self._path)
         try:
             if self._guard is not None:
@@ -135,7 +134,7 @@ class SqliteStore(SqliteReads):
         writer, reader, watcher, guard = self._writer, self._reader, self._watcher, self._guard
         self._writer = self._reader = self._watcher = self._guard = None
         if os.getpid() != self._pid:
-            # SQLite must not even close in a forked child what its parent has open, so it stays referenced.
+            # A forked child must not close its parent's connections, so prevent their garbage collection.
             _inherited.append((writer, reader, watcher))
             return
         if watcher is not None:
@@ -145,7 +144,7 @@ class SqliteStore(SqliteReads):
                 with contextlib.suppress(sqlite3.Error):
                     await connection.close()
         if guard is not None and guard.release():
-            # On this thread: at the end of a process no other can be started.
+            # Run on the current thread, because no new thread can start during interpreter shutdown.
             at_work(database_file.tidy, self._path)
 
     def _connection(self, *, check_same_thread: bool = True) -> sqlite3.Connection:
@@ -162,14 +161,14 @@ class SqliteStore(SqliteReads):
             return ConnectionThread(at_work(partial(self._connection, check_same_thread=False)))
 
     async def _call(self, connection: ConnectionThread | None, function: Callable[..., T], *args: Any) -> T:
-        """Run one function as a unit on the connection's thread: a single hop, and no gap to cancel in."""
+        """Run a function on the connection's thread, where cancellation can't interrupt it."""
         connection = self._opened(connection)
         with self._translating():
             return await connection.call(function, *args)
 
     @contextlib.contextmanager
     def _translating(self) -> Iterator[None]:
-        """No driver error leaves the store."""
+        """Convert driver errors raised in the block to StoreError."""
         try:
             yield
         except (sqlite3.Error, ValueError, OverflowError) as error:
@@ -185,7 +184,7 @@ class SqliteStore(SqliteReads):
         if os.getpid() != self._pid:
             raise StoreClosed(
                 f"{self.name} was opened by process {self._pid} and can't be used in its forked child "
-                f"{os.getpid()}; open a log of its own in the child"
+                f"{os.getpid()}; open a new log in the child"
             )
 
     async def apply(self, commands: Sequence[Command]) -> list[Outcome]:
@@ -197,11 +196,11 @@ class SqliteStore(SqliteReads):
         outcomes = apply_batch(connection, self._clock, self._live, guard, commands)
         check_not_moved(
             guard
-        )  # Nobody may be told that it is stored if it went into a file that nobody sees.
+        )  # Don't report success if the batch was written to a file that has been deleted or replaced.
         return outcomes
 
     def hand_over(self, work: Callable[[Apply], None]) -> None:
-        """Call ``work`` on the writer's thread, after what came before, with a blocking ``apply``."""
+        """Queue ``work`` on the writer's thread. ``work`` receives a blocking ``apply`` function."""
         writer = self._opened(self._writer)
         writer.hand_over(lambda connection: work(partial(self._apply_here, connection)))
 
@@ -210,7 +209,7 @@ class SqliteStore(SqliteReads):
             return at_work(self._apply, connection, commands)
 
     async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
-        """Run ``use`` in one transaction on this file that is rolled back; nobody else writes meanwhile."""
+        """Run ``use`` in a transaction that holds the file's write lock and is then rolled back."""
 
         async def apply(commands: Sequence[Command]) -> list[Outcome]:
             return await self._call(self._writer, perform, self._clock, RunningRuns(), commands)
@@ -222,15 +221,15 @@ class SqliteStore(SqliteReads):
             await self._call(self._writer, fetch, "BEGIN IMMEDIATE", ())
             return await use(DryRunStore(self._clock, apply, load))
         finally:
-            # Handed to the thread at once, whatever becomes of who waits here.
+            # The rollback is queued immediately, so it runs even if the caller is cancelled.
             await self._call(self._writer, _roll_back)
 
     async def apply_within(self, transaction: Any, commands: Sequence[Command]) -> list[Outcome]:
-        """Apply inside the caller's transaction on this file: seen when it commits, gone if it rolls back.
+        """Apply the commands in the caller's transaction, so that they commit or roll back with it.
 
-        ``transaction``: a connection of sqlite3, aiosqlite, SQLAlchemy (or its session) or Django. Where an
-        outcome is ``Refused`` or late, nothing of this call is stored, and the caller must roll back. Raises
-        ConfigurationError for anything else, and StoreError, after which the caller must roll back too.
+        ``transaction`` is a sqlite3, aiosqlite, SQLAlchemy or Django connection to the store's file, or a
+        SQLAlchemy session. Other values raise ConfigurationError. If any outcome is ``Refused`` or late, this
+        call stores nothing and the caller must roll back. The caller must also roll back after a StoreError.
         """
         check_commands(commands)
         connection = await driver_connection(transaction)
@@ -245,7 +244,7 @@ class SqliteStore(SqliteReads):
             return await transactions.on_its_thread(connection, self._apply_borrowed, commands)
 
     def apply_within_sync(self, transaction: Any, commands: Sequence[Command]) -> list[Outcome]:
-        """As ``apply_within``, on a connection of a blocking driver."""
+        """Call ``apply_within`` synchronously, for a connection of a blocking driver."""
         refuse_awaited(transaction)
         return without_waiting(self.apply_within(transaction, commands))
 
@@ -255,8 +254,8 @@ class SqliteStore(SqliteReads):
         except sqlite3.Error as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
                 raise StoreError(
-                    f"{self.name}: the caller's transaction can't write ({error}), because another one does "
-                    "or did since it first read; roll it back, and begin it with BEGIN IMMEDIATE",
+                    f"{self.name}: the caller's transaction can't write ({error}): another one is writing, "
+                    "or has written since its first read; roll it back, and begin it with BEGIN IMMEDIATE",
                     transient=True,
                 ) from error
             raise translated(error, self.name) from error
@@ -265,7 +264,7 @@ class SqliteStore(SqliteReads):
     def transaction_sync(self) -> Iterator[transactions.OpenTransaction]:
         """Open a transaction for an effect's own writes, on a sqlite3 connection of the calling thread.
 
-        It is rolled back unless ``commit`` is called. Nobody else writes to the file meanwhile.
+        The transaction holds the file's write lock, and is rolled back unless ``commit`` is called.
         """
         self._check_process()
         if self._in_memory:
@@ -276,7 +275,7 @@ class SqliteStore(SqliteReads):
         with contextlib.ExitStack() as stack:
             try:
                 opened = stack.enter_context(transactions.transaction(self._connection))
-                stack.enter_context(apart_from_checkpoints(self._guard))
+                stack.enter_context(blocking_checkpoints(self._guard))
             except sqlite3.Error as error:
                 raise translated(error, self.name) from error
             self._lent += 1
@@ -288,9 +287,9 @@ class SqliteStore(SqliteReads):
         self._lent -= 1
 
     def open_in_this_process(self) -> object:
-        """What the file was like when a connection of the callers' own began the transaction that is open.
+        """Return a token that identifies the write transaction that application code has open on the file.
 
-        None where there is none, and where the system does not tell.
+        Return None if this process has no such transaction, or if the operating system can't report it.
         """
         guard, writer = self._guard, self._writer
         if guard is None or writer is None or self._lent or writer.in_transaction:
@@ -301,9 +300,9 @@ class SqliteStore(SqliteReads):
         return await self._call(self._reader or self._writer, function, *args)
 
     async def changed(self) -> None:
-        """Return once somebody else has committed, and a second after commits of its own.
+        """Return when another connection commits, or one second after a commit by this store.
 
-        Memory has nobody else, so there it is a mere pause.
+        An in-memory store has no other connections, so the call just sleeps for a second.
         """
         self._check_process()
         if self._watcher is None:
@@ -315,17 +314,17 @@ class SqliteStore(SqliteReads):
                         pass
 
     async def _others_wrote(self, watcher: ChangeWatch) -> bool:
-        """Wait for the next commit. Returns whether it may be another connection's."""
+        """Wait for the next commit, and return whether another connection may have made it."""
         if await watcher.changed():
             return True
         seen, self._seen = self._seen, await self._call(self._writer, data_version)
         return self._seen != seen
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
-        """Copy the store as it is at one moment into a new file, beside whatever is being written.
+        """Copy a consistent snapshot of the store to a new file, without blocking writers.
 
-        Durable on return. Raises ConfigurationError where the file exists or the store is in memory,
-        StoreError where it can't be written.
+        The copy is on disk when the call returns. Raises ConfigurationError if the target exists or the store
+        is in memory, and StoreError if the target can't be written.
         """
         self._opened(self._writer)
         if self._in_memory:

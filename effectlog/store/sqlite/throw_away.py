@@ -1,4 +1,4 @@
-"""What only a file that was made for one test has to bear."""
+"""Provides test helpers for disposable SQLite stores."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from effectlog.store.statements import statements
 
 
 def let_time_pass(path: str, seconds: float) -> None:
-    """Make all waits older, as if so much time had passed: for every process that has the file open."""
+    """Backdate all stored waits by ``seconds``, so that every process sees that time as elapsed."""
     sql = statements("sqlite")
     with contextlib.closing(sqlite3.connect(path, timeout=30.0)) as connection, connection:
         connection.execute(sql["age_runs"], {"seconds": seconds})

@@ -1,7 +1,7 @@
-"""Commands inside somebody else's transaction on the same SQLite file, and transactions for effects.
+"""Applies commands in a caller's SQLite transaction, and opens transactions for effects.
 
-On a borrowed connection nothing here commits or rolls back but to a savepoint of its own. The invariant:
-what is reported is stored exactly if the other writes of the transaction are.
+On the caller's connection, the store never commits, and rolls back only to its own savepoint. The commands
+are stored if and only if the caller's transaction commits.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ T = TypeVar("T")
 def apply(
     connection: sqlite3.Connection, path: str, clock: Clock, commands: Sequence[c.Command]
 ) -> list[c.Outcome]:
-    """Apply the commands in the connection's transaction; where one is refused or late, none of them."""
+    """Apply the commands in the open transaction. Undo all of them if any outcome is refused or late."""
     factories = connection.row_factory, connection.text_factory
     connection.row_factory, connection.text_factory = None, str
     try:
@@ -48,22 +48,22 @@ def _check(connection: sqlite3.Connection, path: str) -> None:
     file = next(row[2] for row in connection.execute("PRAGMA database_list") if row[1] == "main")
     if not file or path == ":memory:" or not Path(file).samefile(path):
         raise ConfigurationError(
-            f"the connection is to {file or ':memory:'} and the store is {path}; only a transaction on the "
-            "store's own file can hold both"
+            f"the connection is to {file or ':memory:'} and the store is {path}; to commit your writes "
+            "together with effectlog's, use a connection to the store's own file"
         )
     if connection.in_transaction:
         return
     if connection.isolation_level is None or getattr(connection, "autocommit", -1) is True:
         raise no_transaction()
-    # The driver begins by itself with the first write, which this is.
+    # The driver would begin a transaction at the first write anyway, and a write follows.
     connection.execute("BEGIN IMMEDIATE")
 
 
 async def on_its_thread(connection: Any, function: Callable[..., T], *args: Any) -> T:
-    """Return ``function(sqlite3's connection, *args)``, called as a unit on an aiosqlite connection's thread.
+    """Call ``function`` on an aiosqlite connection's thread, passing the underlying sqlite3 connection.
 
-    aiosqlite takes statements and no functions. But a cursor calls its row factory on that thread, and after
-    the last row was read, so the function meets no open statement.
+    aiosqlite has no public way to run a function, but it calls a cursor's row factory on its thread. The
+    factory runs after the last row was read, so no statement is still open at that point.
     """
     cursor = await connection.execute("SELECT 1")
     cursor.row_factory = lambda used, _: function(used.connection, *args)
@@ -72,26 +72,22 @@ async def on_its_thread(connection: Any, function: Callable[..., T], *args: Any)
 
 
 class OpenTransaction:
-    """A transaction that an effect writes in; it ends with ``commit``, or is rolled back."""
+    """A transaction for an effect's own writes, rolled back unless ``commit`` is called."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self.connection = connection
 
     @property
     def is_open(self) -> bool:
-        """Nobody has ended it."""
         return self.connection.in_transaction
 
     def commit(self) -> None:
-        """Commit.
-
-        Raises StoreError with ``StoreTrouble.OUTCOME_UNKNOWN`` where the disk did not say whether it has it.
-        """
+        """Commit. Raise StoreError (``OUTCOME_UNKNOWN``) if the write may or may not have reached disk."""
         self.connection.set_authorizer(None)
         try:
             self.connection.execute("COMMIT")
         except sqlite3.IntegrityError:
-            raise  # A constraint that was deferred: nothing is committed.
+            raise  # A deferred constraint failed, so nothing was committed.
         except sqlite3.Error as error:
             raise StoreError(
                 f"the commit of an effect's transaction failed: {error}",
@@ -102,26 +98,26 @@ class OpenTransaction:
 
 @contextlib.contextmanager
 def transaction(connect: Callable[[], sqlite3.Connection]) -> Iterator[OpenTransaction]:
-    """A connection of its own, as durable as the store's, with the file's one write lock."""
+    """Open a new connection with the store's durability settings, and take the file's write lock."""
     connection = connect()
     try:
         connection.execute("PRAGMA synchronous = FULL")
         connection.execute("PRAGMA fullfsync = ON")
         connection.execute("PRAGMA foreign_keys = ON")
-        # A transaction that reads first could not write once somebody else has written.
+        # Lock now: a transaction that starts by reading can't write after another connection has written.
         connection.execute("BEGIN IMMEDIATE")
         connection.set_authorizer(_keep_open)
         yield OpenTransaction(connection)
     finally:
-        connection.close()  # Rolls back what was not committed.
+        connection.close()  # Closing rolls back any uncommitted writes.
 
 
 @contextlib.contextmanager
 def explained(name: str) -> Iterator[None]:
-    """Tell what went wrong with a statement of the function's where that is not the function's doing.
+    """Translate two kinds of SQLite error raised by an effect function's statements.
 
-    A file that takes no writes fails them as it fails the store's own. And what ``_keep_open`` denied is
-    called only "not authorized" by SQLite: say what to do instead.
+    An unwritable file raises the same StoreError as for the store's own writes. A statement denied by
+    ``_keep_open`` raises ConfigurationError with advice, because SQLite says only "not authorized".
     """
     try:
         yield
@@ -132,12 +128,12 @@ def explained(name: str) -> Iterator[None]:
         if getattr(error, "sqlite_errorcode", 0) != sqlite3.SQLITE_AUTH:
             raise
         raise ConfigurationError(
-            "a transactional effect can't commit, roll back or begin by itself: what it wrote is committed "
-            "together with its record when the function returns, and rolled back when it raises; leave that "
-            "call out"
+            "a transactional effect can't commit, roll back or begin by itself: its writes are committed "
+            "with its journal record when the function returns, and rolled back when it raises; remove "
+            "that call"
         ) from error
 
 
 def _keep_open(action: int, *_: Any) -> int:
-    """What the function wrote must not be committed without its record: only savepoints are its own."""
+    """Deny transaction control except savepoints, so that an effect commits only with its record."""
     return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_TRANSACTION else sqlite3.SQLITE_OK

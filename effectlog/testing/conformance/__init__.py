@@ -1,10 +1,10 @@
-"""The conformance suite: everything that effectlog relies on in a store, one named guarantee each.
+"""The conformance suite checks each named guarantee that effectlog requires of a store.
 
     report = await check_store(open_my_store)
     report.raise_if_failed()
 
-It needs no test framework and works on a store in use: all it makes has random names, is claimed
-by nobody else, and is removed at the end. (One subscription, to an event that nobody emits, stays.)
+The suite needs no test framework and can run against a live store. Its runs have random task names, so no
+worker claims them. All test data is removed afterwards, except one subscription to an unused event.
 """
 
 from effectlog.testing.conformance.check import GUARANTEES, check_store

@@ -1,4 +1,4 @@
-"""Guarantees about questions to people: no request without the answer, and no answer for another request."""
+"""Checks that a request needs its approval, and that an approval covers no other operation."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ async def _ask(bench: Bench, fence: c.Fence, key: str = "charge", **changes: Any
 
 
 async def _hold(bench: Bench, fence: c.Fence, *keys: str) -> RunState:
-    """End the attempt that asked."""
     return await bench.end(fence, RunState.HELD, AttemptOutcome.HELD, asks=keys or ("charge",))
 
 
@@ -39,10 +38,10 @@ def _answer(run_id: str, key: str = "charge", *, approved: bool = True, **fields
 
 
 async def _asked(bench: Bench, **changes: Any) -> str:
-    """A run that is held for an answer."""
+    """Create a run that is held until a person answers its question."""
     fence = await bench.running()
     await _ask(bench, fence, **changes)
-    equal(await _hold(bench, fence), RunState.HELD, "the state of a run that asked")
+    equal(await _hold(bench, fence), RunState.HELD, "the state of a run with an open question")
     return fence.run_id
 
 
@@ -59,23 +58,23 @@ async def _(bench: Bench) -> None:
     await _ask(bench, fence)
     for question in (_PAY, None):
         expect_refused(await _start(bench, fence, question), c.Refusal.UNAPPROVED)
-    equal((await bench.stored(fence.run_id)).effects, [], "its effects")
+    equal((await bench.stored(fence.run_id)).effects, [], "the run's effects")
 
 
 @topic.guarantee("a question holds its run, and the approval lets it go on and start just that effect")
 async def _(bench: Bench) -> None:
     run_id = await _asked(bench)
-    equal(await bench.claim(), [], "what a claim got before the answer")
+    equal(await bench.claim(), [], "the runs claimed before the answer")
     answered = accepted(await bench.do(_answer(run_id)), c.MarkStored)
-    equal(answered.state, RunState.PENDING, "the state that whoever answers is told")
+    equal(answered.state, RunState.PENDING, "the run state returned for the answer")
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal({mark.kind for mark in claimed.runs[0].marks}, {MarkKind.QUESTION, MarkKind.ANSWER}, "its marks")
+    equal({mark.kind for mark in claimed.runs[0].marks}, {MarkKind.QUESTION, MarkKind.ANSWER}, "run marks")
     fence = c.Fence(run_id, claimed.runs[0].row.attempt)
     for other in ({"cents": "2999"}, {"cents": "1999", "currency": "USD"}, {}):
         expect_refused(await _start(bench, fence, replace(_PAY, fingerprints=other)), c.Refusal.UNAPPROVED)
     for changed in (replace(_PAY, effect="refund"), replace(_PAY, contract="bank (account b)"), None):
         expect_refused(await _start(bench, fence, changed), c.Refusal.UNAPPROVED)
-    equal(await bench.do(c.Ask(fence, "charge", _PAY)), c.Done(), "what asking again says")
+    equal(await bench.do(c.Ask(fence, "charge", _PAY)), c.Done(), "the outcome of asking again")
     accepted(await _start(bench, fence), c.EffectStored)
 
 
@@ -96,7 +95,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.take(run_id)
     seen = (await bench.effect(run_id)).version
     expect_refused(await bench.do(bench.start_of(fence, seen=seen, question=_PAY)), c.Refusal.UNAPPROVED)
-    equal((await _ask(bench, fence)).key, "2:charge", "the question that is put then")
+    equal((await _ask(bench, fence)).key, "2:charge", "the question asked after the retry")
 
 
 @topic.guarantee("of two answers the first stays, and the other is told who gave it")
@@ -115,7 +114,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _ask(bench, fence)
     await bench.do(_answer(fence.run_id))
-    equal(await _hold(bench, fence), RunState.PENDING, "its state")
+    equal(await _hold(bench, fence), RunState.PENDING, "the run's state")
     for answered_first in (True, False):
         fence = await bench.running()
         await _ask(bench, fence)
@@ -123,7 +122,7 @@ async def _(bench: Bench) -> None:
         both = (_answer(fence.run_id), hold)
         await bench.batch(*(both if answered_first else reversed(both)))
         state = (await bench.run(fence.run_id)).state
-        equal(state, RunState.PENDING, f"its state, answered first: {answered_first}")
+        equal(state, RunState.PENDING, f"the run's state, answered first: {answered_first}")
 
 
 @topic.guarantee("one answer of several lets the run go on")
@@ -131,9 +130,9 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     for key in ("charge", "other"):
         await _ask(bench, fence, key)
-    equal(await _hold(bench, fence, "charge", "other"), RunState.HELD, "its state")
+    equal(await _hold(bench, fence, "charge", "other"), RunState.HELD, "the run's state")
     await bench.do(_answer(fence.run_id, "other"))
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "its state after one answer")
+    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state after one answer")
 
 
 @topic.guarantee("a rejection is final, also after a retry")
@@ -153,15 +152,15 @@ async def _(bench: Bench) -> None:
 @topic.guarantee("a question that nobody answers in time wakes its run, and is rejected for good")
 async def _(bench: Bench) -> None:
     run_id = await _asked(bench, within=0.3)
-    equal(await bench.claim(), [], "what a claim got before its time")
+    equal(await bench.claim(), [], "the runs claimed before the due time")
     await bench.pass_time(0.4)
     expect_refused(await bench.do(_answer(run_id)), c.Refusal.LATE)
-    equal(await bench.claim(), [run_id], "what a claim got after it")
+    equal(await bench.claim(), [run_id], "the runs claimed after the due time")
     fence = c.Fence(run_id, (await bench.run(run_id)).attempt)
     refused = await bench.do(c.Ask(fence, "charge", _PAY))
     expect_refused(refused, c.Refusal.REJECTED)
     answer = refused.mark if isinstance(refused, c.Refused) else None
-    equal(answer is not None and verdict_of(answer).expired, True, "whether it says that nobody answered")
+    equal(answer is not None and verdict_of(answer).expired, True, "whether the question expired")
 
 
 @topic.guarantee("an approval that was not used in time is void, and a person is asked anew")
@@ -220,4 +219,4 @@ async def _(bench: Bench) -> None:
     await bench.do(_answer(answered))
     await bench.do(c.CancelRun(cancelled))
     found = [mark.run_id for mark in await store.questions() if mark.run_id.startswith(bench.prefix)]
-    equal(found, [open_still], "the runs that ask something")
+    equal(found, [open_still], "the runs with open questions")

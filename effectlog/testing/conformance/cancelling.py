@@ -1,4 +1,4 @@
-"""Guarantees about cancel and retry, and their races with the run's owner."""
+"""Checks cancelling and retrying runs, including races with the run's owner."""
 
 from __future__ import annotations
 
@@ -29,19 +29,19 @@ async def _failed(bench: Bench) -> c.Fence:
 @topic.guarantee("a waiting run is cancelled at once")
 async def _(bench: Bench) -> None:
     run_id = await bench.create()
-    equal(await _cancel(bench, run_id), (RunState.CANCELLED, True), "what cancel says")
-    equal(await bench.claim(), [], "what a claim got")
-    equal((await bench.run(run_id)).state, RunState.CANCELLED, "its state")
+    equal(await _cancel(bench, run_id), (RunState.CANCELLED, True), "the cancel outcome")
+    equal(await bench.claim(), [], "the runs claimed")
+    equal((await bench.run(run_id)).state, RunState.CANCELLED, "the run's state")
 
 
 @topic.guarantee("a run that somebody executes is asked to cancel, and goes on until it does")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _cancel(bench, fence.run_id), (RunState.RUNNING, True), "what cancel says")
+    equal(await _cancel(bench, fence.run_id), (RunState.RUNNING, True), "the cancel outcome")
     row = await bench.run(fence.run_id)
-    equal((row.state, row.cancel_requested), (RunState.RUNNING, True), "its state, and whether it was asked")
+    equal((row.state, row.cancel_requested), (RunState.RUNNING, True), "state and cancel_requested")
     state = await bench.end(fence, RunState.CANCELLED, AttemptOutcome.CANCELLED)
-    equal(state, RunState.CANCELLED, "its state in the end")
+    equal(state, RunState.CANCELLED, "the run's final state")
 
 
 @topic.guarantee("a cancelled run does not go on, whatever its attempt came to, unless it succeeded")
@@ -56,21 +56,21 @@ async def _(bench: Bench) -> None:
         fence = await bench.running()
         await _cancel(bench, fence.run_id)
         equal(await bench.end(fence, state, outcome), wanted, f"the state of a cancelled run after {outcome}")
-        equal((await bench.run(fence.run_id)).cancel_requested, False, "whether a cancel is still asked for")
+        equal((await bench.run(fence.run_id)).cancel_requested, False, "cancel_requested after the attempt")
 
 
 @topic.guarantee("a cancelled run whose owner died is not taken over")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _cancel(bench, fence.run_id)
-    equal(await bench.crash(fence), RunState.CANCELLED, "its state")
+    equal(await bench.crash(fence), RunState.CANCELLED, "the run's state")
 
 
 @topic.guarantee("a run whose owner is dead is cancelled at once")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     said = await _cancel(bench, fence.run_id, dead_owners=frozenset({bench.name("a")}))
-    equal(said, (RunState.CANCELLED, True), "what cancel says")
+    equal(said, (RunState.CANCELLED, True), "the cancel outcome")
     equal(
         (await bench.stored(fence.run_id)).attempts[0].outcome,
         AttemptOutcome.EXPIRED,
@@ -81,7 +81,7 @@ async def _(bench: Bench) -> None:
 @topic.guarantee("a forced cancel fences the owner out")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _cancel(bench, fence.run_id, force=True), (RunState.CANCELLED, True), "what cancel says")
+    equal(await _cancel(bench, fence.run_id, force=True), (RunState.CANCELLED, True), "the cancel outcome")
     expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
     expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
     stored = await bench.stored(fence.run_id)
@@ -94,15 +94,15 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
     await bench.crash(fence, state=RunState.FAILED)
-    equal(await _cancel(bench, fence.run_id), (RunState.CANCELLED, True), "what cancel says")
+    equal(await _cancel(bench, fence.run_id), (RunState.CANCELLED, True), "the cancel outcome")
 
 
 @topic.guarantee("cancel leaves an ended run alone and says so")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, result=b"7")
-    equal(await _cancel(bench, fence.run_id, force=True), (RunState.SUCCEEDED, False), "what cancel says")
-    equal((await bench.stored(fence.run_id)).result, b"7", "its result")
+    equal(await _cancel(bench, fence.run_id, force=True), (RunState.SUCCEEDED, False), "the cancel outcome")
+    equal((await bench.stored(fence.run_id)).result, b"7", "the run's result")
 
 
 @topic.guarantee("a failed or cancelled run is retried with fresh counters")
@@ -110,7 +110,7 @@ async def _(bench: Bench) -> None:
     cancelled = await bench.create()
     await _cancel(bench, cancelled)
     for run_id in ((await _failed(bench)).run_id, cancelled):
-        equal(accepted(await bench.do(c.RetryRun(run_id)), c.RunMoved).state, RunState.PENDING, "its state")
+        equal(accepted(await bench.do(c.RetryRun(run_id)), c.RunMoved).state, RunState.PENDING, "run state")
         row = await bench.run(run_id)
         equal(
             (row.errors, row.crashes, row.error, row.finished_at),
@@ -161,7 +161,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     moved = await bench.do(c.RetryRun(fence.run_id, dead_owners=frozenset({bench.name("a")})))
-    equal(accepted(moved, c.RunMoved).state, RunState.PENDING, "its state")
+    equal(accepted(moved, c.RunMoved).state, RunState.PENDING, "the run's state")
 
 
 @topic.guarantee("cancel and retry of an unknown run are refused")

@@ -1,4 +1,4 @@
-"""Runs every guarantee against a store and reports by name."""
+"""Checks every guarantee against a store and reports the results by name."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ _TOPICS = (
 GUARANTEES: tuple[Guarantee, ...] = tuple(
     guarantee for module in _TOPICS for guarantee in module.topic.guarantees
 )
-"""All that a store must do, in the order in which it is tried."""
+"""Every guarantee that a store must provide, in the order in which they are checked."""
 
 
 async def check_store(
@@ -67,17 +67,17 @@ async def check_store(
     shared: bool = True,
     only: Container[str] | None = None,
 ) -> Report:
-    """Try every guarantee on the store that ``open_store`` opens.
+    """Check every guarantee against the store that ``open_store`` opens.
 
     Args:
-        open_store: returns an opened store; called several times, and every store is closed.
-        advance: lets seconds pass on the store's own clock, for stores whose clock
-            can be moved; without it the check really waits, some seconds in all.
-        shared: whether two opens see the same data; False for a store in memory, whose guarantees
-            between processes are then reported as skipped.
-        only: names of guarantees, to try no others.
+        open_store: returns an open store. The suite calls it several times and closes each store.
+        advance: advances the store's clock by the given seconds, for stores with a movable clock. Without
+            ``advance``, the suite sleeps in real time, for a few seconds in total.
+        shared: whether separately opened stores see the same data. Pass False for an in-memory store; the
+            cross-process guarantees are then reported as skipped.
+        only: the names of the guarantees to check. By default all are checked.
 
-    Raises StoreError if the store can't be opened; a missing guarantee is reported, not raised.
+    Raises StoreError if the store can't be opened. A failed guarantee is listed in the report, not raised.
     """
     store = await open_store()
     report = Report(store.name)
@@ -86,7 +86,7 @@ async def check_store(
             if only is not None and guarantee.name not in only:
                 continue
             if guarantee.shared and not shared:
-                report.skipped[guarantee.name] = "two opens of this store don't see the same data"
+                report.skipped[guarantee.name] = "separate instances of this store don't see the same data"
                 continue
             await _try(guarantee, Bench(store, open_store, _passer(advance)), report)
     finally:
@@ -101,14 +101,14 @@ async def _try(guarantee: Guarantee, bench: Bench, report: Report) -> None:
         finally:
             await bench.clean()
     except Exception as error:
-        # Whatever a store raises instead of giving the guarantee is a finding about that store.
+        # Any exception from the store counts as a failure of this guarantee.
         report.failed.append(Failure(guarantee.name, _reason(error)))
     else:
         report.passed.append(guarantee.name)
 
 
 def _reason(error: Exception) -> str:
-    # What went wrong first is the finding; cleaning up after it may have failed as well.
+    # Report the original exception, because the cleanup after it may also have failed.
     first: BaseException = error
     while first.__context__ is not None and not first.__suppress_context__:
         first = first.__context__

@@ -1,4 +1,4 @@
-"""Guarantees about runs that wait for others to end."""
+"""Checks runs that wait for other runs to end."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def _park(bench: Bench, parent: c.Fence, *awaited: str) -> RunState:
 
 
 async def _look(bench: Bench, run_id: str) -> RunState:
-    """What every worker does: wake the run if the store names it. Returns its state."""
+    """Wake the run if the store lists it in ``to_wake``, as a worker would. Return the run's state."""
     if run_id in (await bench.store.due(())).to_wake:
         await bench.do(c.Wake(run_id))
     return (await bench.run(run_id)).state
@@ -35,16 +35,16 @@ async def _look(bench: Bench, run_id: str) -> RunState:
 async def _(bench: Bench) -> None:
     parent = await bench.running()
     children = [await bench.running(task="child") for _ in range(4)]
-    equal(await _park(bench, parent, *(fence.run_id for fence in children)), RunState.WAITING, "its state")
+    equal(await _park(bench, parent, *(fence.run_id for fence in children)), RunState.WAITING, "run state")
     stored = await bench.stored(parent.run_id)
-    equal(set(stored.awaited), {fence.run_id for fence in children}, "whom it waits for")
+    equal(set(stored.awaited), {fence.run_id for fence in children}, "the awaited runs")
     await bench.end(children[0])
     await bench.end(children[1], RunState.FAILED)
-    equal(await _look(bench, parent.run_id), RunState.WAITING, "its state while two have not ended")
+    equal(await _look(bench, parent.run_id), RunState.WAITING, "the parent's state with 2 children left")
     await bench.do(c.CancelRun(children[2].run_id, force=True))
     await bench.crash(children[3], state=RunState.FAILED)
-    equal(await _look(bench, parent.run_id), RunState.PENDING, "its state once all have ended")
-    equal(await bench.claim(), [parent.run_id], "what a claim got")
+    equal(await _look(bench, parent.run_id), RunState.PENDING, "the parent's state after all have ended")
+    equal(await bench.claim(), [parent.run_id], "the runs claimed")
 
 
 @topic.guarantee("a run does not wait for one that has ended, or is not stored")
@@ -52,7 +52,7 @@ async def _(bench: Bench) -> None:
     child = await bench.running(task="child")
     await bench.end(child)
     state = await _park(bench, await bench.running(), child.run_id, "no such run")
-    equal(state, RunState.PENDING, "its state")
+    equal(state, RunState.PENDING, "the run's state")
 
 
 @topic.guarantee("an end in the batch of the park is not missed")
@@ -61,7 +61,7 @@ async def _(bench: Bench) -> None:
         parent, child = await bench.running(), await bench.running(task="child")
         both = (bench.end_of(child), _park_of(bench, parent, child.run_id))
         await bench.batch(*(both if ends_first else reversed(both)))
-        equal(await _look(bench, parent.run_id), RunState.PENDING, f"its state, ends first: {ends_first}")
+        equal(await _look(bench, parent.run_id), RunState.PENDING, f"run state, ends first: {ends_first}")
 
 
 @topic.guarantee("a run that is tried again is waited for again")
@@ -71,9 +71,9 @@ async def _(bench: Bench) -> None:
     await bench.end(first, RunState.FAILED)
     await bench.do(c.RetryRun(first.run_id))
     await bench.end(last)
-    equal(await _look(bench, parent.run_id), RunState.WAITING, "its state while one is tried again")
+    equal(await _look(bench, parent.run_id), RunState.WAITING, "the parent's state during the retry")
     await bench.end(await bench.take(first.run_id))
-    equal(await _look(bench, parent.run_id), RunState.PENDING, "its state once both have ended")
+    equal(await _look(bench, parent.run_id), RunState.PENDING, "the parent's state after both have ended")
 
 
 @topic.guarantee("of runs that wait for each other, the one goes on that is told of it")
@@ -82,10 +82,10 @@ async def _(bench: Bench) -> None:
     await _park(bench, first, second.run_id)
     await _park(bench, second, first.run_id)
     await bench.do(c.Wake(first.run_id))
-    equal((await bench.run(first.run_id)).state, RunState.WAITING, "the state of one that is only looked at")
+    equal((await bench.run(first.run_id)).state, RunState.WAITING, "the run's state after a plain Wake")
     await bench.do(c.Wake(first.run_id, in_ring=True))
     states = [(await bench.run(fence.run_id)).state for fence in (first, second)]
-    equal(states, [RunState.PENDING, RunState.WAITING], "the states once one is told")
+    equal(states, [RunState.PENDING, RunState.WAITING], "the states after Wake(in_ring=True)")
 
 
 @topic.guarantee("nobody looks for long at a run whose wait is not over, or that waits for something else")
@@ -93,16 +93,14 @@ async def _(bench: Bench) -> None:
     parent, child = await bench.running(), await bench.running(task="child")
     await _park(bench, parent, child.run_id)
     await _look(bench, parent.run_id)
-    expect(parent.run_id not in (await bench.store.due(())).to_wake, "it is to be looked at again and again")
+    expect(parent.run_id not in (await bench.store.due(())).to_wake, "the run stays in to_wake after a Wake")
     await bench.do(c.CancelRun(parent.run_id))
     await bench.end(child)
-    expect(parent.run_id not in (await bench.store.due(())).to_wake, "a run that has ended is looked at")
+    expect(parent.run_id not in (await bench.store.due(())).to_wake, "an ended run is listed in to_wake")
     asleep = await bench.running()
     await bench.end(asleep, RunState.WAITING, AttemptOutcome.WAITED, wait=c.Wait(MarkKind.SIGNAL, "paid"))
     await bench.do(c.Wake(asleep.run_id))
-    equal(
-        (await bench.run(asleep.run_id)).state, RunState.WAITING, "the state of one that waits for a signal"
-    )
+    equal((await bench.run(asleep.run_id)).state, RunState.WAITING, "the state of a run awaiting a signal")
 
 
 @topic.guarantee("a run is not purged while another waits for it, or while its parent has not ended")
@@ -116,4 +114,4 @@ async def _(bench: Bench) -> None:
     purge = c.Purge(0.0, (RunState.SUCCEEDED,), 10, run_ids=(awaited.run_id, own.run_id))
     equal(accepted(await bench.do(purge), c.Purged).count, 0, "the number of purged runs")
     await bench.do(c.CancelRun(parent.run_id))
-    equal(accepted(await bench.do(purge), c.Purged).count, 2, "that number once the parent has ended")
+    equal(accepted(await bench.do(purge), c.Purged).count, 2, "the runs purged after the parent ended")

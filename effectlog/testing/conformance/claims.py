@@ -1,4 +1,4 @@
-"""Guarantees about which runs a claim takes, and in which order."""
+"""Checks which runs a claim takes, and in which order."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ if TYPE_CHECKING:
 topic = Topic("claims")
 
 _MOMENT = 0.01
-"""Seconds by which two due times must differ to be told apart on every clock."""
+"""The smallest difference between due times, in seconds, that every clock can distinguish."""
 
 
 async def _suspect(bench: Bench, task: str = "task") -> str:
-    """A run that has killed its process as often as makes it a suspect."""
+    """Create a run that has crashed often enough to be suspected of killing its process."""
     run_id = await bench.create(task)
     for _ in range(c.SUSPECT_CRASHES):
         await bench.crash(await bench.take(run_id))
@@ -62,7 +62,7 @@ async def _(bench: Bench) -> None:
     await bench.crash(c.Fence(run_id, 2))
     equal(await bench.claim(limit=1), [run_id], "the claim after a crash")
     await bench.crash(c.Fence(run_id, 3))
-    equal(await bench.claim(limit=1), [waiting], "the claim once it has crashed twice")
+    equal(await bench.claim(limit=1), [waiting], "the claim after two crashes")
 
 
 @topic.guarantee("runs that go on are claimed together, each with what it has recorded")
@@ -74,13 +74,13 @@ async def _(bench: Bench) -> None:
         await bench.release(fence)
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
     recorded = {run.row.id: [effect.key for effect in run.effects] for run in claimed.runs}
-    equal(recorded, {fence.run_id: ["charge"] for fence in fences}, "what the claim got")
+    equal(recorded, {fence.run_id: ["charge"] for fence in fences}, "the claimed runs' effect keys")
 
 
 @topic.guarantee("a run is not claimed before it is due")
 async def _(bench: Bench) -> None:
     await bench.create(delay=3600.0)
-    equal(await bench.claim(), [], "what a claim got")
+    equal(await bench.claim(), [], "the runs claimed")
 
 
 @topic.guarantee("a claim takes no more than its limit")
@@ -95,7 +95,7 @@ async def _(bench: Bench) -> None:
     for _ in range(20):
         await bench.create("unknown", due_at=1.0)
     wanted = await bench.create("known")
-    equal(await bench.claim("known", limit=2), [wanted], "what a claim got")
+    equal(await bench.claim("known", limit=2), [wanted], "the runs claimed")
 
 
 @topic.guarantee("a claim hands out arguments and journal, and the run is its claimer's")
@@ -109,7 +109,7 @@ async def _(bench: Bench) -> None:
         (stored.args, [effect.result for effect in stored.effects]), (b"[]", [b"7"]), "arguments and journal"
     )
     equal((stored.row.owner, stored.row.state), (bench.name("b"), RunState.RUNNING), "owner and state")
-    equal([attempt.number for attempt in stored.attempts], [1, 2], "its attempts")
+    equal([attempt.number for attempt in stored.attempts], [1, 2], "the run's attempts")
 
 
 @topic.guarantee("an attempt's trace is kept for those that come after it, and only its owner may say it")
@@ -118,33 +118,31 @@ async def _(bench: Bench) -> None:
     accepted(await bench.do(c.NoteTrace(fence, "00-ab-cd-01")), c.Done)
     await bench.release(fence)
     (stored,) = accepted(await bench.do(bench.claim_of("task", owner="b")), c.Claimed).runs
-    equal(
-        [attempt.trace for attempt in stored.attempts], ["00-ab-cd-01", None], "what is known of each attempt"
-    )
+    equal([attempt.trace for attempt in stored.attempts], ["00-ab-cd-01", None], "the attempts' traces")
     expect_refused(await bench.do(c.NoteTrace(fence, "00-ef-ef-01")), c.Refusal.NOT_OWNER)
     read = await bench.stored(fence.run_id)
-    equal([attempt.trace for attempt in read.attempts], ["00-ab-cd-01", None], "what is read afterwards")
+    equal([attempt.trace for attempt in read.attempts], ["00-ab-cd-01", None], "the stored traces")
 
 
 @topic.guarantee("a run can be created and claimed in one batch")
 async def _(bench: Bench) -> None:
     run = bench.new_run()
     _, claimed = await bench.batch(c.CreateRuns((run,), run.task), bench.claim_of(run_id=run.id))
-    equal([stored.row.id for stored in accepted(claimed, c.Claimed).runs], [run.id], "what was claimed")
+    equal([stored.row.id for stored in accepted(claimed, c.Claimed).runs], [run.id], "the runs claimed")
 
 
 @topic.guarantee("a run that is not due is not claimed by its id either")
 async def _(bench: Bench) -> None:
     run = bench.new_run(delay=3600.0)
     _, claimed = await bench.batch(c.CreateRuns((run,), run.task), bench.claim_of(run_id=run.id))
-    equal(accepted(claimed, c.Claimed).runs, (), "what was claimed")
+    equal(accepted(claimed, c.Claimed).runs, (), "the runs claimed")
 
 
 @topic.guarantee("a run that somebody has is not claimed by its id either")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     claimed = accepted(await bench.do(bench.claim_of(run_id=fence.run_id, owner="b")), c.Claimed)
-    equal(claimed.runs, (), "what the second claim got")
+    equal(claimed.runs, (), "the second claim's runs")
 
 
 @topic.guarantee("two claims of one batch share no run")
@@ -152,7 +150,7 @@ async def _(bench: Bench) -> None:
     ids = [await bench.create() for _ in range(3)]
     outcomes = await bench.batch(bench.claim_of("task", limit=2), bench.claim_of("task", owner="b", limit=2))
     got = [stored.row.id for outcome in outcomes for stored in accepted(outcome, c.Claimed).runs]
-    equal(got, ids, "what both got")
+    equal(got, ids, "the runs of both claims")
 
 
 @topic.guarantee("a task's concurrency holds over all claimers and all its names")
@@ -173,7 +171,7 @@ async def _(bench: Bench) -> None:
     tasks = (c.TaskLimit((bench.name("full"),), concurrency=1), c.TaskLimit((bench.name("free"),)))
     first = await bench.claim(tasks=tasks, limit=1)
     expect(wanted not in first, "the later run came first")
-    equal(await bench.claim(tasks=tasks, limit=5), [wanted], "what was claimed beside the full task")
+    equal(await bench.claim(tasks=tasks, limit=5), [wanted], "the claim while one task is at its limit")
 
 
 @topic.guarantee("one run a concurrency key is executed at a time, whatever its task is called")
@@ -199,7 +197,7 @@ async def _(bench: Bench) -> None:
         equal(await bench.claim(run_id=second, tasks=tasks, owner="b"), [], "a claim beyond the limit")
         await bench.end(c.Fence(first, 1))
         equal(
-            await bench.claim(run_id=second, tasks=tasks, owner="b"), [second], "a claim once there is room"
+            await bench.claim(run_id=second, tasks=tasks, owner="b"), [second], "a claim once a slot is free"
         )
 
 
@@ -207,7 +205,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     ids = [await bench.create() for _ in range(3)]
     keyed = (c.TaskLimit((bench.name(),), keyed=True),)
-    equal(await bench.claim(tasks=keyed), ids, "what was claimed")
+    equal(await bench.claim(tasks=keyed), ids, "the runs claimed")
 
 
 @topic.guarantee("suspects are claimed one at a time, and only where they are asked for")
@@ -221,7 +219,7 @@ async def _(bench: Bench) -> None:
     equal(
         (len(got), got[0] in suspects),
         (1, True),
-        "how many a claim with suspects got, and whether one of them",
+        "the number of claimed runs, and whether the first is a suspect",
     )
 
 

@@ -1,4 +1,4 @@
-"""Guarantees between claimers that act at the same time, and between processes."""
+"""Checks concurrent commands, within one process and across processes."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ _PATIENCE = 10.0
 
 
 async def _race(stores: Sequence[Store], commands: Sequence[c.Command]) -> list[c.Outcome]:
-    """Apply each command on its own, all at once, over the stores in turn."""
+    """Apply the commands concurrently, each in its own batch, spread round-robin over the stores."""
     calls = [_applied(stores[n % len(stores)], command) for n, command in enumerate(commands)]
     return await asyncio.gather(*calls)
 
 
 async def _applied(store: Store, command: c.Command) -> c.Outcome:
-    """As effectlog itself does it: what a slow store can't do for a moment is tried again."""
+    """Apply a command and retry transient store errors, as effectlog itself does."""
     until = time.monotonic() + _PATIENCE
     while True:
         try:
@@ -52,7 +52,7 @@ async def _claimers(bench: Bench, stores: Sequence[Store]) -> None:
     claims = [bench.claim_of("task", owner=f"owner {n}", limit=7) for n in range(8)]
     outcomes = await _race(stores, claims)
     got = [stored.row.id for outcome in outcomes for stored in accepted(outcome, c.Claimed).runs]
-    equal(sorted(got), sorted(ids), "what all claimers got together")
+    equal(sorted(got), sorted(ids), "the runs of all claims")
 
 
 @topic.guarantee("claimers at the same time share no run")
@@ -88,7 +88,7 @@ async def _(bench: Bench) -> None:
     calls = [c.CreateRuns((bench.new_run(),), bench.name("scope"), "k") for _ in range(20)]
     outcomes = [accepted(outcome, c.Created) for outcome in await _race(stores, calls)]
     equal(sum(outcome.created for outcome in outcomes), 1, "the number of created runs")
-    equal(len({outcome.run_ids for outcome in outcomes}), 1, "the number of different answers")
+    equal(len({outcome.run_ids for outcome in outcomes}), 1, "the number of distinct run ids")
 
 
 @topic.guarantee("of requests started at the same time on one row, one is", shared=True)
@@ -107,7 +107,7 @@ async def _(bench: Bench) -> None:
     ends = [bench.end_of(fence), bench.expiry_of(fence), bench.end_of(fence, RunState.FAILED)] * 3
     equal(_won(await _race(stores, ends)), 1, "the number of accepted ends")
     outcomes = [attempt.outcome for attempt in (await bench.stored(fence.run_id)).attempts]
-    expect(len(outcomes) == 1 and outcomes[0] is not None, f"its attempts ended as {outcomes}")
+    expect(len(outcomes) == 1 and outcomes[0] is not None, f"the run's attempts ended as {outcomes}")
 
 
 @topic.guarantee("a decision made at the same time by several is made once", shared=True)
@@ -127,7 +127,7 @@ async def _(bench: Bench) -> None:
     await bench.start(fence)
     await bench.finish(fence, result=b"7")
     seen = await other.get(fence.run_id)
-    equal(seen and [effect.result for effect in seen.effects], [b"7"], "what another store object sees")
+    equal(seen and [effect.result for effect in seen.effects], [b"7"], "the results read by another store")
     await other.close()
     reopened = await bench.other()
-    equal(await reopened.get(fence.run_id), seen, "what is there after opening again")
+    equal(await reopened.get(fence.run_id), seen, "the run after reopening the store")

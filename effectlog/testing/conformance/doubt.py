@@ -1,4 +1,4 @@
-"""Guarantees about effects in doubt: who may settle them, and what a run does meanwhile."""
+"""Checks when an effect in doubt can be resolved, and the state of its run until then."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ topic = Topic("doubt")
 
 
 async def _in_doubt(bench: Bench, policy: Policy = Policy.RESEND) -> c.Fence:
-    """A live attempt with an effect in doubt that it is not executing."""
+    """Create a running attempt that has an effect in doubt and no request in flight."""
     fence = await bench.running()
     await bench.start(fence, policy=policy)
     await bench.finish(fence, c.RequestOutcome.UNKNOWN)
@@ -38,7 +38,7 @@ async def _(bench: Bench) -> None:
     await bench.settle(run_id, applied=True, result=b"7", by="ann", evidence="invoice 12")
     effect = await bench.effect(run_id)
     equal((effect.state, effect.result), (EffectState.COMPLETED, b"7"), "state and result")
-    equal((effect.resolved_by, effect.evidence), ("ann", "invoice 12"), "who settled it, and why")
+    equal((effect.resolved_by, effect.evidence), ("ann", "invoice 12"), "resolved_by and evidence")
 
 
 @topic.guarantee("an effect settled as not applied may be requested again, and the horizon begins anew")
@@ -48,11 +48,11 @@ async def _(bench: Bench) -> None:
     equal((effect.state, effect.generation), (EffectState.FAILED, 1), "state and generation")
     fence = await bench.take(run_id)
     again = await bench.start(fence, generation=1, clock=RequestClock(300.0, 3.0, "boot"))
-    equal((again.requests, again.open_requests), (2, 1), "requests and open ones")
+    equal((again.requests, again.open_requests), (2, 1), "requests and open requests")
     equal(
         again.first_request,
         RequestClock(300.0, 3.0, "boot"),
-        "the first request that may have done something",
+        "the first request that may have been applied",
     )
 
 
@@ -63,7 +63,7 @@ async def _(bench: Bench) -> None:
     for applied in (True, False):
         command = bench.settle_of(fence.run_id, applied=applied)
         refused = expect_refused(await bench.do(command), c.Refusal.BEING_EXECUTED)
-        expect(refused.effect is not None, "the refusal does not show what is stored")
+        expect(refused.effect is not None, "the refusal does not include the stored effect")
     await bench.finish(fence, result=b"7")
     equal((await bench.effect(fence.run_id)).result, b"7", "the result")
 
@@ -86,7 +86,7 @@ async def _(bench: Bench) -> None:
         for applied in (True, False):
             command = bench.settle_of(fence.run_id, key, applied=applied)
             refused = expect_refused(await bench.do(command), c.Refusal.NOT_IN_DOUBT)
-            expect(refused.effect is not None, "the refusal does not show what is stored")
+            expect(refused.effect is not None, "the refusal does not include the stored effect")
     expect_refused(await bench.do(bench.settle_of(fence.run_id, "none", applied=True)), c.Refusal.NOT_FOUND)
     expect_refused(await bench.do(bench.settle_of("no such run", applied=True)), c.Refusal.NOT_FOUND)
 
@@ -97,7 +97,7 @@ async def _(bench: Bench) -> None:
     await bench.settle(run_id, applied=True, result=b"7", by="ann")
     command = bench.settle_of(run_id, applied=False, by="bob")
     refused = expect_refused(await bench.do(command), c.Refusal.NOT_IN_DOUBT)
-    equal(refused.effect and refused.effect.resolved_by, "ann", "who settled it, as the second is told")
+    equal(refused.effect and refused.effect.resolved_by, "ann", "resolved_by in the refusal")
 
 
 @topic.guarantee("an answer that its run can't take is taken back, and the effect waits for another")
@@ -112,12 +112,12 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(replace(reopen, fence=replace(fence, attempt=1))), c.Refusal.NOT_OWNER)
     opened = accepted(await bench.do(reopen), c.EffectStored).effect
     equal(opened, await bench.effect(run_id), "the effect")
-    equal((opened.state, opened.result), (EffectState.STARTED, None), "its state and result")
-    equal((opened.policy, opened.error), (Policy.HOLD, error), "its policy and error")
+    equal((opened.state, opened.result), (EffectState.STARTED, None), "the effect's state and result")
+    equal((opened.policy, opened.error), (Policy.HOLD, error), "the effect's policy and error")
     expect_refused(await bench.do(reopen), c.Refusal.CHANGED)
-    equal(await bench.end(fence), RunState.HELD, "the state of a run that wants to succeed over it")
+    equal(await bench.end(fence), RunState.HELD, "the run's state while the effect is in doubt")
     await bench.settle(run_id, applied=True, result=b'"ch_7"')
-    equal(await bench.claim(), [run_id], "what a claim got after the other answer")
+    equal(await bench.claim(), [run_id], "the runs claimed after the second resolution")
 
 
 @topic.guarantee("of what has returned by itself only the value is taken back")
@@ -128,7 +128,7 @@ async def _(bench: Bench) -> None:
     seen = (await bench.settle(fence.run_id, applied=True, result=b"7")).version
     error = ErrorInfo(UNFIT_ANSWER, "7 is no text")
     effect = accepted(await bench.do(c.ReopenEffect(fence, "charge", seen, error)), c.EffectStored).effect
-    equal((effect.state, effect.result), (EffectState.COMPLETED, None), "its state and result")
+    equal((effect.state, effect.result), (EffectState.COMPLETED, None), "the effect's state and result")
     expect_refused(await bench.do(bench.settle_of(fence.run_id, applied=False)), c.Refusal.NOT_IN_DOUBT)
     await bench.settle(fence.run_id, applied=True, result=b'"ch_7"')
 
@@ -140,7 +140,7 @@ async def _(bench: Bench) -> None:
     stale = bench.settle_of(fence.run_id, applied=False, fence=fence, seen=version - 1)
     expect_refused(await bench.do(stale), c.Refusal.CHANGED)
     effect = await bench.settle(fence.run_id, applied=True, fence=fence, seen=version, by="look-up")
-    equal((effect.state, effect.resolved_by), (EffectState.COMPLETED, "look-up"), "state, and who settled it")
+    equal((effect.state, effect.resolved_by), (EffectState.COMPLETED, "look-up"), "state and resolved_by")
 
 
 @topic.guarantee("a request is not started over a decision that its caller has not seen")
@@ -165,40 +165,40 @@ async def _(bench: Bench) -> None:
             )
             stored = await bench.stored(fence.run_id)
             equal(stored.attempts[-1].outcome, AttemptOutcome.HELD, "the attempt's outcome")
-            equal((stored.row.errors, stored.result), (0, None), "its errors and result")
+            equal((stored.row.errors, stored.result), (0, None), "the run's errors and result")
 
 
 @topic.guarantee("a run whose crashes are used up is held, not failed, over such an effect")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
-    equal(await bench.crash(fence, state=RunState.FAILED), RunState.HELD, "its state")
+    equal(await bench.crash(fence, state=RunState.FAILED), RunState.HELD, "the run's state")
     await bench.settle(fence.run_id, applied=True)
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "its state after the decision")
+    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state after the decision")
 
 
 @topic.guarantee("an effect that may be sent again does not hold its run")
 async def _(bench: Bench) -> None:
     fence = await _in_doubt(bench, Policy.RESEND)
-    equal(await bench.end(fence, RunState.FAILED), RunState.FAILED, "its state")
+    equal(await bench.end(fence, RunState.FAILED), RunState.FAILED, "the run's state")
 
 
 @topic.guarantee("an attempt can hold an effect whatever its policy")
 async def _(bench: Bench) -> None:
     fence = await _in_doubt(bench, Policy.RESEND)
     state = await bench.end(fence, RunState.HELD, AttemptOutcome.HELD, holds=("charge",))
-    equal(state, RunState.HELD, "its state")
+    equal(state, RunState.HELD, "the run's state")
     equal((await bench.effect(fence.run_id)).policy, Policy.HOLD, "the effect's policy")
     await bench.settle(fence.run_id, applied=False)
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "its state after the decision")
+    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state after the decision")
 
 
 @topic.guarantee("a held run is not claimed")
 async def _(bench: Bench) -> None:
     run_id = await _held(bench)
-    equal(await bench.claim(), [], "what a claim got")
+    equal(await bench.claim(), [], "the runs claimed")
     claimed = accepted(await bench.do(bench.claim_of(run_id=run_id)), c.Claimed)
-    equal(claimed.runs, (), "what a claim of just this run got")
+    equal(claimed.runs, (), "the runs claimed by id")
 
 
 @topic.guarantee("a decision that comes while the attempt is ending is not waited for again")
@@ -206,7 +206,7 @@ async def _(bench: Bench) -> None:
     fence = await _in_doubt(bench, Policy.HOLD)
     await bench.settle(fence.run_id, applied=True)
     state = await bench.end(fence, RunState.HELD, AttemptOutcome.HELD, holds=("charge",))
-    equal(state, RunState.PENDING, "its state")
+    equal(state, RunState.PENDING, "the run's state")
 
 
 @topic.guarantee("a held run goes on at once after each decision")
@@ -217,10 +217,10 @@ async def _(bench: Bench) -> None:
         await bench.finish(fence, c.RequestOutcome.UNKNOWN, key=key)
     await bench.end(fence, RunState.HELD, AttemptOutcome.HELD)
     await bench.settle(fence.run_id, "first", applied=True)
-    equal(await bench.claim(), [fence.run_id], "what a claim got after the first decision")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed after the first decision")
     await bench.end(c.Fence(fence.run_id, 2), RunState.HELD, AttemptOutcome.HELD, holds=("second",))
     await bench.settle(fence.run_id, "second", applied=False)
-    equal(await bench.claim(), [fence.run_id], "what a claim got after the second decision")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed after the second decision")
 
 
 @topic.guarantee("a held run goes on without a decision on what can be looked up")
@@ -231,7 +231,7 @@ async def _(bench: Bench) -> None:
         await bench.finish(fence, c.RequestOutcome.UNKNOWN, key=key)
     await bench.end(fence, RunState.HELD, AttemptOutcome.HELD)
     await bench.settle(fence.run_id, "held", applied=True)
-    equal(await bench.claim(), [fence.run_id], "what a claim got after the decision")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed after the decision")
 
 
 @topic.guarantee("a decision on an ended run is recorded and leaves the state")

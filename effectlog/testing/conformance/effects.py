@@ -1,4 +1,4 @@
-"""Guarantees about a request and its outcome, as long as its attempt owns the run."""
+"""Checks how requests and outcomes are recorded while the attempt owns the run."""
 
 from __future__ import annotations
 
@@ -27,13 +27,13 @@ async def _(bench: Bench) -> None:
     )
     returned = accepted(await bench.do(command), c.EffectStored).effect
     effect = await bench.effect(fence.run_id, "k 'ü\" 1")
-    equal(returned, effect, "what the store returned")
+    equal(returned, effect, "the returned effect")
     equal((effect.state, effect.policy), (EffectState.STARTED, Policy.LOOK_UP), "state and policy")
     equal(effect.operation_id, command.operation_id, "the operation id")
     equal((effect.name, effect.fingerprints), (command.name, {"n": "1"}), "name and fingerprints")
     equal((effect.first_request, effect.destination), (clock, "bank"), "first request and destination")
     equal((effect.generation, effect.attempt, effect.executing), (2, 1, (1,)), "generation and attempts")
-    equal((effect.requests, effect.open_requests), (1, 1), "requests, and those without outcome")
+    equal((effect.requests, effect.open_requests), (1, 1), "requests and open requests")
 
 
 @topic.guarantee("an outcome is stored byte by byte, and grows the version")
@@ -43,12 +43,10 @@ async def _(bench: Bench) -> None:
     stored = await bench.finish(fence, result=bytes(range(256)))
     effect = await bench.effect(fence.run_id)
     equal((effect.state, effect.result), (EffectState.COMPLETED, bytes(range(256))), "state and result")
-    expect(effect.version > started.version, "its version did not grow")
-    equal(
-        (stored.effect.version, stored.late), (effect.version, False), "the version, and whether it was late"
-    )
-    equal((effect.executing, effect.open_requests), ((), 0), "what is still going on")
-    expect(effect.finished_at is not None, "it has no end")
+    expect(effect.version > started.version, "the effect's version did not increase")
+    equal((stored.effect.version, stored.late), (effect.version, False), "version and late flag")
+    equal((effect.executing, effect.open_requests), ((), 0), "executing attempts and open requests")
+    expect(effect.finished_at is not None, "the effect has no finished_at")
 
 
 @topic.guarantee("a request is not started on a row that its caller has not seen")
@@ -58,7 +56,7 @@ async def _(bench: Bench) -> None:
     await bench.finish(fence, c.RequestOutcome.UNKNOWN)
     for seen in (0, started.version, started.version + 5):
         refused = expect_refused(await bench.do(bench.start_of(fence, seen=seen)), c.Refusal.CHANGED)
-        expect(refused.effect is not None, "the refusal does not show what is stored")
+        expect(refused.effect is not None, "the refusal does not include the stored effect")
     equal((await bench.effect(fence.run_id)).requests, 1, "the number of requests")
 
 
@@ -109,11 +107,11 @@ async def _(bench: Bench) -> None:
     await bench.start(fence)
     seen = (await bench.finish(fence, result_error="a socket at $.conn")).effect.version
     effect = await bench.effect(fence.run_id)
-    equal(effect.state, EffectState.COMPLETED, "its state")
+    equal(effect.state, EffectState.COMPLETED, "the effect's state")
     equal(
         (effect.result, effect.result_error),
         (None, "a socket at $.conn"),
-        "its result, and what is wrong with it",
+        "result and result_error",
     )
     expect_refused(await bench.do(bench.start_of(fence, seen=seen)), c.Refusal.CHANGED)
     expect_refused(await bench.do(bench.settle_of(fence.run_id, applied=False)), c.Refusal.NOT_IN_DOUBT)
@@ -121,7 +119,7 @@ async def _(bench: Bench) -> None:
     equal(
         (supplied.result, supplied.result_error),
         (b"7", None),
-        "result and problem once the value was supplied",
+        "result and result_error after a value was supplied",
     )
 
 
@@ -133,7 +131,7 @@ async def _(bench: Bench) -> None:
     equal(
         (effect.requests, effect.open_requests, effect.unsettled),
         (0, 0, False),
-        "its counts before any request",
+        "the effect's counts before any request",
     )
     await bench.start(fence, seen=effect.version)
     await bench.finish(fence, c.RequestOutcome.UNKNOWN)
@@ -144,7 +142,7 @@ async def _(bench: Bench) -> None:
     equal(
         (effect.requests, effect.open_requests, effect.unsettled),
         (1, 1, True),
-        "its counts beside one in doubt",
+        "the effect's counts with an earlier request in doubt",
     )
 
 
@@ -164,9 +162,9 @@ async def _(bench: Bench) -> None:
     equal(
         again.first_request,
         RequestClock(200.0, 2.0, "boot"),
-        "the first request that may have done something",
+        "the first request that may have been applied",
     )
-    equal((again.requests, again.open_requests, again.error), (2, 1, None), "requests, open ones, and error")
+    equal((again.requests, again.open_requests, again.error), (2, 1, None), "requests, open requests, error")
 
 
 @topic.guarantee("an effect with an earlier request without outcome stays in doubt, with that request's time")
@@ -220,7 +218,7 @@ async def _(bench: Bench) -> None:
         (EffectState.FAILED, True),
         "state, and whether it is final",
     )
-    expect(stored.effect.evidence, "nothing says that an earlier request had no outcome")
+    expect(stored.effect.evidence, "the evidence omits that an earlier request had no outcome")
 
 
 @topic.guarantee("an unknown outcome leaves the effect in doubt, and a value that comes after it counts")
@@ -233,7 +231,7 @@ async def _(bench: Bench) -> None:
         (EffectState.STARTED, 1),
         "state and open requests",
     )
-    equal((stored.effect.executing, stored.effect.error), ((), _DECLINED), "what is going on, and the error")
+    equal((stored.effect.executing, stored.effect.error), ((), _DECLINED), "executing attempts and error")
     stored = await bench.finish(fence, result=b"7")
     equal((stored.effect.state, stored.effect.result), (EffectState.COMPLETED, b"7"), "state and result")
 

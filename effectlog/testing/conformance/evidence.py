@@ -1,4 +1,4 @@
-"""Guarantees about what a fenced-out attempt reports: kept, never in the way, and used once it can be."""
+"""Checks that a former owner's late outcomes are kept, and used only when that is safe."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FINAL, _UNKNOWN = c.RequestOutcome.FINAL, c.RequestOutcome.UNKNOWN
 
 
 async def _overtaken(bench: Bench, **fields: Any) -> tuple[c.Fence, c.Fence]:
-    """Attempt ``a`` lost its run in the middle of a request; attempt ``b`` makes another one."""
+    """Make owner ``a`` lose its run during a request, and let owner ``b`` resend the request."""
     late = await bench.running()
     await bench.start(late, **fields)
     current = await bench.find_abandoned(late)
@@ -28,11 +28,11 @@ async def _overtaken(bench: Bench, **fields: Any) -> tuple[c.Fence, c.Fence]:
 
 
 async def _held(bench: Bench, *keys: str) -> c.Fence:
-    """The run is held over these effects, and the attempt that made the requests is gone."""
+    """Create a run that is held because its attempt crashed with these effects in doubt."""
     fence = await bench.running()
     for key in keys:
         await bench.start(fence, key, policy=Policy.HOLD)
-    equal(await bench.crash(fence, state=RunState.FAILED), RunState.HELD, "the state over a doubt")
+    equal(await bench.crash(fence, state=RunState.FAILED), RunState.HELD, "the state while in doubt")
     return fence
 
 
@@ -40,15 +40,11 @@ async def _held(bench: Bench, *keys: str) -> c.Fence:
 async def _(bench: Bench) -> None:
     late, current = await _overtaken(bench)
     stored = await bench.finish(late, result=b"late")
-    equal(
-        (stored.late, stored.effect.state), (True, EffectState.STARTED), "whether it was late, and the state"
-    )
+    equal((stored.late, stored.effect.state), (True, EffectState.STARTED), "late flag and state")
     stored = await bench.finish(current, result=b"current")
     effect = await bench.effect(late.run_id)
     equal((effect.state, effect.result), (EffectState.COMPLETED, b"current"), "state and result")
-    equal(
-        (effect.late_result, effect.late_attempt), (b"late", late.attempt), "what is kept of the late outcome"
-    )
+    equal((effect.late_result, effect.late_attempt), (b"late", late.attempt), "the stored late outcome")
 
 
 @topic.guarantee("a late outcome after a completed record is kept as evidence only")
@@ -56,8 +52,8 @@ async def _(bench: Bench) -> None:
     late, current = await _overtaken(bench)
     await bench.finish(current, result=b"current")
     stored = await bench.finish(late, result=b"late")
-    equal((stored.late, stored.effect.result), (True, b"current"), "whether it was late, and the result")
-    equal(stored.effect.late_result, b"late", "what is kept of the late outcome")
+    equal((stored.late, stored.effect.result), (True, b"current"), "late flag and result")
+    equal(stored.effect.late_result, b"late", "the stored late outcome")
 
 
 @topic.guarantee("a late outcome settles the effect where nobody executes it")
@@ -67,8 +63,8 @@ async def _(bench: Bench) -> None:
     current = await bench.find_abandoned(late)
     seen = (await bench.effect(late.run_id)).version
     stored = await bench.finish(late, result=b"late")
-    equal((stored.late, stored.effect.result), (False, b"late"), "whether it was late, and the result")
-    expect(stored.effect.resolved_by, "nothing says who settled it")
+    equal((stored.late, stored.effect.result), (False, b"late"), "late flag and result")
+    expect(stored.effect.resolved_by, "resolved_by is not set")
     expect_refused(await bench.do(bench.start_of(current, seen=seen)), c.Refusal.CHANGED)
 
 
@@ -129,9 +125,9 @@ async def _(bench: Bench) -> None:
     stored = await bench.finish(late, result=b"late")
     equal((stored.effect.state, stored.effect.result), (EffectState.COMPLETED, b"late"), "state and result")
     expect(
-        stored.effect.resolved_by != "ann", "it still names who decided otherwise as the one who settled it"
+        stored.effect.resolved_by != "ann", "resolved_by still names the person whose decision was corrected"
     )
-    expect("ann" in (stored.effect.evidence or ""), "the decision that was corrected is not shown")
+    expect("ann" in (stored.effect.evidence or ""), "the evidence omits the corrected decision")
 
 
 @topic.guarantee("a late outcome lets a held run go on")
@@ -149,14 +145,14 @@ async def _(bench: Bench) -> None:
     current = await bench.find_abandoned(late)
     await bench.end(current, RunState.HELD, AttemptOutcome.HELD, holds=("charge",))
     await bench.finish(late, result=b"late")
-    equal((await bench.run(late.run_id)).state, RunState.PENDING, "its state")
+    equal((await bench.run(late.run_id)).state, RunState.PENDING, "the run's state")
 
 
 @topic.guarantee("a held run goes on once one of its effects is no longer in doubt")
 async def _(bench: Bench) -> None:
     fence = await _held(bench, "first", "second")
     await bench.finish(fence, key="first")
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "its state with one effect still in doubt")
+    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "run state with one effect still in doubt")
 
 
 @topic.guarantee("a late outcome on an ended run is recorded and leaves the state")
@@ -214,7 +210,7 @@ async def _(bench: Bench) -> None:
         await bench.finish(late, _NOT_APPLIED)
     await bench.crash(current, dead="b")
     effect = await bench.effect(late.run_id)
-    expect(effect.state is EffectState.STARTED, "the owner's open request is taken for settled")
+    expect(effect.state is EffectState.STARTED, "the owner's open request is treated as resolved")
     expect(effect.open_requests > 0, "no request counts as open")
 
 

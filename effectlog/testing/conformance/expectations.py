@@ -1,4 +1,4 @@
-"""What a guarantee expects, and the words of its verdict."""
+"""Provides the assertions that conformance checks use."""
 
 from __future__ import annotations
 
@@ -13,33 +13,31 @@ T = TypeVar("T")
 
 
 class GuaranteeBroken(AssertionError):
-    """The store did not do what the guarantee says."""
+    """The store violated the guarantee being checked."""
 
 
 def expect(condition: object, otherwise: str) -> None:
-    """Break the guarantee unless the condition holds."""
     if not condition:
         raise GuaranteeBroken(otherwise)
 
 
 def equal(actual: object, wanted: object, what: str) -> None:
-    """Break the guarantee unless both are equal."""
     if actual != wanted:
-        raise GuaranteeBroken(f"{what} is {actual!r}, and should be {wanted!r}")
+        raise GuaranteeBroken(f"{what}: expected {wanted!r}, got {actual!r}")
 
 
 def expect_refused(outcome: Outcome, *reasons: Refusal) -> Refused:
-    """Break the guarantee unless the command was refused for one of these reasons."""
+    """Raise GuaranteeBroken unless the command was refused, for one of ``reasons`` if any are given."""
     if not isinstance(outcome, Refused):
-        raise GuaranteeBroken(f"it was accepted ({type(outcome).__name__}) and should have been refused")
+        raise GuaranteeBroken(f"the command was accepted ({type(outcome).__name__}); expected a refusal")
     if reasons and outcome.reason not in reasons:
         wanted = " or ".join(f"'{reason}'" for reason in reasons)
-        raise GuaranteeBroken(f"it was refused as '{outcome.reason}' and should have been as {wanted}")
+        raise GuaranteeBroken(f"the command was refused as '{outcome.reason}'; expected {wanted}")
     return outcome
 
 
 def accepted(outcome: Outcome, kind: type[T]) -> T:
-    """The outcome as the kind it should be; anything else breaks the guarantee."""
+    """Return the outcome if it is an instance of ``kind``; otherwise raise GuaranteeBroken."""
     if not isinstance(outcome, kind):
-        raise GuaranteeBroken(f"a {kind.__name__} was expected, and {outcome!r} came back")
+        raise GuaranteeBroken(f"expected a {kind.__name__}, got {outcome!r}")
     return outcome

@@ -1,4 +1,4 @@
-"""How a guarantee is written down: a name, and a function that tries it."""
+"""Defines a guarantee as a name and a function that checks it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Guarantee:
-    """One thing that a store must do. ``shared`` ones need two opens of it to see the same data."""
+    """One requirement on a store. If ``shared``, the check needs two store objects with the same data."""
 
     name: str
     topic: str
@@ -22,7 +22,7 @@ class Guarantee:
 
 
 class Topic:
-    """Guarantees about one subject, in the order in which they are written."""
+    """A group of related guarantees, in definition order."""
 
     def __init__(self, name: str) -> None:
         self.name = name

@@ -1,4 +1,4 @@
-"""Guarantees about idempotency keys: one set of runs a key and scope, until they are purged."""
+"""Checks that an idempotency key maps to one set of runs per scope until they are purged."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ async def _(bench: Bench) -> None:
     first = _keyed(bench, prints='{"a": "1"}')
     second = _keyed(bench, prints='{"a": "2"}')
     created = accepted(await bench.do(first), c.Created)
-    equal((created.created, created.run_ids), (True, (first.runs[0].id,)), "what the first call got")
+    equal((created.created, created.run_ids), (True, (first.runs[0].id,)), "the first outcome")
     known = accepted(await bench.do(second), c.Created)
-    equal((known.created, known.run_ids), (False, created.run_ids), "what the second call got")
+    equal((known.created, known.run_ids), (False, created.run_ids), "the second outcome")
     equal(known.fingerprints, '{"a": "1"}', "the fingerprints that the second call got")
     equal(await bench.store.get(second.runs[0].id), None, "the second run")
 
@@ -36,7 +36,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     for scope in ("one", "two"):
         outcome = await bench.do(_keyed(bench, scope=scope))
-        expect(accepted(outcome, c.Created).created, "another scope's key was taken for its own")
+        expect(accepted(outcome, c.Created).created, "a key from another scope was treated as a duplicate")
 
 
 @topic.guarantee("a key is also found in the older scopes of its task")
@@ -44,7 +44,7 @@ async def _(bench: Bench) -> None:
     first = accepted(await bench.do(_keyed(bench, scope="old")), c.Created)
     renamed = replace(_keyed(bench, scope="new"), older_scopes=(bench.name("older"), bench.name("old")))
     known = accepted(await bench.do(renamed), c.Created)
-    equal((known.created, known.run_ids), (False, first.run_ids), "what the call under the new name got")
+    equal((known.created, known.run_ids), (False, first.run_ids), "the outcome under the new task name")
 
 
 @topic.guarantee("one batch creates one run for a key")
@@ -54,9 +54,9 @@ async def _(bench: Bench) -> None:
     equal(
         [outcome.created for outcome in created],
         [True, False, False, False, False],
-        "which calls created one",
+        "the calls' created flags",
     )
-    equal({outcome.run_ids for outcome in created}, {created[0].run_ids}, "the runs they got")
+    equal({outcome.run_ids for outcome in created}, {created[0].run_ids}, "the returned run ids")
 
 
 @topic.guarantee("without a key every call creates a run")
@@ -72,7 +72,7 @@ async def _(bench: Bench) -> None:
     equal(first.run_ids, tuple(run.id for run in runs), "the created runs, in order")
     again = c.CreateRuns((bench.new_run(), bench.new_run()), bench.name("event"), "k")
     known = accepted(await bench.do(again), c.Created)
-    equal((known.created, known.run_ids), (False, first.run_ids), "what the second call got")
+    equal((known.created, known.run_ids), (False, first.run_ids), "the second outcome")
     for run in runs:
         equal((await bench.stored(run.id)).idempotency_key, "k", "the key of each run")
 
@@ -100,7 +100,7 @@ async def _(bench: Bench) -> None:
     ]
     outcomes = await bench.batch(*(_keyed(bench, key) for key in keys))
     for key, outcome in zip(keys, outcomes, strict=True):
-        expect(accepted(outcome, c.Created).created, f"the key {key!r} was taken for another one")
+        expect(accepted(outcome, c.Created).created, f"the key {key!r} was confused with another key")
     for key in keys:
         known = accepted(await bench.do(_keyed(bench, key)), c.Created)
         expect(not known.created, f"the key {key!r} was not found again")
@@ -112,4 +112,4 @@ async def _(bench: Bench) -> None:
     await bench.do(first)
     await bench.end(await bench.take(first.runs[0].id))
     known = accepted(await bench.do(_keyed(bench)), c.Created)
-    equal((known.created, known.run_ids), (False, (first.runs[0].id,)), "what the second call got")
+    equal((known.created, known.run_ids), (False, (first.runs[0].id,)), "the second outcome")

@@ -1,4 +1,4 @@
-"""Guarantees about ownership: one owner at a time, and a fence that a former owner can't pass."""
+"""Checks that a run has one owner at a time, and that a former owner's writes are refused."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ topic = Topic("lease")
 @topic.guarantee("a live lease is respected")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await bench.claim(owner="b"), [], "what a second claimer got")
+    equal(await bench.claim(owner="b"), [], "the runs claimed by a second owner")
     expect_refused(await bench.do(bench.expiry_of(fence, dead=None)), c.Refusal.NOT_OWNER)
     equal((await bench.run(fence.run_id)).owner, bench.name("a"), "the owner after that")
 
@@ -48,7 +48,7 @@ async def _(bench: Bench) -> None:
 
 
 async def _stale(bench: Bench) -> tuple[c.Fence, c.Fence]:
-    """A fenced-out attempt of ``a`` and the attempt of ``b`` that came after it."""
+    """Return the stale fence of owner ``a`` and the current fence of its successor ``b``."""
     fence = await bench.running()
     return fence, await bench.find_abandoned(fence)
 
@@ -65,7 +65,7 @@ async def _(bench: Bench) -> None:
     stale, _ = await _stale(bench)
     before = (await bench.run(stale.run_id)).lease_expires
     renewed = accepted(await bench.do(c.Renew(bench.name("a"), 10 * LEASE, (stale,))), c.Renewed)
-    equal(renewed.lost, frozenset({stale.run_id}), "what the renewal calls lost")
+    equal(renewed.lost, frozenset({stale.run_id}), "the runs reported as lost")
     equal((await bench.run(stale.run_id)).lease_expires, before, "the lease of the owner after that")
 
 
@@ -84,7 +84,7 @@ async def _(bench: Bench) -> None:
     stale, current = await _stale(bench)
     run = bench.new_run()
     expect_refused(await bench.do(c.CreateRuns((run,), run.task, "k", fence=stale)), c.Refusal.NOT_OWNER)
-    equal(await bench.store.get(run.id), None, "the run that it wanted")
+    equal(await bench.store.get(run.id), None, "the run from the refused command")
     accepted(await bench.do(c.CreateRuns((run,), run.task, "k", fence=current)), c.Created)
 
 
@@ -104,9 +104,9 @@ async def _(bench: Bench) -> None:
     await bench.release(fence)
     expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
     renewed = accepted(await bench.do(c.Renew(bench.name("a"), LEASE, (fence,))), c.Renewed)
-    equal(renewed.lost, frozenset({fence.run_id}), "what the renewal calls lost")
+    equal(renewed.lost, frozenset({fence.run_id}), "the runs reported as lost")
     row = await bench.run(fence.run_id)
-    equal((row.state, row.owner), (RunState.PENDING, None), "its state and owner")
+    equal((row.state, row.owner), (RunState.PENDING, None), "the run's state and owner")
 
 
 @topic.guarantee("a lease is renewed by its owner alone, and each run answers for itself")
@@ -114,7 +114,7 @@ async def _(bench: Bench) -> None:
     mine, theirs = await bench.running(), await bench.running(owner="b")
     command = c.Renew(bench.name("a"), LEASE, (mine, theirs, c.Fence("no such run", 1)))
     renewed = accepted(await bench.do(command), c.Renewed)
-    equal(renewed.lost, frozenset({theirs.run_id, "no such run"}), "what the renewal calls lost")
+    equal(renewed.lost, frozenset({theirs.run_id, "no such run"}), "the runs reported as lost")
 
 
 @topic.guarantee("a renewal says which runs were asked to cancel")
@@ -134,7 +134,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     listed = await bench.store.lapsed(frozenset({bench.name("a")}))
     expect(fence.run_id in [row.id for row in listed], "the dead owner's run is not listed as lapsed")
-    equal(await bench.crash(fence), RunState.PENDING, "its state")
+    equal(await bench.crash(fence), RunState.PENDING, "the run's state")
     stored = await bench.stored(fence.run_id)
     equal(
         (stored.row.crashes, stored.attempts[0].outcome), (1, AttemptOutcome.EXPIRED), "crashes and outcome"
@@ -153,7 +153,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     accepted(await bench.do(c.MarkReleasing(fence)), c.Done)
-    equal(await bench.crash(fence, state=RunState.FAILED), RunState.PENDING, "its state")
+    equal(await bench.crash(fence, state=RunState.FAILED), RunState.PENDING, "the run's state")
     stored = await bench.stored(fence.run_id)
     equal(
         (stored.row.crashes, stored.attempts[0].outcome), (0, AttemptOutcome.RELEASED), "crashes and outcome"

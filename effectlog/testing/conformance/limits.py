@@ -1,4 +1,4 @@
-"""Guarantees about limits of destinations: all workers together keep to them, and nobody waits in vain."""
+"""Checks that rate limits hold across all workers and cause no unnecessary waiting."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def _start(bench: Bench, fence: c.Fence, limit: c.Limit, key: str = "charg
 def _turn(outcome: c.Outcome) -> c.Turn:
     refused = expect_refused(outcome, c.Refusal.LATER)
     if refused.turn is None:
-        raise GuaranteeBroken("a request was put off, and nobody is told until when")
+        raise GuaranteeBroken("a request was deferred without a time to retry")
     return refused.turn
 
 
@@ -53,12 +53,12 @@ async def _(bench: Bench) -> None:
     equal(
         [isinstance(outcome, c.EffectStored) for outcome in outcomes],
         [True, True, False, False],
-        "what began",
+        "whether each request started",
     )
     first, second = (_turn(outcome).delay for outcome in outcomes[2:])
-    expect(59 < first <= 60.1 and 59 < second - first < 61, f"they may ask again in {first} and {second} s")  # noqa: PLR2004
+    expect(59 < first <= 60.1 and 59 < second - first < 61, f"the retry delays are {first} and {second} s")  # noqa: PLR2004
     stored = await bench.store.get(fences[2].run_id)
-    equal(stored and stored.effects, [], "what is recorded of an effect that was put off")
+    equal(stored and stored.effects, [], "the journal after a deferred request")
 
 
 @topic.guarantee("a request that is refused for another reason uses up nothing of a limit")
@@ -73,7 +73,7 @@ async def _(bench: Bench) -> None:
 @topic.guarantee("look-ups count as requests, and go before new ones that wait")
 async def _(bench: Bench) -> None:
     fence, limit = await bench.running(), _limit(bench)
-    equal(await _look_up(bench, limit), None, "what keeps the first look-up waiting")
+    equal(await _look_up(bench, limit), None, "the first look-up's delay")
     queue = [_turn(await _start(bench, fence, limit)).delay for _ in range(3)]
     turn = await _look_up(bench, limit)
     expect(
@@ -86,7 +86,7 @@ async def _(bench: Bench) -> None:
 )
 async def _(bench: Bench) -> None:
     limit = c.Limit(_limit(bench).name)
-    equal(await _look_up(bench, limit), None, "what keeps a request waiting where no rate is declared")
+    equal(await _look_up(bench, limit), None, "a request's delay when no rate is declared")
     for seconds in (60.0, 5.0):
         accepted(await bench.do(c.SlowDownAll(limit.name, seconds)), c.Done)
     store = await bench.other()
@@ -102,7 +102,7 @@ async def _(bench: Bench) -> None:
     for limit in (old, new, old):
         await _look_up(bench, limit)
     (stored,) = [row for row in await bench.store.limits() if row.name == old.name]
-    equal((stored.interval, stored.since), (600.0, 2.0), "the rate that holds")
+    equal((stored.interval, stored.since), (600.0, 2.0), "the stored rate")
 
 
 @topic.guarantee(
@@ -112,11 +112,11 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     wait = c.Wait(MarkKind.RATE, "api", delay=0.05, lane=2)
     end = c.EndAttempt(fence, AttemptOutcome.WAITED, RunState.WAITING, wait=wait)
-    equal(accepted(await bench.do(end), c.RunMoved).state, RunState.WAITING, "its state")
+    equal(accepted(await bench.do(end), c.RunMoved).state, RunState.WAITING, "the run's state")
     await bench.pass_time(0.1)
     claimed = accepted(await bench.do(bench.claim_of(run_id=fence.run_id)), c.Claimed)
     waited = claimed.runs[0].row.waited
-    equal(waited and (waited.key, waited.lane), ("api", 2), "what it waited for")
+    equal(waited and (waited.key, waited.lane), ("api", 2), "the run's last wait")
 
 
 @topic.guarantee(
@@ -130,9 +130,9 @@ async def _(bench: Bench) -> None:
     for place, fence in enumerate(fences):
         wait = c.Wait(MarkKind.RATE, name, delay=60.0 * (place + 1), lane=2)
         await bench.do(c.EndAttempt(fence, AttemptOutcome.WAITED, RunState.WAITING, wait=wait))
-    await bench.batch(*[c.CountLookUp(limit)] * 600)  # As many had places before these.
+    await bench.batch(*[c.CountLookUp(limit)] * 600)  # Simulate 600 earlier slots in the queue.
     await bench.do(c.CancelRun(fences[0].run_id))
     await bench.pass_time(0.2)
     accepted(await bench.do(c.DealPlaces(name)), c.Done)
     due = [(await bench.run(fence.run_id)).due_at - bench.store.clock.wall() for fence in fences[1:]]
-    expect(due[0] < due[1] < 1, f"they are due in {due} s")
+    expect(due[0] < due[1] < 1, f"the queued runs are due in {due} s")

@@ -1,4 +1,4 @@
-"""Guarantees about purge: whole runs, old enough, ended, and never a doubt."""
+"""Checks that a purge removes whole runs that ended long enough ago with no effect in doubt."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 
 
 def _purge(*run_ids: str, older_than: float = 0.0, states: tuple[RunState, ...] = _ENDED) -> c.Purge:
-    # Always by name: a store in use holds runs that are not ours to remove.
+    # Always purge by run id: a live store contains other runs, which the suite must not remove.
     return c.Purge(older_than, states, 10, run_ids=run_ids)
 
 
@@ -53,7 +53,7 @@ async def _(bench: Bench) -> None:
     await bench.do(c.CancelRun(fence.run_id, force=True))
     equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 0, "the number of purged runs")
     await bench.settle(fence.run_id, applied=True)
-    equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 1, "that number after the decision")
+    equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 1, "runs purged once resolved")
 
 
 @topic.guarantee("what has not ended is never purged")
@@ -91,7 +91,7 @@ async def _(bench: Bench) -> None:
     purged, created = await bench.batch(_purge(old.id), c.CreateRuns((new,), scope, "k"))
     equal(accepted(purged, c.Purged).count, 1, "the number of purged runs")
     outcome = accepted(created, c.Created)
-    equal((outcome.created, outcome.run_ids), (True, (new.id,)), "what the key gives in the same batch")
+    equal((outcome.created, outcome.run_ids), (True, (new.id,)), "the outcome of reusing the key")
     equal((await bench.stored(new.id)).effects, [], "the journal of the new run")
 
 

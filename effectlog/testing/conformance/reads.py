@@ -1,4 +1,4 @@
-"""Guarantees about what a store shows."""
+"""Checks the results of a store's read methods."""
 
 from __future__ import annotations
 
@@ -22,10 +22,10 @@ topic = Topic("reads")
 
 _HOUR = 3600.0
 _LARGE = 50_000
-"""Bytes of a result beside which a run's other columns are small."""
+"""A result size, in bytes, that is much larger than a run's other columns."""
 
 EVENT = "effectlog.conformance"
-"""The one event whose subscription stays in a checked store: there is no command to remove it."""
+"""The only event whose subscription is left in the store after a check, because no command removes it."""
 
 
 @topic.guarantee("runs are listed newest first, by task and state, and from any run on")
@@ -39,9 +39,9 @@ async def _(bench: Bench) -> None:
         return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
 
     equal(await found(), ids[::-1], "the runs of the task")
-    equal(await found(limit=2), [ids[3], ids[2]], "the two newest")
-    equal(await found(before=ids[2]), [ids[1], ids[0]], "those before the third")
-    equal(await found(state=RunState.RUNNING), [ids[1]], "the running ones")
+    equal(await found(limit=2), [ids[3], ids[2]], "the two newest runs")
+    equal(await found(before=ids[2]), [ids[1], ids[0]], "runs before the third")
+    equal(await found(state=RunState.RUNNING), [ids[1]], "the running runs")
 
 
 @topic.guarantee("runs are found by key, correlation, parent and error, alone and together")
@@ -60,16 +60,18 @@ async def _(bench: Bench) -> None:
         return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
 
     newest_first = [second.id, first.id]
-    equal(await found(idempotency_key=bench.name("key")), newest_first, "those with the key, of any scope")
-    equal(await found(correlation_id=bench.name("order")), newest_first, "those of the correlation")
-    equal(await found(parent_id=parent), [first.id], "those that the run made")
-    equal(await found(parent_id=bench.name("nobody")), [], "those that no run made")
+    equal(await found(idempotency_key=bench.name("key")), newest_first, "runs with the key, of any scope")
+    equal(await found(correlation_id=bench.name("order")), newest_first, "runs with the correlation id")
+    equal(await found(parent_id=parent), [first.id], "the parent's child runs")
+    equal(await found(parent_id=bench.name("nobody")), [], "runs with an unknown parent")
     task = bench.name("child")
-    equal(await found(task=task, error="Declined"), newest_first, "those with an error of this name")
-    equal(await found(task=task, error="shop.Declined"), [first.id], "those with an error of this path")
-    equal(await found(task=task, error="clined"), [], "those with an error of part of the name")
-    equal(await found(parent_id=other, state=RunState.FAILED, error="Declined"), [second.id], "all of it")
-    equal(await found(parent_id=other, state=RunState.PENDING), [], "where one filter is not met")
+    equal(await found(task=task, error="Declined"), newest_first, "runs matching an error name")
+    equal(await found(task=task, error="shop.Declined"), [first.id], "runs matching a qualified error name")
+    equal(await found(task=task, error="clined"), [], "runs matching part of an error name")
+    equal(await found(parent_id=other, state=RunState.FAILED, error="Declined"), [second.id], "all filters")
+    equal(
+        await found(parent_id=other, state=RunState.PENDING), [], "runs found when one filter doesn't match"
+    )
     equal(await found(correlation_id=bench.name("order"), before=second.id), [first.id], "the next page")
 
 
@@ -85,13 +87,11 @@ async def _(bench: Bench) -> None:
         query.setdefault("task", bench.name("dated"))
         return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
 
-    equal(await found(since=times[1]), [ids[2], ids[1]], "those from the second on, which is one of them")
-    equal(await found(until=times[1]), [ids[0]], "those before the second, which is none of them")
-    equal(await found(since=times[1], until=times[2]), [ids[1]], "those in between")
-    equal(
-        await found(since=times[1], before=ids[2], state=RunState.PENDING), [ids[1]], "the next page of them"
-    )
-    equal(await found(since=times[2] + _HOUR), [], "those of the future")
+    equal(await found(since=times[1]), [ids[2], ids[1]], "runs since the second run, inclusive")
+    equal(await found(until=times[1]), [ids[0]], "runs until the second run, exclusive")
+    equal(await found(since=times[1], until=times[2]), [ids[1]], "runs between two times")
+    equal(await found(since=times[1], before=ids[2], state=RunState.PENDING), [ids[1]], "the next page")
+    equal(await found(since=times[2] + _HOUR), [], "runs since a future time")
 
 
 @topic.guarantee(
@@ -108,18 +108,18 @@ async def _(bench: Bench) -> None:
         return found
 
     first = await listed()
-    equal((first.row, first.created_at), (whole.row, whole.created_at), "its row")
-    equal((first.attempts, first.requests), (1, 2), "its attempts and requests")
+    equal((first.row, first.created_at), (whole.row, whole.created_at), "the run's row")
+    equal((first.attempts, first.requests), (1, 2), "the run's attempts and requests")
     began = whole.attempts[-1].started_at
-    equal((first.worker, first.running_since), ("worker a", began), "who executes it, since when")
+    equal((first.worker, first.running_since), ("worker a", began), "worker and running_since")
     open_effects = [UnsettledEffect(effect.run_id, effect.key, effect.executing) for effect in whole.effects]
-    equal(first.unsettled, open_effects, "what is unsettled")
+    equal(first.unsettled, open_effects, "the unsettled effects")
     await bench.finish(fence)
     second = await listed()
-    equal((second.requests, second.unsettled), (2, open_effects[1:]), "what is left once one has returned")
+    equal((second.requests, second.unsettled), (2, open_effects[1:]), "the summary after one effect ended")
     await bench.release(fence)
     third = await listed()
-    equal((third.worker, third.running_since), (None, None), "who executes one that is released")
+    equal((third.worker, third.running_since), (None, None), "worker and running_since after a release")
 
 
 @topic.guarantee("one run is read as a list shows it")
@@ -146,8 +146,8 @@ async def _(bench: Bench) -> None:
         failed.run_id: RunEnd(RunState.FAILED, error=error),
         done.run_id: RunEnd(RunState.SUCCEEDED, b'"done"'),
     }
-    equal(await bench.store.ends(asked), expected, "their ends")
-    equal(await bench.store.ends([]), {}, "the ends of no runs")
+    equal(await bench.store.ends(asked), expected, "the result of ends()")
+    equal(await bench.store.ends([]), {}, "the result of ends([])")
 
 
 @topic.guarantee("a list goes on from a run that was purged since")
@@ -161,9 +161,9 @@ async def _(bench: Bench) -> None:
         query = RunFilter(task=bench.name("listed"), before=run_id)
         return [stored.row.id for stored in await bench.store.find(query)]
 
-    equal(await after(ids[3]), [ids[0]], "those before one that is there")
-    equal(await after(ids[2]), [ids[0]], "those before one that is gone")
-    equal(await after(ids[0]), [], "those before the oldest")
+    equal(await after(ids[3]), [ids[0]], "runs before an existing run")
+    equal(await after(ids[2]), [ids[0]], "runs before a purged run")
+    equal(await after(ids[0]), [], "runs before the oldest")
 
 
 @topic.guarantee("a store that lists names finds ids by their beginning and end, and every task")
@@ -172,11 +172,11 @@ async def _(bench: Bench) -> None:
     if not isinstance(store, ListsNames):
         return
     ids = [await bench.create(task) for task in ("a", "b", "b")]
-    equal(sorted(await store.ids_with(bench.prefix, 10)), sorted(ids), "those that begin with it")
-    equal(len(await store.ids_with(bench.prefix, 2)), 2, "how many are returned at most")
-    equal(await store.ids_with(ids[1][2:], 10), [ids[1]], "the one that ends with it")
-    equal(await store.ids_with(ids[2], 10), [ids[2]], "the one that it is")
-    equal(await store.ids_with(f"{bench.prefix}%", 10), [], "those with what is no pattern")
+    equal(sorted(await store.ids_with(bench.prefix, 10)), sorted(ids), "ids matching a prefix")
+    equal(len(await store.ids_with(bench.prefix, 2)), 2, "the number of ids with a limit of 2")
+    equal(await store.ids_with(ids[1][2:], 10), [ids[1]], "ids matching a suffix")
+    equal(await store.ids_with(ids[2], 10), [ids[2]], "ids matching a whole id")
+    equal(await store.ids_with(f"{bench.prefix}%", 10), [], "ids matching a literal percent sign")
     names = await store.task_names()
     equal(
         sorted(name for name in names if name.startswith(bench.prefix)),
@@ -196,14 +196,14 @@ async def _(bench: Bench) -> None:
     await bench.finish(fence, result=b"1" * _LARGE)
     wanted = [await bench.stored(run_id) for run_id in ids]
     query = RunFilter(task=bench.name("whole"))
-    equal(await store.get_many([*ids, "no such run"]), wanted, "those that are asked for by their ids")
+    equal(await store.get_many([*ids, "no such run"]), wanted, "the runs read by id")
     measured = [run for run in await store.find_whole(query, _LARGE) if isinstance(run, StoredSummary)]
-    equal([replace(run, size=math.inf) for run in measured], await store.find(query), "those of a list")
+    equal([replace(run, size=math.inf) for run in measured], await store.find(query), "the listed runs")
     small, large, _ = sizes = [run.size for run in measured]
     expect(
-        large >= _LARGE > small > 0, f"a run with {_LARGE} bytes between small ones makes sizes of {sizes}"
+        large >= _LARGE > small > 0, f"a run with {_LARGE} bytes between two small runs gives sizes {sizes}"
     )
-    equal(await store.find_whole(query, int(sum(sizes))), wanted, "those of a list that may take as much")
+    equal(await store.find_whole(query, int(sum(sizes))), wanted, "the runs listed within the size budget")
 
 
 @topic.guarantee("a store that lists doubts finds each effect without an outcome once, the oldest first")
@@ -228,17 +228,17 @@ async def _(bench: Bench) -> None:
     while page := await store.unsettled(4, after=after):
         found += [doubt for doubt in page if doubt.run.id.startswith(bench.prefix)]
         after = page[-1].place
-    equal([(doubt.effect.run_id, doubt.effect.key) for doubt in found], wanted, "those of all pages")
+    equal([(doubt.effect.run_id, doubt.effect.key) for doubt in found], wanted, "the effects on all pages")
     whole = {run.row.id: run for run in [await bench.stored(fence.run_id) for fence in fences]}
     for doubt in found:
         stored = whole[doubt.run.id]
-        equal(doubt.run, stored.row, "the row of its run")
-        expect(doubt.effect in stored.effects, "an effect is listed otherwise than its run has it")
+        equal(doubt.run, stored.row, "the row of the effect's run")
+        expect(doubt.effect in stored.effects, "a listed effect differs from the run's journal")
     one = effects[4]
     with_id = [doubt.effect for doubt in await store.unsettled(10, operation_id=one.operation_id)]
-    equal([(effect.run_id, effect.key) for effect in with_id], [(one.run_id, "a")], "the one with the id")
+    equal([(effect.run_id, effect.key) for effect in with_id], [(one.run_id, "a")], "effects with the id")
     settled = await store.unsettled(10, operation_id=effects[2].operation_id)
-    equal(settled, [], "what has the id of a settled one")
+    equal(settled, [], "effects with a completed operation's id")
 
 
 @topic.guarantee("a store that lists outcomes finds each failure, and what was completed in a time, once")
@@ -261,8 +261,8 @@ async def _(bench: Bench) -> None:
     while page := await store.outcomes(2, since, since + _HOUR, after=after):
         found += [effect for effect in page if effect.run_id == fence.run_id]
         after = page[-1].run_id, page[-1].key
-    equal(sorted(effect.key for effect in found), ["a", "b", "failed"], "those of all pages")
-    expect(all(effect == rows[effect.key] for effect in found), "an effect is listed otherwise than stored")
+    equal(sorted(effect.key for effect in found), ["a", "b", "failed"], "the effects on all pages")
+    expect(all(effect == rows[effect.key] for effect in found), "a listed effect differs from its record")
 
 
 @topic.guarantee("states are read for known runs, and unknown ones are left out")
@@ -276,21 +276,19 @@ async def _(bench: Bench) -> None:
 @topic.guarantee("the store tells when the next run of a task is due")
 async def _(bench: Bench) -> None:
     tasks = [bench.name("a"), bench.name("b")]
-    equal(await bench.store.due(tasks), Due(now=False, next_in=None), "what is due of nothing")
+    equal(await bench.store.due(tasks), Due(now=False, next_in=None), "due() without any runs")
     await bench.create("a", delay=_HOUR)
     later = await bench.store.due(tasks)
     expect(
-        not later.now and 0.9 * _HOUR < (later.next_in or 0) <= _HOUR, f"a run in an hour is told as {later}"
+        not later.now and 0.9 * _HOUR < (later.next_in or 0) <= _HOUR, f"a run due in an hour gives {later}"
     )
     await bench.create("b")
     both = await bench.store.due(tasks)
     expect(
         both.now and 0.9 * _HOUR < (both.next_in or 0) <= _HOUR,
-        f"one due and one in an hour are told as {both}",
+        f"runs due now and in an hour give {both}",
     )
-    equal(
-        await bench.store.due([bench.name("c")]), Due(now=False, next_in=None), "what is due of another task"
-    )
+    equal(await bench.store.due([bench.name("c")]), Due(now=False, next_in=None), "due() for another task")
 
 
 @topic.guarantee(
@@ -305,8 +303,8 @@ async def _(bench: Bench) -> None:
         accepted(await bench.do(c.Subscribe((wanted.task, before.task), (wanted,))), c.Done)
     equal(await bench.store.subscriptions(EVENT), [wanted], "the subscriptions")
     accepted(await bench.do(c.Subscribe((bench.name("another"),), ())), c.Done)
-    equal(await bench.store.subscriptions(EVENT), [wanted], "the subscriptions, another task having none")
-    equal(await bench.store.subscriptions(bench.name("event")), [], "those of another event")
+    equal(await bench.store.subscriptions(EVENT), [wanted], "the subscriptions after an unrelated Subscribe")
+    equal(await bench.store.subscriptions(bench.name("event")), [], "another event's subscriptions")
 
 
 @topic.guarantee("a worker is shown from its first beat until it leaves")
@@ -315,11 +313,13 @@ async def _(bench: Bench) -> None:
     await bench.do(c.ReportWorker(owner, "worker a", "host", 42, 10, 5.0))
     await bench.do(c.ReportWorker(owner, "worker a", "host", 42, 10, None, ("b", "a")))
     (row,) = [row for row in await bench.store.workers() if row.owner == owner]
-    equal((row.worker, row.host, row.pid, row.concurrency), ("worker a", "host", 42, 10), "who it is")
-    equal(row.claimed_at, 5.0, "when it last claimed, as it said before")
-    equal(row.tasks, ("b", "a"), "what it can execute, as it said last")
+    equal((row.worker, row.host, row.pid, row.concurrency), ("worker a", "host", 42, 10), "the worker")
+    equal(row.claimed_at, 5.0, "claimed_at from the worker's earlier report")
+    equal(row.tasks, ("b", "a"), "the tasks from the worker's latest report")
     await bench.do(c.RemoveWorker(owner))
-    expect(owner not in [row.owner for row in await bench.store.workers()], "it is still shown")
+    expect(
+        owner not in [row.owner for row in await bench.store.workers()], "a removed worker is still listed"
+    )
 
 
 @topic.guarantee("the store tells of its health")

@@ -1,4 +1,4 @@
-"""What a check of a store found, by the names of the guarantees."""
+"""Holds the results of a store check, by guarantee name."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 
 
 class StoreNotConformant(AssertionError):
-    """The store misses a guarantee that effectlog relies on; the message lists all it misses."""
+    """The store fails at least one guarantee that effectlog relies on. The message lists every failure."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A guarantee that the store does not give, and what it did instead."""
+    """A guarantee that the store failed, and the reason for the failure."""
 
     name: str
     reason: str
@@ -19,7 +19,7 @@ class Failure:
 
 @dataclass(slots=True)
 class Report:
-    """The guarantees of a store by name: given, missing, and not checked (with the reason)."""
+    """The names of the guarantees that passed, failed or were skipped, with reasons for the last two."""
 
     store: str
     passed: list[str] = field(default_factory=list)
@@ -28,11 +28,11 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """True if no guarantee is missing."""
+        """Whether no guarantee failed."""
         return not self.failed
 
     def raise_if_failed(self) -> None:
-        """Raise StoreNotConformant, naming each missing guarantee, unless the store has them all."""
+        """Raise StoreNotConformant, listing each failed guarantee, if any guarantee failed."""
         if self.failed:
             raise StoreNotConformant(str(self))
 

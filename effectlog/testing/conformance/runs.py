@@ -1,4 +1,4 @@
-"""Guarantees about a run from its creation to its end."""
+"""Checks a run's life cycle, from its creation to its end."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ _BROKE = ErrorInfo("ValueError", "it broke", "Traceback …")
 @topic.guarantee("a created run is pending and belongs to nobody")
 async def _(bench: Bench) -> None:
     row = await bench.run(await bench.create())
-    equal(row.state, RunState.PENDING, "its state")
-    equal((row.owner, row.attempt, row.attempt_outcome), (None, 0, None), "its owner, attempt and outcome")
-    equal((row.errors, row.crashes, row.finished_at), (0, 0, None), "its counters and end")
+    equal(row.state, RunState.PENDING, "run state")
+    equal((row.owner, row.attempt, row.attempt_outcome), (None, 0, None), "owner, attempt and outcome")
+    equal((row.errors, row.crashes, row.finished_at), (0, 0, None), "errors, crashes and finished_at")
 
 
 @topic.guarantee("a run keeps what it was created with, byte by byte")
@@ -34,14 +34,14 @@ async def _(bench: Bench) -> None:
     run.args = bytes(range(256))
     await bench.do(c.CreateRuns((run,), bench.name("scope"), "key 'ü\" 1"))
     stored = await bench.stored(run.id)
-    equal(stored.args, run.args, "its arguments")
+    equal(stored.args, run.args, "run arguments")
     equal(
-        (stored.event, stored.correlation_id, stored.parent_id), ("paid", "order-7", "parent"), "its origin"
+        (stored.event, stored.correlation_id, stored.parent_id), ("paid", "order-7", "parent"), "run origin"
     )
     equal(
         (stored.depth, stored.trace, stored.row.due_at), (3, "00-ab-cd-01", 12.5), "depth, trace and due time"
     )
-    equal((stored.scope, stored.idempotency_key), (bench.name("scope"), "key 'ü\" 1"), "its idempotency key")
+    equal((stored.scope, stored.idempotency_key), (bench.name("scope"), "key 'ü\" 1"), "run idempotency key")
 
 
 @topic.guarantee("a batch is applied whole or not at all")
@@ -53,7 +53,7 @@ async def _(bench: Bench) -> None:
     try:
         await bench.batch(c.CreateRuns((fresh,), fresh.task), c.CreateRuns((twin,), twin.task))
     except StoreError:
-        equal(await bench.store.get(fresh.id), None, "what is left of the batch that failed")
+        equal(await bench.store.get(fresh.id), None, "the run from the failed batch")
     else:
         expect(False, "a second run with the same id was accepted")
 
@@ -68,26 +68,26 @@ async def _(bench: Bench) -> None:
     )
     accepted(started, c.EffectStored)
     expect_refused(refused, c.Refusal.NOT_OWNER)
-    equal(accepted(created, c.Created).run_ids, (run.id,), "what was created")
+    equal(accepted(created, c.Created).run_ids, (run.id,), "the created runs")
     await bench.stored(run.id)
 
 
 @topic.guarantee("a run that succeeds keeps its result")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await bench.end(fence, result=b"\x00\xff"), RunState.SUCCEEDED, "its state")
+    equal(await bench.end(fence, result=b"\x00\xff"), RunState.SUCCEEDED, "run state")
     stored = await bench.stored(fence.run_id)
-    equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"\x00\xff"), "its state and result")
-    equal((stored.row.owner, stored.row.finished_at is None), (None, False), "its owner, and its missing end")
+    equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"\x00\xff"), "run state and result")
+    equal((stored.row.owner, stored.row.finished_at is None), (None, False), "owner, and finished_at is None")
 
 
 @topic.guarantee("a run that fails keeps its error")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await bench.end(fence, RunState.FAILED, error=_BROKE), RunState.FAILED, "its state")
+    equal(await bench.end(fence, RunState.FAILED, error=_BROKE), RunState.FAILED, "run state")
     row = await bench.run(fence.run_id)
-    equal((row.state, row.error), (RunState.FAILED, _BROKE), "its state and error")
-    expect(row.finished_at is not None, "it has no end")
+    equal((row.state, row.error), (RunState.FAILED, _BROKE), "run state and error")
+    expect(row.finished_at is not None, "the run has no finished_at")
 
 
 @topic.guarantee("an ended run is not ended again")
@@ -98,7 +98,7 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(bench.end_of(fence, RunState.FAILED)), c.Refusal.NOT_OWNER)
     expect_refused(await bench.do(bench.expiry_of(fence)), c.Refusal.NOT_OWNER)
     stored = await bench.stored(fence.run_id)
-    equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"1"), "its state and result")
+    equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"1"), "run state and result")
 
 
 @topic.guarantee("each attempt is recorded with its number, worker, outcome and error")
@@ -108,10 +108,10 @@ async def _(bench: Bench) -> None:
     second = await bench.take(fence.run_id, owner="b")
     attempts = (await bench.stored(fence.run_id)).attempts
     equal([attempt.number for attempt in attempts], [fence.attempt, second.attempt], "the attempt numbers")
-    equal([attempt.worker for attempt in attempts], ["worker a", "worker b"], "their workers")
-    equal([attempt.outcome for attempt in attempts], [AttemptOutcome.TIMED_OUT, None], "their outcomes")
-    equal([attempt.error for attempt in attempts], [_BROKE, None], "their errors")
-    equal([attempt.ended_at is None for attempt in attempts], [False, True], "which are still going on")
+    equal([attempt.worker for attempt in attempts], ["worker a", "worker b"], "attempt workers")
+    equal([attempt.outcome for attempt in attempts], [AttemptOutcome.TIMED_OUT, None], "attempt outcomes")
+    equal([attempt.error for attempt in attempts], [_BROKE, None], "attempt errors")
+    equal([attempt.ended_at is None for attempt in attempts], [False, True], "whether each attempt is open")
 
 
 @topic.guarantee("errors and crashes are counted apart, and releases not at all")
@@ -141,9 +141,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
     unwanted = [bench.new_run("on_dead", scope=bench.name("s"), idempotency_key=str(n)) for n in range(2)]
-    equal(
-        await bench.end(fence, RunState.FAILED, on_dead=unwanted[0]), RunState.HELD, "the state over a doubt"
-    )
+    equal(await bench.end(fence, RunState.FAILED, on_dead=unwanted[0]), RunState.HELD, "state while in doubt")
     expect_refused(await bench.do(bench.end_of(fence, RunState.FAILED, on_dead=unwanted[1])))
     for run in unwanted:
-        equal(await bench.store.get(run.id), None, "the run for a dead letter that never was")
+        equal(await bench.store.get(run.id), None, "the on_dead run of a run that didn't fail")

@@ -1,4 +1,4 @@
-"""Guarantees about schedules: a tick and its run are one, and made once."""
+"""Checks that a schedule's tick and its run are recorded atomically, and only once."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def _tick(bench: Bench, row: ScheduleRow, key: str | None = None) -> c.Tick:
 async def _(bench: Bench) -> None:
     first = await _put(bench, missed="all", overlap="skip")
     expect(0 < first.next_at - bench.store.clock.wall() <= _HOUR + 1, f"the next tick is at {first.next_at}")
-    equal((first.missed, first.overlap, first.timezone), ("all", "skip", "UTC"), "what was declared")
+    equal((first.missed, first.overlap, first.timezone), ("all", "skip", "UTC"), "the schedule's options")
     await bench.pass_time(0.1)
     equal(await _put(bench, missed="all", overlap="skip"), first, "the schedule, declared again")
     changed = await _put(bench, expression="every 60 s")
@@ -65,17 +65,17 @@ async def _(bench: Bench) -> None:
     await _put(bench)
     await bench.do(c.PutSchedules((bench.name(),), ()))
     found = [row for row in await bench.store.schedules() if row.task.startswith(bench.prefix)]
-    equal(found, [other], "what is left")
+    equal(found, [other], "the remaining schedules")
 
 
 @topic.guarantee("a renamed task has one schedule, under the name of the code that opened last")
 async def _(bench: Bench) -> None:
     old = await _put(bench, "old")
     new = await _put(bench, "new", aliases=(old.task,))
-    equal(new.next_at, old.next_at, "its next tick")
+    equal(new.next_at, old.next_at, "the renamed schedule's next tick")
     again = await _put(bench, "old")
     found = [row for row in await bench.store.schedules() if row.task.startswith(bench.prefix)]
-    equal(found, [again], "what is stored once the old code opens again")
+    equal(found, [again], "the schedules after the old code reopens the store")
 
 
 @topic.guarantee("a tick makes its run and moves the schedule on; whoever comes second is refused")
@@ -86,11 +86,11 @@ async def _(bench: Bench) -> None:
     (run_id,) = accepted(first, c.Ticked).run_ids
     expect_refused(second, c.Refusal.CHANGED)
     expect_refused(await bench.do(other), c.Refusal.CHANGED)
-    equal((await bench.run(run_id)).state, RunState.PENDING, "the state of its run")
+    equal((await bench.run(run_id)).state, RunState.PENDING, "the state of the tick's run")
     moved = await _row(bench)
-    equal((moved.last_at, moved.next_at), (row.next_at, row.next_at + _HOUR), "its last tick and its next")
-    equal((moved.last_run, moved.last_state), (run_id, RunState.PENDING), "its last run")
-    equal(await bench.store.get(other.runs[0].runs[0].id), None, "the run of the second")
+    equal((moved.last_at, moved.next_at), (row.next_at, row.next_at + _HOUR), "the last and next ticks")
+    equal((moved.last_run, moved.last_state), (run_id, RunState.PENDING), "the schedule's last run")
+    equal(await bench.store.get(other.runs[0].runs[0].id), None, "the second tick's run")
 
 
 @topic.guarantee("a tick that was decided on another expression is refused")
@@ -105,7 +105,7 @@ async def _(bench: Bench) -> None:
     row = await _put(bench)
     await bench.do(_tick(bench, row, key="noon"))
     again = accepted(await bench.do(_tick(bench, await _row(bench), key="noon")), c.Ticked)
-    equal(again.run_ids, (), "the runs that it made")
+    equal(again.run_ids, (), "the runs created by the repeated tick")
     equal((await _row(bench)).next_at, row.next_at + 2 * _HOUR, "the next tick")
 
 
@@ -113,11 +113,11 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     (run_id,) = accepted(await bench.do(_tick(bench, await _put(bench, overlap="skip"))), c.Ticked).run_ids
     skipped = accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
-    equal((skipped.run_ids, skipped.skipped_for), ((), run_id), "what a tick made while it is pending")
+    equal((skipped.run_ids, skipped.skipped_for), ((), run_id), "a tick's outcome while a run is pending")
     equal((await _row(bench)).skipped, 1, "the ticks that were skipped")
     await bench.end(await bench.take(run_id), RunState.FAILED)
     after = accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
-    equal(len(after.run_ids), 1, "the runs that a tick made after it had failed")
+    equal(len(after.run_ids), 1, "the runs created by a tick after the last run failed")
     equal((await _row(bench)).skipped, 0, "the ticks that were skipped since")
 
 
@@ -125,9 +125,9 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     row = await _put(bench)
     accepted(await bench.do(c.PauseSchedule(row.task, paused=True)), c.Done)
-    expect((await _put(bench)).paused, "it is not paused any more, because it was declared again")
+    expect((await _put(bench)).paused, "declaring the schedule again resumed it")
     expect_refused(await bench.do(_tick(bench, row)), c.Refusal.CHANGED)
     accepted(await bench.do(c.PauseSchedule(row.task, paused=False)), c.Done)
-    equal((await _row(bench)).paused, False, "whether it is paused")
+    equal((await _row(bench)).paused, False, "whether the schedule is paused")
     accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
     expect_refused(await bench.do(c.PauseSchedule(bench.name("none"), paused=True)), c.Refusal.NOT_FOUND)

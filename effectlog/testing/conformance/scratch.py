@@ -1,7 +1,7 @@
-"""A scratch namespace in a store, and short ways to say what a guarantee does there.
+"""Provides a scratch namespace in a store, and shorthand commands for conformance checks.
 
-Every run and task made here has a random name, so that no worker of a store in use claims it;
-``clean`` removes what was made.
+Every scratch run and task has a random name, so the workers of a live store never claim the runs.
+``Bench.clean`` removes the scratch data.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, RunRow, StoredRun
 
 LEASE = 60.0
-"""A lease, in seconds, that does not lapse while a guarantee is tried."""
+"""A lease duration, in seconds, that is long enough not to expire during a check."""
 
 _ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 
 
 class Bench:
-    """One guarantee's own corner of a store."""
+    """A private namespace in a store, for checking one guarantee."""
 
     def __init__(
         self,
@@ -44,18 +44,18 @@ class Bench:
         self._others: list[Store] = []
         self._made: list[str] = []
         self.scheduled: list[str] = []
-        """Tasks that may have a schedule."""
+        """The tasks whose schedules ``clean`` must remove."""
         self.limits: list[str] = []
-        """Limits that may be stored."""
+        """The rate limits that ``clean`` must remove."""
 
     async def other(self) -> Store:
-        """A second store object on the same data, as another process would have."""
+        """Open another store object on the same data, as a second process would."""
         store = await self._open_store()
         self._others.append(store)
         return store
 
     def name(self, text: str = "task") -> str:
-        """A task, scope or owner name of this bench alone."""
+        """Return a task, scope or owner name that is unique to this namespace."""
         return f"{self.prefix}.{text}"
 
     def new_run(self, task: str = "task", **fields: Any) -> NewRun:
@@ -85,18 +85,18 @@ class Bench:
         return c.Claim(owner=self.name(owner), worker=f"worker {owner}", limit=limit, **fields)
 
     async def claim(self, *tasks: str, **fields: Any) -> list[str]:
-        """The ids that a claim got, in its order."""
+        """Claim runs and return their ids in the order claimed."""
         claimed = accepted(await self.do(self.claim_of(*(tasks or ("task",)), **fields)), c.Claimed)
         return [stored.row.id for stored in claimed.runs]
 
     async def take(self, run_id: str, **fields: Any) -> c.Fence:
         """Claim exactly this run."""
         claimed = accepted(await self.do(self.claim_of(run_id=run_id, **fields)), c.Claimed)
-        equal([stored.row.id for stored in claimed.runs], [run_id], "what the claim of one run got")
+        equal([stored.row.id for stored in claimed.runs], [run_id], "the runs claimed by id")
         return c.Fence(run_id, claimed.runs[0].row.attempt)
 
     async def running(self, *, task: str = "task", **fields: Any) -> c.Fence:
-        """A run that is being executed."""
+        """Create a run, claim it and return the attempt's fence."""
         return await self.take(await self.create(task), **fields)
 
     async def end(
@@ -106,7 +106,7 @@ class Bench:
         outcome: AttemptOutcome | None = None,
         **fields: Any,
     ) -> RunState:
-        """End an attempt; the state that its run is in then."""
+        """End an attempt and return the run's new state."""
         return accepted(await self.do(self.end_of(fence, state, outcome, **fields)), c.RunMoved).state
 
     def end_of(
@@ -126,7 +126,7 @@ class Bench:
         await self.end(fence, RunState.PENDING, AttemptOutcome.RELEASED)
 
     def expiry_of(self, fence: c.Fence, *, dead: str | None = "a", **fields: Any) -> c.EndAttempt:
-        """The command by which another worker ends the attempt of a dead owner."""
+        """Return the command with which another worker ends a dead owner's attempt."""
         return c.EndAttempt(
             fence,
             AttemptOutcome.EXPIRED,
@@ -137,11 +137,11 @@ class Bench:
         )
 
     async def crash(self, fence: c.Fence, **fields: Any) -> RunState:
-        """The attempt's owner dies and is found dead; the state that its run is in then."""
+        """End the attempt as if its owner had died, and return the run's new state."""
         return accepted(await self.do(self.expiry_of(fence, **fields)), c.RunMoved).state
 
     async def find_abandoned(self, fence: c.Fence, owner: str = "b", **fields: Any) -> c.Fence:
-        """The owner ``a`` dies, and another one claims the run."""
+        """Simulate the death of owner ``a``, then claim the run as ``owner``."""
         await self.crash(fence)
         return await self.take(fence.run_id, owner=owner, **fields)
 
@@ -166,7 +166,7 @@ class Bench:
         )
 
     async def start(self, fence: c.Fence, key: str = "charge", **fields: Any) -> EffectRow:
-        """Start a request, having seen all there is to see."""
+        """Start a request, by default against the effect's current stored version."""
         if "seen" not in fields:
             known = [effect for effect in (await self.stored(fence.run_id)).effects if effect.key == key]
             fields["seen"] = known[0].version if known else 0
@@ -211,7 +211,7 @@ class Bench:
     # --- the end ------------------------------------------------------------------------------
 
     async def clean(self) -> None:
-        """Remove every run made here, and close the other store objects."""
+        """Remove this namespace's runs, schedules and rate limits, and close the extra store objects."""
         for store in self._others:
             await store.close()
         if self.scheduled:

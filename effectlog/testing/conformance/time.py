@@ -1,4 +1,4 @@
-"""Guarantees about leases that lapse and runs that become due."""
+"""Checks that leases expire and delayed runs become due at the right time."""
 
 from __future__ import annotations
 
@@ -14,24 +14,23 @@ if TYPE_CHECKING:
 
 topic = Topic("time")
 
-# Where the store's clock can't be moved these seconds are really waited, so they are few.
+# Keep these durations short: the suite really sleeps if the store's clock can't be advanced.
 _SHORT, _PAST_SHORT = 0.1, 0.15
 
 
 async def _lapsed(bench: Bench) -> c.Fence:
-    """A running attempt whose lease has run out, and that nobody has noticed yet."""
+    """Create a running attempt whose lease has expired, but which no worker has ended yet."""
     fence = await bench.running(lease=_SHORT)
     await bench.pass_time(_PAST_SHORT)
     return fence
 
 
-_NOBODYS = (RunState.RUNNING, RunState.PENDING)
-"""The states of a run whose lease has run out: a worker of a store in use may have ended its attempt
-meanwhile."""
+_STATES_AFTER_EXPIRY = (RunState.RUNNING, RunState.PENDING)
+"""The possible run states after a lease expires. A live store's worker may already have ended the attempt."""
 
 
 async def _ended(bench: Bench, fence: c.Fence) -> RunState:
-    """End a lapsed attempt, unless such a worker was faster; the state that its run is in then."""
+    """End an expired attempt, unless a live worker already has, and return the run's state."""
     await bench.do(bench.expiry_of(fence, dead=None))
     return (await bench.run(fence.run_id)).state
 
@@ -45,7 +44,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await _lapsed(bench)
     renewed = accepted(await bench.do(c.Renew(bench.name("a"), 60.0, (fence,))), c.Renewed)
-    equal(renewed.lost, frozenset({fence.run_id}), "what the renewal calls lost")
+    equal(renewed.lost, frozenset({fence.run_id}), "the runs reported as lost")
 
 
 @topic.guarantee("an expired lease ends nothing and creates nothing")
@@ -54,7 +53,7 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
     run = bench.new_run()
     expect_refused(await bench.do(c.CreateRuns((run,), run.task, "k", fence=fence)), c.Refusal.NOT_OWNER)
-    expect((await bench.run(fence.run_id)).state in _NOBODYS, "the run has ended")
+    expect((await bench.run(fence.run_id)).state in _STATES_AFTER_EXPIRY, "the run has ended")
 
 
 @topic.guarantee("an expired lease is listed as lapsed, and anybody may end it")
@@ -65,7 +64,7 @@ async def _(bench: Bench) -> None:
     taken = (await bench.run(fence.run_id)).state is RunState.PENDING
     expect(taken or fence.run_id in listed, "the run is not listed as lapsed")
     expect(live.run_id not in listed, "a run with a live lease is listed as lapsed")
-    equal(await _ended(bench, fence), RunState.PENDING, "its state")
+    equal(await _ended(bench, fence), RunState.PENDING, "the run's state")
     equal((await bench.stored(fence.run_id)).attempts[0].outcome, AttemptOutcome.EXPIRED, "the outcome")
 
 
@@ -73,7 +72,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running(lease=5 * _SHORT)
     renewed = accepted(await bench.do(c.Renew(bench.name("a"), 60.0, (fence,))), c.Renewed)
-    equal(renewed.lost, frozenset(), "what the renewal calls lost")
+    equal(renewed.lost, frozenset(), "the runs reported as lost")
     await bench.pass_time(5 * _PAST_SHORT)
     await bench.start(fence)
 
@@ -93,7 +92,7 @@ async def _(bench: Bench) -> None:
     await bench.do(c.Renew(bench.name("a"), _SHORT, (fence,)))
     await bench.pass_time(_PAST_SHORT)
     stored = await bench.finish(fence, result=b"7")
-    equal((stored.late, stored.effect.result), (False, b"7"), "whether it was late, and the result")
+    equal((stored.late, stored.effect.result), (False, b"7"), "late flag and result")
     await _ended(bench, fence)
     equal((await bench.effect(fence.run_id)).result, b"7", "the result after the takeover")
 
@@ -113,15 +112,15 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     run_id = await bench.create(delay=_SHORT)
     await bench.pass_time(_PAST_SHORT)
-    equal(await bench.claim(), [run_id], "what a claim got")
+    equal(await bench.claim(), [run_id], "the runs claimed")
 
 
 @topic.guarantee("a retried run waits for its delay, and for nothing longer")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, RunState.PENDING, delay=1.0)
-    equal(await bench.claim(), [], "what a claim got before")
+    equal(await bench.claim(), [], "the runs claimed during the delay")
     fence = await bench.running()
     await bench.end(fence, RunState.PENDING, delay=_SHORT)
     await bench.pass_time(_PAST_SHORT)
-    equal(await bench.claim(), [fence.run_id], "what a claim got afterwards")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed after the delay")

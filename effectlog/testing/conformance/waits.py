@@ -1,4 +1,4 @@
-"""Guarantees about runs that wait, and the marks of what they wait for."""
+"""Checks waiting runs and the marks that record their timers, signals and deadlines."""
 
 from __future__ import annotations
 
@@ -40,22 +40,22 @@ def _send(run_id: str, value: bytes = b"1", key: str = "paid") -> c.Mark:
 @topic.guarantee("a parked run has no owner, and is claimed once its time has come")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _sleep(bench, fence, 0.3), RunState.WAITING, "its state")
+    equal(await _sleep(bench, fence, 0.3), RunState.WAITING, "the run's state")
     row = await bench.run(fence.run_id)
     equal((row.state, row.owner, row.lease_expires), (RunState.WAITING, None, 0.0), "state, owner and lease")
-    equal(row.waiting and (row.waiting.kind, row.waiting.key), (MarkKind.TIMER, "nap"), "what it waits for")
-    equal(row.waiting and row.waiting.until, row.due_at, "until when")
-    equal(await bench.claim(), [], "what a claim got before its time")
+    equal(row.waiting and (row.waiting.kind, row.waiting.key), (MarkKind.TIMER, "nap"), "the run's wait")
+    equal(row.waiting and row.waiting.until, row.due_at, "the end of the wait")
+    equal(await bench.claim(), [], "the runs claimed before the due time")
     await bench.pass_time(0.4)
-    equal(await bench.claim(), [fence.run_id], "what a claim got after it")
-    equal((await bench.run(fence.run_id)).waiting, None, "what it waits for while it runs")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed after the due time")
+    equal((await bench.run(fence.run_id)).waiting, None, "the run's wait after it was claimed")
 
 
 @topic.guarantee("a waiting run that is not due is not claimed by its id either")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _sleep(bench, fence, 60.0)
-    equal(await bench.claim(run_id=fence.run_id), [], "what the claim of it got")
+    equal(await bench.claim(run_id=fence.run_id), [], "the runs claimed by id")
 
 
 @topic.guarantee("a timer that is asked for again keeps its end")
@@ -70,9 +70,9 @@ async def _(bench: Bench) -> None:
 @topic.guarantee("a signal wakes the run that waits for it, and is there at its next attempt")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _park(bench, fence, _SIGNAL), RunState.WAITING, "its state")
+    equal(await _park(bench, fence, _SIGNAL), RunState.WAITING, "the run's state")
     sent = accepted(await bench.do(_send(fence.run_id)), c.MarkStored)
-    equal(sent.state, RunState.PENDING, "the state that the sender is told")
+    equal(sent.state, RunState.PENDING, "the run state returned to the sender")
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
     (mark,) = claimed.runs[0].marks
     equal((mark.key, mark.value, mark.by, mark.evidence), ("paid", b"1", "webhook", "evt_1"), "the mark")
@@ -82,8 +82,8 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
-    equal(await _park(bench, fence, _SIGNAL), RunState.PENDING, "its state")
-    equal(await bench.claim(), [fence.run_id], "what a claim got")
+    equal(await _park(bench, fence, _SIGNAL), RunState.PENDING, "the run's state")
+    equal(await bench.claim(), [fence.run_id], "the runs claimed")
 
 
 @topic.guarantee("a signal sent in the batch of the park is not missed")
@@ -93,7 +93,7 @@ async def _(bench: Bench) -> None:
         park = bench.end_of(fence, RunState.WAITING, AttemptOutcome.WAITED, wait=_SIGNAL)
         both = (_send(fence.run_id), park)
         await bench.batch(*(both if sent_first else reversed(both)))
-        equal((await bench.run(fence.run_id)).state, RunState.PENDING, f"its state, sent first: {sent_first}")
+        equal((await bench.run(fence.run_id)).state, RunState.PENDING, f"run state, sent first: {sent_first}")
 
 
 @topic.guarantee("a signal that came before the first attempt is there in it")
@@ -101,7 +101,7 @@ async def _(bench: Bench) -> None:
     run_id = await bench.create()
     await bench.do(_send(run_id))
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "its marks")
+    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
 
 
 @topic.guarantee("a signal that nobody waits for wakes nobody")
@@ -137,7 +137,7 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(_send(fence.run_id, b"4")), c.Refusal.CONFLICT)
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
     values = {mark.key: mark.value for mark in claimed.runs[0].marks}
-    equal(values, {"paid": b"3", "other": b"1"}, "its signals")
+    equal(values, {"paid": b"3", "other": b"1"}, "the run's signals")
 
 
 @topic.guarantee("a run that has succeeded takes no signal but one that it has")
@@ -157,7 +157,7 @@ async def _(bench: Bench) -> None:
     await bench.do(_send(fence.run_id))
     await bench.do(c.RetryRun(fence.run_id))
     claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "its marks")
+    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
 
 
 @topic.guarantee("a deadline is recorded as passed only after it, and then stands")
@@ -167,7 +167,7 @@ async def _(bench: Bench) -> None:
     await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
     expect_refused(await bench.do(over), c.Refusal.EARLY)
     wait = c.Wait(MarkKind.SIGNAL, "paid", deadline="day")
-    equal(await _park(bench, fence, wait), RunState.WAITING, "its state")
+    equal(await _park(bench, fence, wait), RunState.WAITING, "the run's state")
     await bench.pass_time(0.4)
     await bench.do(_send(fence.run_id))
     again = await bench.take(fence.run_id)
@@ -185,7 +185,7 @@ async def _(bench: Bench) -> None:
     await bench.pass_time(0.4)
     refused = await bench.do(c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence))
     expect_refused(refused, c.Refusal.CHANGED)
-    equal(isinstance(refused, c.Refused) and refused.mark and refused.mark.value, b"1", "the signal it shows")
+    equal(isinstance(refused, c.Refused) and refused.mark and refused.mark.value, b"1", "the returned signal")
 
 
 @topic.guarantee("an attempt that lost its run records no mark and parks nothing")
@@ -206,7 +206,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
-    equal(await _park(bench, fence, _SIGNAL), RunState.HELD, "its state")
+    equal(await _park(bench, fence, _SIGNAL), RunState.HELD, "the run's state")
 
 
 @topic.guarantee("a run that waits to ask about a doubt again goes on at its time, or with the answer")
@@ -215,14 +215,14 @@ async def _(bench: Bench) -> None:
         fence = await bench.running()
         await bench.start(fence, policy=Policy.LOOK_UP)
         wait = c.Wait(MarkKind.DOUBT, "charge", delay=60.0 if answered else 0.3)
-        equal(await _park(bench, fence, wait), RunState.WAITING, "its state")
+        equal(await _park(bench, fence, wait), RunState.WAITING, "the run's state")
         if answered:
             settled = c.SettleEffect(fence.run_id, "charge", applied=True, by="webhook", result=b"1")
             accepted(await bench.do(settled), c.EffectStored)
         else:
-            equal(await bench.claim(), [], "what a claim got before its time")
+            equal(await bench.claim(), [], "the runs claimed before the due time")
             await bench.pass_time(0.4)
-        equal(await bench.claim(), [fence.run_id], f"what a claim got, answered: {answered}")
+        equal(await bench.claim(), [fence.run_id], f"the runs claimed, answered: {answered}")
 
 
 @topic.guarantee("a held doubt is put back to be looked up again, and one that is being executed is not")
@@ -235,8 +235,8 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(again), c.Refusal.CHANGED)
     (held,) = (await bench.stored(fence.run_id)).effects
     again = c.LookAgain(fence.run_id, held.key, held.version)
-    equal(accepted(await bench.do(again), c.EffectStored).effect.policy, Policy.LOOK_UP, "its policy")
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the state of its run")
+    equal(accepted(await bench.do(again), c.EffectStored).effect.policy, Policy.LOOK_UP, "the policy")
+    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state")
     equal(len((await bench.stored(fence.run_id)).marks), 1, "the marks of the run")
 
 
@@ -247,7 +247,7 @@ async def _(bench: Bench) -> None:
         await bench.end(fence, RunState.PENDING)
         fence = await bench.take(fence.run_id)
         await _park(bench, fence, _SIGNAL, got_on=got_on)
-        equal((await bench.run(fence.run_id)).errors, errors, f"its errors, got on: {got_on}")
+        equal((await bench.run(fence.run_id)).errors, errors, f"the error count with got_on={got_on}")
 
 
 @topic.guarantee("a waiting run is cancelled at once, and not retried")
@@ -256,8 +256,8 @@ async def _(bench: Bench) -> None:
     await _park(bench, fence, _SIGNAL)
     expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.WRONG_STATE)
     cancelled = accepted(await bench.do(c.CancelRun(fence.run_id)), c.RunMoved)
-    equal(cancelled.state, RunState.CANCELLED, "its state")
-    equal((await bench.run(fence.run_id)).waiting, None, "what it waits for")
+    equal(cancelled.state, RunState.CANCELLED, "the run's state")
+    equal((await bench.run(fence.run_id)).waiting, None, "the run's wait")
 
 
 @topic.guarantee("a purge takes the marks along")

@@ -1,4 +1,4 @@
-"""Simulated destinations for tests: one of each kind, over real HTTP, counting requests and effects apart.
+"""Simulated HTTP destinations for tests, which count requests and effects separately.
 
 ::
 

@@ -1,4 +1,4 @@
-"""``python -m effectlog.testing.destinations``: one simulated destination in a process of its own."""
+"""``python -m effectlog.testing.destinations`` serves one simulated destination."""
 
 from effectlog.testing.destinations.server import main
 

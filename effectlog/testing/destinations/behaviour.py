@@ -1,10 +1,10 @@
-"""The kinds of destination that can be simulated, each with the contract it *documents*.
+"""Defines the kinds of simulated destination and the contract that each kind documents.
 
-Pure data. A behaviour is what the server really does; ``contract`` is what it promises. They differ
-for the two nasty kinds on purpose: ``forgets`` drops its keys long before its documented retention,
-and with ``late`` the first request takes effect only after somebody looked for it.
+A ``Behaviour`` describes how the server really acts, and its ``contract`` holds the server's promises. Two
+kinds are deliberately misleading. ``forgets`` drops its keys long before its documented retention ends. With
+``late``, the first request takes effect only after a look-up has searched for it.
 
-Invariant: a kind's contract never promises more than the behaviour keeps, ``forgets`` apart.
+Invariant: every kind except ``forgets`` honours its contract.
 """
 
 from __future__ import annotations
@@ -42,16 +42,15 @@ _CLASSIFY: Final = by_code(
 
 @dataclass(frozen=True, slots=True)
 class Behaviour:
-    """What a simulated destination does.
+    """The behaviour of a simulated destination.
 
     Args:
-        contract: what it documents; ``contract.on_repeat`` is also what it does on a repeat.
-        remembers: how long it really keeps a key.
-        stores_below: answers with a status below this one are stored with the key and given again.
-        asks_new_key: after a failed request it refuses the same key.
-        index_lag: how long an effect takes to be found by a look-up; ``None``: there is no look-up.
-        lands_after_look_up: the first request of an operation takes effect only after a look-up for it.
-
+        contract: the documented contract. ``contract.on_repeat`` also sets how repeated requests are handled.
+        remembers: how long the destination really keeps an idempotency key.
+        stores_below: responses with a lower HTTP status are stored with the key and returned for repeats.
+        asks_new_key: whether the destination refuses a key that a failed request has used.
+        index_lag: the delay before a look-up can find an effect, or ``None`` if look-ups are unsupported.
+        lands_after_look_up: whether an operation's first request takes effect only after a look-up for it.
     """
 
     contract: Destination
@@ -61,7 +60,7 @@ class Behaviour:
     index_lag: timedelta | None = _NOTHING
     lands_after_look_up: bool = False
 
-    if TYPE_CHECKING:  # Durations are given either way, and kept as timedelta.
+    if TYPE_CHECKING:  # Durations are accepted as seconds or timedelta, and stored as timedelta.
 
         def __init__(
             self,
@@ -79,7 +78,7 @@ class Behaviour:
             object.__setattr__(self, "index_lag", as_timedelta(self.index_lag))
 
     def changed(self, *, remembers: Duration | None = None, index_lag: Duration | None = None) -> Behaviour:
-        """A copy with these durations, in seconds or as timedelta; ``None`` keeps the kind's own."""
+        """Return a copy with these durations (seconds or timedelta). ``None`` keeps the current value."""
         return replace(
             self,
             remembers=self.remembers if remembers is None else as_timedelta(remembers),
@@ -89,16 +88,15 @@ class Behaviour:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What goes wrong with one coming request.
+    """A fault to inject into one future request.
 
     Args:
-        applies: whether the request takes effect all the same.
-        lose: drop the connection instead of answering.
-        status: answer with this status instead of success.
-        code: error code in that answer.
+        applies: whether the request takes effect despite the fault.
+        lose: drop the connection instead of responding.
+        status: respond with this HTTP status instead of success.
+        code: the error code in the response, if ``status`` is set.
         delay_before: seconds (or a timedelta) between receiving the request and letting it take effect.
-        delay_after: the same between the effect and the answer. ``release()`` ends both delays early.
-
+        delay_after: the delay between the effect and the response. ``release()`` ends both delays early.
     """
 
     applies: bool = True
@@ -108,7 +106,7 @@ class Fault:
     delay_before: float = 0.0
     delay_after: float = 0.0
 
-    if TYPE_CHECKING:  # As above, and kept in seconds.
+    if TYPE_CHECKING:  # Durations are accepted as seconds or timedelta, and stored as seconds.
 
         def __init__(
             self,
@@ -166,4 +164,4 @@ KINDS: Final[dict[str, Behaviour]] = {
     "forgets": Behaviour(_contract("forgets"), remembers=timedelta(hours=1)),
     "late": Behaviour(_contract("late", on_repeat="ignores", look_up=_SEARCH), lands_after_look_up=True),
 }
-"""Every kind by name."""
+"""The behaviour of each kind of simulated destination, by name."""

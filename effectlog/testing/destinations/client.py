@@ -1,10 +1,10 @@
-"""What a test holds in its hand: starts a simulated destination, instructs it, reads its counts.
+"""Lets a test start a simulated destination, control it and read its counts.
 
-Everything goes over HTTP, so a destination in a process of its own is used like one in this process.
-The calls block for a moment; in a coroutine whose loop also makes the requests, use
-``await asyncio.to_thread(destination.wait_for_requests, 1)``.
+All calls use HTTP, so the API is the same whether the destination runs in a thread or in a separate process.
+The calls block. In a coroutine whose event loop also sends the requests, use ``await
+asyncio.to_thread(destination.wait_for_requests, 1)``.
 
-Invariant: leaving the ``with`` block ends the destination, its threads and its process.
+Invariant: leaving the ``with`` block stops the destination, its threads and its process.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _TIMED_OUT: Final = 408
 
 
 class AnswerError(Exception):
-    """The destination answered with an error: ``status_code``, and ``body`` as it came."""
+    """The destination responded with an error. ``status_code`` and ``body`` hold the response."""
 
     def __init__(self, status_code: int, body: Any) -> None:
         super().__init__(status_code, body)
@@ -43,12 +43,11 @@ class AnswerError(Exception):
 
 
 def send(url: str, payload: dict[str, Any], *, key: str | None = None, timeout: Duration = 10.0) -> Any:
-    """Make one request and return the decoded answer; for effects in tests that need no HTTP client.
+    """POST one request and return the decoded response, so that test effects need no HTTP client.
 
     Raises:
-        AnswerError: the answer was an error.
-        OSError, http.client.HTTPException: there was no answer, so the outcome is unknown.
-
+        AnswerError: the destination responded with an error status.
+        OSError, http.client.HTTPException: no response arrived, so the outcome is unknown.
     """
     headers = {"Content-Type": "application/json"} | ({} if key is None else {KEY_HEADER: key})
     status, answer = _call(url, "POST", json.dumps(payload), headers, in_seconds(timeout))
@@ -58,15 +57,14 @@ def send(url: str, payload: dict[str, Any], *, key: str | None = None, timeout: 
 
 
 class CountingDestination:
-    """One simulated destination that counts requests and accepted effects apart.
+    """A simulated destination that counts requests and accepted effects separately.
 
     Args:
-        kind: a name of ``KINDS``.
-        db: file for its records; in memory by default.
-        process: run it as a process of its own instead of in a thread of this one.
-        remembers: how long it really keeps a key (seconds, or a timedelta), instead of the kind's own time.
-        index_lag: how long a look-up needs to find an effect, instead of the kind's own time.
-
+        kind: a key of ``KINDS``.
+        db: the SQLite file for the destination's records, which are kept in memory by default.
+        process: run the destination in a separate process instead of a thread.
+        remembers: overrides how long the destination really keeps a key (seconds or a timedelta).
+        index_lag: overrides the delay before a look-up can find an effect.
     """
 
     def __init__(
@@ -89,7 +87,7 @@ class CountingDestination:
 
     @property
     def contract(self) -> Destination:
-        """The contract this kind documents: the ``destination=`` of effects that use it."""
+        """The destination's documented contract. Pass it as ``destination=`` when declaring an effect."""
         return self._behaviour.contract
 
     def __enter__(self) -> Self:
@@ -100,11 +98,11 @@ class CountingDestination:
         self._running.close()
 
     def requests(self) -> list[RequestSeen]:
-        """Every request that arrived, whatever became of it."""
+        """Return every request that arrived, regardless of its outcome."""
         return self.wait_for_requests(0)
 
     def effects(self) -> list[EffectSeen]:
-        """Every effect that was accepted."""
+        """Return every effect that the destination accepted."""
         return self.wait_for_effects(0)
 
     def requests_for(self, operation: str) -> list[RequestSeen]:
@@ -114,15 +112,15 @@ class CountingDestination:
         return [effect for effect in self.effects() if effect.operation == operation]
 
     def wait_for_requests(self, count: int, timeout: Duration = 10.0) -> list[RequestSeen]:
-        """Wait until this many requests have arrived and return all; ``TimeoutError`` after ``timeout`` s."""
+        """Return all requests once ``count`` have arrived. Raise TimeoutError after ``timeout`` seconds."""
         return [RequestSeen(**request) for request in self._wait("requests", count, in_seconds(timeout))]
 
     def wait_for_effects(self, count: int, timeout: Duration = 10.0) -> list[EffectSeen]:
-        """Wait until this many effects were accepted and return all; ``TimeoutError`` after ``timeout`` s."""
+        """Return all effects once ``count`` are accepted. Raise TimeoutError after ``timeout`` seconds."""
         return [EffectSeen(**effect) for effect in self._wait("effects", count, in_seconds(timeout))]
 
     def look_up(self, operation: str) -> list[EffectSeen]:
-        """Ask the destination's own search, with its lag."""
+        """Search the destination for an operation's effects. Effects newer than the index lag are missed."""
         query = urlencode({"operation": operation})
         status, found = _call(f"{self.url}/effects?{query}", "GET")
         if status >= _FIRST_ERROR:
@@ -130,23 +128,23 @@ class CountingDestination:
         return [EffectSeen(**effect) for effect in found]
 
     def lose_next_answer(self, times: int = 1) -> None:
-        """Let the next request take effect and drop its connection instead of answering."""
+        """Let the next request take effect, then drop its connection instead of responding."""
         self.next_request(Fault(lose=True), times)
 
     def next_request(self, fault: Fault, times: int = 1) -> None:
-        """Declare what goes wrong with the next request (that has no fault declared yet)."""
+        """Queue a fault for the next ``times`` requests that don't have a fault yet."""
         self._order(fault=fault.to_json(), times=times)
 
     def release(self) -> None:
-        """End the delays that are being waited out now."""
+        """End all injected delays that are currently in progress."""
         self._order(release=True)
 
     def advance(self, duration: Duration) -> None:
-        """Move the destination's clock forward: keys grow old, the index catches up."""
+        """Advance the destination's clock, so that keys age and the search index catches up."""
         self._order(advance=in_seconds(duration))
 
     def forget_keys(self) -> None:
-        """Forget every key at once."""
+        """Make the destination forget all idempotency keys immediately."""
         self._order(forget_keys=True)
 
     def _order(self, **order: Any) -> None:
@@ -179,7 +177,7 @@ class CountingDestination:
                 [*command, f"--db={self._db}"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
             )
         )
-        assert process.stdout is not None  # noqa: S101 - for the type checkers: a pipe was asked for
+        assert process.stdout is not None  # noqa: S101 - for type checkers: stdout is a pipe
         self.url = process.stdout.readline().strip()
         if not self.url:
             raise RuntimeError(f"the destination did not start: {' '.join(command)}")

@@ -1,10 +1,10 @@
-"""What a simulated destination has seen and done, in a SQLite file of its own.
+"""Records a simulated destination's requests and effects in its own SQLite database.
 
-Requests and accepted effects are recorded apart, because counting them apart is the point of every
-test that uses this. The file is the destination's, never the task store's: no transaction spans both.
+Requests and accepted effects are recorded separately, because tests compare the two counts. The destination's
+database is separate from the task store, so no transaction spans both.
 
-Invariant: an effect, its key and the request's outcome are written in one transaction, and a key is
-unique, so of any number of simultaneous requests with one key exactly one takes effect.
+Invariant: an effect, its key and the request's outcome are written in one transaction. Keys are unique, so
+exactly one of any concurrent requests with the same key takes effect.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ CREATE TABLE IF NOT EXISTS keys (
 
 @dataclass(frozen=True, slots=True)
 class RequestSeen:
-    """One request that arrived. ``at`` is in seconds since 1970 by the destination's clock."""
+    """A request that the destination received. ``at`` is a Unix timestamp from the destination's clock."""
 
     id: int
     at: float
@@ -50,7 +50,7 @@ class RequestSeen:
 
 @dataclass(frozen=True, slots=True)
 class EffectSeen:
-    """One effect that was accepted: the mail that went out, the money that moved."""
+    """An effect that the destination accepted, such as a sent email or a payment."""
 
     id: int
     at: float
@@ -62,7 +62,7 @@ class EffectSeen:
 
 @dataclass(frozen=True, slots=True)
 class StoredKey:
-    """A key and the answer that belongs to it."""
+    """The request body and response stored for an idempotency key."""
 
     body: str
     status: int
@@ -71,7 +71,7 @@ class StoredKey:
 
 
 class Ledger:
-    """The file. One connection, used under one mutex; ``transaction`` is the only way to write."""
+    """The destination's database, with one connection and one mutex. Write only inside ``transaction``."""
 
     def __init__(self, path: str) -> None:
         self._mutex = threading.RLock()
@@ -123,7 +123,7 @@ class Ledger:
         )
 
     def recall(self, key: str, oldest: float) -> StoredKey | None:
-        """The key if it was first used after ``oldest``; an older one is forgotten for good."""
+        """Return the key's record if the key was first used after ``oldest``. Delete an older record."""
         self._db.execute("DELETE FROM keys WHERE key = ? AND first_at <= ?", (key, oldest))
         row = self._db.execute("SELECT * FROM keys WHERE key = ?", (key,)).fetchone()
         if row is None:
@@ -142,7 +142,7 @@ class Ledger:
 
     def _all(self, table: str) -> list[sqlite3.Row]:
         with self._mutex:
-            everything = f"SELECT * FROM {table} ORDER BY id"  # noqa: S608 - our own names
+            everything = f"SELECT * FROM {table} ORDER BY id"  # noqa: S608 - table names are constants
         return self._db.execute(everything).fetchall()
 
     def _insert(self, statement: str, values: tuple[Any, ...]) -> int:

@@ -1,7 +1,7 @@
-"""Decides what a simulated destination does with a request. No HTTP here; ``server`` adds that.
+"""Decides how a simulated destination handles a request, independently of HTTP.
 
-Invariant: a request is recorded when it arrives, before anything else happens to it, so a test that
-waits for a request can kill the sender at that very moment and still be sure of the count.
+Invariant: a request is recorded on arrival, before any other processing. A test that waits for a request can
+therefore kill the sender immediately and still rely on the request count.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
 
 _OK: Final = 200
 _FIRST_ERROR: Final = 400
-_LONGEST_WAIT: Final = 60.0  # seconds; a forgotten ``release`` must not keep a test run from ending
+_LONGEST_WAIT: Final = 60.0  # seconds; a test that forgets to call ``release`` must not hang
 
 
 @dataclass(frozen=True, slots=True)
 class Reply:
-    """An HTTP answer."""
+    """An HTTP response."""
 
     status: int
     body: Any
@@ -34,7 +34,7 @@ class Reply:
 
 
 class Receiver:
-    """One simulated destination: its behaviour, its ledger, its clock and the faults to come."""
+    """The state of one simulated destination: its behaviour, ledger, clock and queued faults."""
 
     def __init__(self, behaviour: Behaviour, ledger: Ledger) -> None:
         self.behaviour = behaviour
@@ -52,7 +52,7 @@ class Receiver:
         return time.time() + self._offset
 
     def advance(self, seconds: float) -> None:
-        """Move the destination's clock, so that it forgets keys or finishes its index."""
+        """Advance the destination's clock, so that keys age and the search index catches up."""
         self._offset += seconds
 
     def add_fault(self, fault: Fault, times: int) -> None:
@@ -60,7 +60,7 @@ class Receiver:
             self._faults += [fault] * times
 
     def release(self) -> None:
-        """End every delay that is being waited out now."""
+        """End all injected delays that are currently in progress."""
         with self._changed:
             self._releases += 1
             self._changed.notify_all()
@@ -71,7 +71,7 @@ class Receiver:
             self._changed.notify_all()
 
     def handle(self, key: str | None, body: dict[str, Any]) -> Reply | None:
-        """Take one request; ``None`` means that its answer is lost."""
+        """Handle one request and return the response, or ``None`` to simulate a lost response."""
         operation, text = str(body.get("operation", "")), json.dumps(body, sort_keys=True)
         request = self.ledger.receive(self.now(), operation, key, text)
         fault = self._arrived()
@@ -81,7 +81,7 @@ class Receiver:
                 return self._overlap(request)
             self._pause(fault.delay_before)
             self._wait_for_look_up(operation)
-            # Whoever waits for the effect may repeat the request as soon as it is there.
+            # Hold the lock until the key is free: a test may repeat the request once it sees the effect.
             shown_at_once.enter_context(self._changed)
             reply = self._execute(request, key, text, fault)
         self._notify()
@@ -89,7 +89,7 @@ class Receiver:
         return None if fault.lose else reply
 
     def look_up(self, **wanted: str) -> Reply:
-        """Find effects by operation or key, as far as the index has got."""
+        """Find effects by operation or key, omitting effects that are newer than the index lag."""
         lag = self.behaviour.index_lag
         if lag is None:
             return Reply(404, {"error": {"code": "no_such_search"}})
@@ -102,7 +102,7 @@ class Receiver:
         return Reply(_OK, found)
 
     def wait_for(self, what: str, count: int, seconds: float) -> Reply:
-        """The requests or effects, as soon as there are this many; status 408 if there aren't in time."""
+        """Respond with the requests or effects once there are ``count``, or with status 408 on timeout."""
         read = self.ledger.requests if what == "requests" else self.ledger.effects
         with self._changed:
             enough = self._changed.wait_for(lambda: self._closing or len(read()) >= count, seconds)
@@ -119,7 +119,7 @@ class Receiver:
 
     @contextmanager
     def _alone(self, key: str | None) -> Iterator[bool]:
-        """Whether no other request with this key is being executed, which holds until the block ends."""
+        """Reserve the key for the ``with`` block. Yield False if another request is using the key."""
         with self._changed:
             alone = key not in self._executing
             if alone and key is not None:
@@ -175,7 +175,7 @@ class Receiver:
         return Reply(_OK, {"id": f"effect-{effect}", "operation": json.loads(text).get("operation")}), effect
 
     def _keeps(self, status: int, fault: Fault) -> bool:
-        if not fault.applies and fault.status is None:  # never got as far as the destination's own records
+        if not fault.applies and fault.status is None:  # the request never reached the destination's records
             return False
         return status < self.behaviour.stores_below or self.behaviour.asks_new_key
 

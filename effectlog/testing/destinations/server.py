@@ -1,9 +1,9 @@
-"""Puts a simulated destination on HTTP, in this process or in one of its own.
+"""Serves a simulated destination over HTTP, in the current process or a separate process.
 
-``POST`` to any path is a request: a JSON object with ``operation``, its key in ``Idempotency-Key``.
-``GET /effects?operation=…`` is the look-up. Everything under ``/_control`` is for the test.
+To send a request, ``POST`` a JSON object with ``operation`` to any path, with the key in ``Idempotency-Key``.
+``GET /effects?operation=…`` is the look-up. Tests control the destination through paths under ``/_control``.
 
-Invariant: ``close`` returns only when no request is being handled any more.
+Invariant: ``close`` returns only after all request handlers have finished.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from effectlog.testing.destinations.receiver import Receiver, Reply
 
 
 class DestinationServer(ThreadingHTTPServer):
-    """The HTTP side of one ``Receiver``; serves from a thread of its own until ``close``."""
+    """The HTTP server for one ``Receiver``. It runs in a background thread until ``close`` is called."""
 
-    daemon_threads = False  # so that close() joins them and none touches a closed database
+    daemon_threads = False  # close() must join the handler threads before it closes the database
     request_queue_size = 128
 
     def __init__(self, behaviour: Behaviour, *, db: str = ":memory:", port: int = 0) -> None:
@@ -49,21 +49,21 @@ class DestinationServer(ThreadingHTTPServer):
         self.receiver.ledger.close()
 
     def handle_error(self, request: Any, client_address: Any) -> None:
-        """A client that died before its answer is what this server is for; report anything else."""
+        """Report errors, except for connection errors and timeouts: tests kill clients on purpose."""
         if not isinstance(sys.exception(), ConnectionError | TimeoutError):
             super().handle_error(request, client_address)
 
 
 class _Handler(BaseHTTPRequestHandler):
     receiver: Receiver
-    timeout = 5  # seconds for a connection on which no request comes
+    timeout = 5  # seconds to wait for a request on an idle connection
 
     def do_POST(self) -> None:
         length = int(self.headers.get("Content-Length", 0))
         data = self.rfile.read(length)
         if len(data) < length:
             self.close_connection = True
-            return  # Its sender died in the middle: that is no request.
+            return  # The sender died mid-request, so the request doesn't count.
         body = json.loads(data or b"{}")
         if self.path == "/_control":
             self._answer(_control(self.receiver, body))
@@ -81,8 +81,8 @@ class _Handler(BaseHTTPRequestHandler):
         else:
             self._answer(Reply(404, {"error": {"code": "no_such_page"}}))
 
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
-        """Say nothing: the ledger is the record."""
+    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - inherited argument name
+        """Log nothing: the ledger already records every request."""
 
     def _answer(self, reply: Reply | None) -> None:
         if reply is None:
@@ -114,15 +114,15 @@ def _control(receiver: Receiver, order: dict[str, Any]) -> Reply:
 
 
 def main(arguments: list[str] | None = None) -> None:
-    """Serve one destination until standard input ends, so that it never outlives its test."""
+    """Serve one destination until standard input closes, so that the server never outlives its test."""
     parser = argparse.ArgumentParser(
         prog="python -m effectlog.testing.destinations", description=main.__doc__
     )
     parser.add_argument("--kind", choices=sorted(KINDS), default="replay")
-    parser.add_argument("--port", type=int, default=0, help="0 takes a free one")
-    parser.add_argument("--db", default=":memory:", help="file of the destination's own records")
+    parser.add_argument("--port", type=int, default=0, help="port to listen on; 0 picks a free port")
+    parser.add_argument("--db", default=":memory:", help="SQLite file for the destination's records")
     parser.add_argument(
-        "--remembers", type=float, metavar="S", help="seconds for which it really keeps a key"
+        "--remembers", type=float, metavar="S", help="seconds for which the destination really keeps a key"
     )
     parser.add_argument(
         "--index-lag", type=float, metavar="S", help="seconds until a look-up finds an effect"

@@ -1,1 +1,1 @@
-"""What each page shows, and what can be done there."""
+"""The request handlers of the web page."""

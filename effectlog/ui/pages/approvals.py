@@ -1,4 +1,4 @@
-"""Approving an effect: the page shows the whole question, and its form names the question that was read."""
+"""The approval form, which ties an answer to the exact question that was displayed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 async def answer(request: Request) -> Response:
-    """Show a question with everything that is asked; store somebody's yes or no."""
+    """Show the full question on GET, and record the approval or rejection on POST."""
     log: EffectLog = request.app.state.log
     visitor = Visitor(request)
     stored = await visitor.run(request.path_params["run_id"])
@@ -29,7 +29,7 @@ async def answer(request: Request) -> Response:
     question = next((question for question in record.questions if question.id == asked), None)
     if question is None:
         await visitor.require_of(stored, Action.LOOK, record.task)
-        raise HTTPException(404, f"Run {record.id} has not asked this.")
+        raise HTTPException(404, f"Run {record.id} has no such question.")
     who = await visitor.require_of(stored, Action.APPROVE, question.effect)
     shown: dict[str, Any] = {"run": record, "question": question, "who": who}
     if request.method != "POST":
@@ -43,7 +43,7 @@ async def answer(request: Request) -> Response:
                 reason = form.get("reason") or None
                 await log.reject(record.id, question.effect_key, by=who, reason=reason, question=question.id)
             case _:
-                raise HTTPException(422, "Approve or reject. Nothing was decided.")
+                raise HTTPException(422, "Choose Approve or Reject. Nothing was decided.")
     except ActionRefused as error:
         return page(request, "answer.html", status=409, late=str(error), **shown)
     return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)

@@ -1,4 +1,4 @@
-"""The runs that a link names: by task, state, error and age, or by the cause that dead letters share."""
+"""Selects runs by URL parameters: task, state, error, age, or a shared cause of failure."""
 
 from __future__ import annotations
 
@@ -31,35 +31,35 @@ AGES = {
 
 
 class Found(NamedTuple):
-    """Some of the chosen runs, newest first. ``before``: the run to go on from, if there may be more."""
+    """One page of selected runs, newest first. ``before`` is the cursor for the next page, if any."""
 
     runs: list[StoredSummary]
     before: str | None
 
 
 class Chosen(Struct, frozen=True):
-    """What a link has chosen."""
+    """The selection of runs that a URL's query parameters describe."""
 
     link: dict[str, str]
-    """The same choice, for links that lead on. Nothing in it has a line end."""
+    """Query parameters that repeat this selection in other links. They contain no line breaks."""
     filters: dict[str, Any]
-    """For ``run_filter``. Without meaning where ``is_over``."""
+    """The filters to pass to ``run_filter``. Meaningless if ``is_over`` is true."""
     cause: Cause | None = None
     is_over: bool = False
-    """No dead letter has the cause any more."""
+    """Whether the selected cause no longer matches any dead letter."""
 
     async def find(self, log: RunService, query: RunFilter) -> Found:
-        """The next runs of the ``query`` that was made of ``filters``."""
+        """Return the next page of runs. ``query`` must have been built from ``filters``."""
         runs = [] if self.is_over else await log.find(query)
         before = runs[-1].row.id if runs and len(runs) == query.limit else None
         return Found([run for run in runs if self._takes(run)], before)
 
     def _takes(self, run: StoredSummary) -> bool:
-        """The filter for a ``TimeoutError`` also finds those of other modules, which are another cause."""
+        """Whether the error type matches exactly. The filter also finds same-named types of other modules."""
         return self.cause is None or (run.row.error is not None and run.row.error.type == self.cause.error)
 
     async def count(self, log: RunService, query: RunFilter) -> int:
-        """How many there are; one more than ``MOST`` stands for more than that."""
+        """Count the selected runs. A result of ``MOST + 1`` means "more than ``MOST``"."""
         if self.is_over:
             return 0
         if self.cause is not None:
@@ -73,9 +73,9 @@ class Chosen(Struct, frozen=True):
 
 
 async def chosen(log: RunService, given: Mapping[str, str]) -> Chosen:
-    """What a link names; an empty field is none.
+    """Build a selection from query parameters, ignoring empty ones.
 
-    ``message``, which was in links once, may be empty: it then means errors without text.
+    The exception is ``message``, which older links use: an empty value selects errors that have no message.
     """
     link = {name: given[name] for name in (*_NAMES, "since", "cause") if given.get(name)}
     cause = None

@@ -1,4 +1,4 @@
-"""Dead letters as people look at them: those of one cause together."""
+"""Groups dead letters by their cause."""
 
 from __future__ import annotations
 
@@ -20,43 +20,42 @@ if TYPE_CHECKING:
 
 
 class Cause(NamedTuple):
-    """Dead letters whose errors say the same but for numbers and ids."""
+    """A group of dead letters whose errors are identical apart from numbers and ids."""
 
     id: str
-    """What links and forms carry."""
+    """The hash that identifies this cause in links and forms."""
     error: str
     rows: tuple[FailureRow, ...]
-    """The dead letters, the newest first."""
+    """The dead letters, newest first."""
 
     @property
     def message(self) -> str:
-        """What the newest one says."""
+        """The error message of the newest dead letter."""
         return self.rows[0].error_message or ""
 
     @property
     def tasks(self) -> list[str]:
-        """The tasks that failed so."""
         return sorted({row.task for row in self.rows})
 
     @property
     def last(self) -> datetime:
-        """When the last of them failed."""
+        """The time of the most recent failure."""
         return utc(max(row.finished_at for row in self.rows))
 
 
 async def causes(log: RunService) -> list[Cause]:
-    """The causes of the newest dead letters, that of the most first."""
-    # In a thread: ten thousand long messages take seconds, and the page may share its loop with a shop.
+    """Return the causes of the newest dead letters, most frequent first."""
+    # Use a thread: grouping 10,000 long messages takes seconds and would block the application's event loop.
     return await asyncio.to_thread(by_cause, await failures(log))
 
 
 async def cause_of(log: RunService, cause_id: str) -> Cause | None:
-    """The cause with this id; None where no dead letter has it any more."""
+    """Return the cause with this id, or None if it no longer matches any dead letter."""
     return next((cause for cause in await causes(log) if cause.id == cause_id), None)
 
 
 def by_cause(failures: Iterable[FailureRow]) -> list[Cause]:
-    """The causes of these, that of the most dead letters first."""
+    """Group the failures by cause, largest group first."""
     groups: dict[tuple[str, str], list[FailureRow]] = {}
     for row in failures:
         alike = error_path(row.error_type or ""), folded(row.error_message or "")

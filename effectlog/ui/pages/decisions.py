@@ -1,4 +1,4 @@
-"""Deciding an effect in doubt: the page shows all that is known, and its form names what it has shown."""
+"""The form for resolving a doubt, which ties the decision to the state that was displayed."""
 
 from __future__ import annotations
 
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 
 
 async def resolve(request: Request) -> Response:
-    """Show a doubt with its choices; store what somebody decided about it."""
+    """Show a doubt and its choices on GET, and record the visitor's decision on POST."""
     log: EffectLog = request.app.state.log
     visitor = Visitor(request)
     stored = await visitor.run(request.path_params["run_id"])
     form: dict[str, str] | None = None
     link: Mapping[str, str] = request.query_params
-    if request.method == "POST" and not link:  # A program may name the effect in the form itself.
+    if request.method == "POST" and not link:  # A script may name the effect in the body, not the URL.
         if not await visitor.may(Action.LOOK, stored.row.task):
-            await visitor.require_of(stored, Action.RESOLVE, "")  # It may do nothing else.
+            await visitor.require_of(stored, Action.RESOLVE, "")  # A script may have only this permission.
         form = link = await fields(request, largest=WITH_A_VALUE)
     row = _named(stored, link)
     if row is None:
@@ -77,7 +77,7 @@ async def resolve(request: Request) -> Response:
 
 
 def _named(run: StoredRun, link: Mapping[str, str]) -> EffectRow | None:
-    """The effect that a link names: by its first operation id, or by its key, as links did before."""
+    """Return the effect that the URL identifies by its first operation id or, in older links, by its key."""
     wanted = link.get("effect")
     if wanted is None:
         return effect_of(run, link.get("key", ""))
@@ -85,11 +85,11 @@ def _named(run: StoredRun, link: Mapping[str, str]) -> EffectRow | None:
 
 
 class _UnlikeEarlierError(FormError):
-    """The answer is like no earlier result: somebody has to say once more that it is right."""
+    """The entered result looks unlike the effect's earlier results, so the visitor must confirm it."""
 
 
 def _refuse(told: str) -> None:
-    raise _UnlikeEarlierError(f"Look again: {told}.")
+    raise _UnlikeEarlierError(f"Check the result: {told}.")
 
 
 def _answer(form: Mapping[str, str]) -> Applied | NotApplied:

@@ -1,4 +1,4 @@
-"""The list of doubts, a page at a time. Deciding one is ``decisions``."""
+"""The paginated list of effects in doubt."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _PAGE = 50
 
 
 async def doubts(request: Request) -> Response:
-    """Every effect in doubt, the oldest first; those too that the next attempt answers by itself."""
+    """List all effects in doubt, oldest first, including those that the next attempt will resolve."""
     visitor = Visitor(request)
     await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log

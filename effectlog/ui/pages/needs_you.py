@@ -1,4 +1,4 @@
-"""The first screen: what only a person can settle."""
+"""The home page, which lists everything that needs an operator's attention."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _QUESTIONS = 50
 
 
 async def needs_you(request: Request) -> Response:
-    """Questions, open doubts, dead letters by their cause, and runs that nobody can begin."""
+    """Show open questions, open doubts, dead letters grouped by cause, and runs that no worker can start."""
     visitor = Visitor(request)
     await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log

@@ -1,4 +1,4 @@
-"""One run: what it is, why it stands still, its attempts on a time axis, its journal, its relatives."""
+"""The run detail page: status, timeline of attempts, journal and related runs."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _RELATIVES = 50
 
 
 class Relative(NamedTuple):
-    """A run in the tree that the shown one belongs to."""
+    """A run in the same parent-child tree as the displayed run."""
 
     depth: int
     run: StoredSummary
 
 
 async def _relatives(log: RunService, run_id: str) -> list[Relative]:
-    """The run between what made it and what it made; empty if it is alone."""
+    """Return the run's ancestors, the run and its descendants, or an empty list if it has no relatives."""
     run = await log.summary(run_id)
     up = [*await above(log, run, _RELATIVES), run]
     down = await below(log, run_id, _RELATIVES)
@@ -41,7 +41,7 @@ async def _relatives(log: RunService, run_id: str) -> list[Relative]:
 
 
 async def one_run(request: Request) -> Response:
-    """Everything stored about a run; values and tracebacks only for who may see them."""
+    """Show a run's stored data. Values and tracebacks require the ``values`` permission."""
     visitor = Visitor(request)
     log: EffectLog = request.app.state.log
     stored = await visitor.run(request.path_params["run_id"])

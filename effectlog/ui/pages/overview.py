@@ -1,4 +1,4 @@
-"""Numbers for the pages, at a cost that does not grow with the store: counting stops at ``MOST``."""
+"""Counts and status messages for the web page; counting stops at ``MOST`` to bound its cost."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NAMED = 3
 
 
 async def count(log: RunService, query: RunFilter) -> int:
-    """How many runs the filter finds; one more than ``MOST`` stands for more than that."""
+    """Count the runs that match the filter. A result of ``MOST + 1`` means "more than ``MOST``"."""
     store, up_to = log.engine.store, replace(query, limit=MOST + 1)
     if isinstance(store, SumsUpRuns):
         return await log.engine.read(store.count(up_to))
@@ -32,12 +32,12 @@ async def count(log: RunService, query: RunFilter) -> int:
 
 
 async def states(log: RunService) -> dict[RunState, int]:
-    """How many runs are in each state."""
+    """Return the number of runs in each state."""
     return {state: await count(log, RunFilter(state)) for state in RunState}
 
 
 async def failures(log: RunService) -> list[FailureRow]:
-    """The newest dead letters."""
+    """Return the newest dead letters."""
     store = log.engine.store
     if isinstance(store, SumsUpRuns):
         return await log.engine.read(store.failures(MOST))
@@ -50,7 +50,7 @@ def _failure(run: StoredSummary) -> FailureRow:
 
 
 async def standing_still(log: RunService) -> list[str]:
-    """Why pending runs are not begun, where the reason is that nobody is there who could."""
+    """Return warnings about pending runs that no live worker is able to execute."""
     nobody_can = about_unreadable(await unreadable(log))
     return [*await _unknown_tasks(log), *filter(None, [nobody_can])]
 
@@ -64,12 +64,12 @@ async def _unknown_tasks(log: RunService) -> list[str]:
     if not waiting:
         return []
     if not known:
-        return ["No worker is alive. Start one: pending runs wait for it."]
+        return ["No worker is alive. Start one to execute the pending runs."]
     return [f"No live worker knows the task {name}. Start one that imports it." for name in waiting]
 
 
 async def why_it_waits(log: RunService, run: RunRecord) -> str:
-    """Why nobody executes the run just now; empty where somebody does, or where it has ended."""
+    """Explain why no worker is executing the run. Return an empty string if it is running or has ended."""
     if run.state is RunState.WAITING and run.waiting is not None:
         held = await log.held_among(run.waiting.run_ids)
         told = f"It waits for {awaited(run.waiting, held)}. No worker executes it meanwhile."
@@ -79,7 +79,7 @@ async def why_it_waits(log: RunService, run: RunRecord) -> str:
     if run.state is RunState.HELD:
         asked = [question.effect_key for question in run.questions if question.open]
         keys = [*(effect.key for effect in run.effects if effect.in_doubt), *asked]
-        named = ", ".join(keys[:_NAMED]) or "An effect of it"
+        named = ", ".join(keys[:_NAMED]) or "An effect of this run"
         more = f" and {len(keys) - _NAMED:,} more" if len(keys) > _NAMED else ""
         return f"{named}{more} {'wait' if len(keys) > 1 else 'waits'} for a decision."
     if run.state is not RunState.PENDING:

@@ -1,4 +1,4 @@
-"""Retry and cancel, one run or many. What acts is a page of its own, bound to what it shows."""
+"""Confirmation pages for retrying or cancelling runs, tied to the state that was displayed."""
 
 from __future__ import annotations
 
@@ -32,16 +32,14 @@ if TYPE_CHECKING:
     from effectlog.ui.pages.chosen_runs import Found
 
 _CHUNK = 1000
-"""Runs that one post retries or cancels, so that none takes long."""
+"""Maximum number of runs that one POST retries or cancels, to keep each request short."""
 
 
 async def retry(request: Request) -> Response:
-    """Give one run another round of attempts."""
     return await _one(request, Action.RETRY)
 
 
 async def cancel(request: Request) -> Response:
-    """Cancel one run."""
     return await _one(request, Action.CANCEL)
 
 
@@ -79,15 +77,15 @@ async def _one(request: Request, action: Action) -> Response:
 
 
 async def many(request: Request) -> Response:
-    """Retry or cancel what a link names: counted first, then a chunk a post; nothing that came later."""
+    """Count the selected runs on GET, then retry or cancel one chunk per POST. Skip runs that match later."""
     action = Action(request.url.path.rpartition("/")[2])
     log: RunService = request.app.state.log.run_service
     visitor = Visitor(request)
     form: dict[str, str] | None = None
     link: Mapping[str, str] = request.query_params
-    if request.method == "POST" and not link:  # A program may name the runs in the form itself.
+    if request.method == "POST" and not link:  # A script may select the runs in the body, not the URL.
         if not await visitor.may(Action.LOOK):
-            await visitor.require(action)  # It may do nothing else.
+            await visitor.require(action)  # A script may have only this permission.
         form = link = await fields(request)
     await visitor.require(action, link.get("task", ""))
     wish = await chosen(log, link)
@@ -106,12 +104,12 @@ async def many(request: Request) -> Response:
 def _next(query: RunFilter, form: Mapping[str, str]) -> RunFilter:
     before = form.get("before")
     if before and not RUN_ID.fullmatch(before):
-        raise HTTPException(422, "This form is damaged. Nothing was done: open its page again.")
+        raise HTTPException(422, "This form is damaged. Nothing was done. Reload the form.")
     return replace(query, limit=_CHUNK, before=before or None)
 
 
 async def _chunk(log: RunService, action: Action, form: Mapping[str, str], found: Found) -> dict[str, Any]:
-    """Act on the next runs of those that were counted."""
+    """Retry or cancel the next chunk of the runs that the confirmation page counted."""
 
     async def act(run_id: str) -> None:
         if action is Action.CANCEL:
@@ -138,5 +136,5 @@ async def _chunk(log: RunService, action: Action, form: Mapping[str, str], found
 
 
 def _was_there(run: StoredSummary, counted_at: float) -> bool:
-    """The run was in its state when the runs were counted: who agreed to forty agreed to those forty."""
+    """Whether the run already matched when the runs were counted. The user confirmed only those runs."""
     return (run.row.finished_at or run.created_at) <= counted_at

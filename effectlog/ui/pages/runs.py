@@ -1,4 +1,4 @@
-"""The list of runs: filters, a page at a time. Lists never act."""
+"""The read-only list of runs, with filters and pagination."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _PAGE = 50
 
 
 async def runs(request: Request) -> Response:
-    """Runs, newest first. One that is found by its key is shown at once."""
+    """List runs, newest first. If a search finds exactly one run, redirect to that run."""
     visitor = Visitor(request)
     await visitor.require(Action.LOOK)
     service: RunService = request.app.state.log.run_service
@@ -66,7 +66,7 @@ def _end(run_id: str) -> str:
 
 
 async def _named(service: RunService, wanted: str) -> list[StoredSummary]:
-    """The runs that this may name: by a key, a correlation or operation id, or an end of their id."""
+    """Find runs by idempotency key, correlation id, operation id, or a prefix or suffix of the run id."""
     found = await runs_keyed_like(service, wanted, _PAGE)
     found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
     store = service.engine.store

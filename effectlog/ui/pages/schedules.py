@@ -1,4 +1,4 @@
-"""The schedules of tasks: what they did last, what they do next; paused and resumed by hand."""
+"""The pages that list, pause and resume task schedules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
 
 async def schedules(request: Request) -> Response:
-    """Every schedule, by task."""
     visitor = Visitor(request)
     await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log
@@ -28,12 +27,10 @@ async def schedules(request: Request) -> Response:
 
 
 async def pause(request: Request) -> Response:
-    """Let a schedule make no runs until it is resumed."""
     return await _act(request, "pause")
 
 
 async def resume(request: Request) -> Response:
-    """Let a paused schedule go on."""
     return await _act(request, "resume")
 
 
@@ -43,7 +40,7 @@ async def _act(request: Request, act: str) -> Response:
     await Visitor(request).require(Action.PAUSE, task)
     schedule = next((schedule for schedule in await log.list_schedules() if schedule.task == task), None)
     if schedule is None:
-        raise HTTPException(404, f"No schedule of a task {task!r} is known.")
+        raise HTTPException(404, f"No schedule exists for task {task!r}.")
     if request.method != "POST":
         return page(request, "act_on_schedule.html", act=act, schedule=schedule)
     await (log.pause(task) if act == "pause" else log.resume(task))

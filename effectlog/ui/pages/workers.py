@@ -1,4 +1,4 @@
-"""Who works on the store, and what holds them up: nobody who knows a task, or the limit of a destination."""
+"""The pages that list workers and rate limits."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 async def workers(request: Request) -> Response:
-    """Every worker that has reported itself and not left."""
+    """List every worker that is currently registered in the store."""
     await Visitor(request).require(Action.LOOK)
     log: EffectLog = request.app.state.log
     found = await workers_of(log.run_service)
@@ -25,7 +25,7 @@ async def workers(request: Request) -> Response:
 
 
 async def limits(request: Request) -> Response:
-    """What each destination takes, and when its next request may begin."""
+    """List each destination's rate limit and the time at which its next request may start."""
     await Visitor(request).require(Action.LOOK)
     log: EffectLog = request.app.state.log
     return page(request, "limits.html", limits=await log.list_limits())

@@ -1,2 +1,2 @@
-// A bulk act goes on by itself, a chunk a post; without this script a button does it.
+// Submits the next chunk of a bulk action automatically. Without JavaScript, the user clicks a button.
 document.querySelector("form.go-on")?.requestSubmit();

@@ -18,13 +18,13 @@ __all__ = ["_asked", "_reached", "log", "nothing_sent", "store"]
 @pytest.fixture(autouse=True)
 def _nobody_waits_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
     """A task that only awaits a call at rest looks like one at work, for five seconds otherwise."""
-    monkeypatch.setattr(concurrent_work, "STANDSTILL", 1.0)
+    monkeypatch.setattr(concurrent_work, "STALLED_AFTER", 1.0)
 
 
 @pytest.fixture
 def short_limits(monkeypatch: pytest.MonkeyPatch, _nobody_waits_for_long: None) -> None:
     """A lock or a place that a call at rest holds comes free soon."""
-    monkeypatch.setattr(concurrent_work, "STANDSTILL", 0.3)
+    monkeypatch.setattr(concurrent_work, "STALLED_AFTER", 0.3)
     monkeypatch.setattr(concurrent_work, "LONGEST_REQUEST", 0.3)
 
 

@@ -183,9 +183,7 @@ async def test_an_upgrade_that_has_to_wait_for_a_table_lets_workers_go_on(
         plant(monkeypatch, NAME)
         async with other.transaction():
             await other.execute("LOCK TABLE effectlog.runs IN ROW EXCLUSIVE MODE")  # As any write does.
-            with pytest.raises(
-                StoreRefused, match="a table is kept locked by somebody else's open"
-            ) as refused:
+            with pytest.raises(StoreRefused, match="a table is locked by another session") as refused:
                 async with asyncio.timeout(20):
                     await EffectLog(postgres_database).open()
             assert refused.value.transient, "a worker would end instead of trying again"

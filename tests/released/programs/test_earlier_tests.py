@@ -35,7 +35,23 @@ DIFFERENT = {
     "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",
 }
 """What differs on purpose, and why."""
-REWORDED: dict[str, str] = {}
+REWORDED = {
+    " are: billing": " tasks: billing",
+    "'~' stands for nothing here": "'~' is not expanded automatically",
+    "What made it, and what it made": "Parent and child runs",
+    'as in shop_app:"': 'as in shop_app,"',
+    "is no EffectLog": "is not an EffectLog",
+    "its answer, as JSON": "its result, as JSON",
+    "its key is no text": "its key must be a string",
+    "itself and its arguments apart": "itself, followed by its arguments",
+    "kept locked by somebody else": "locked by another session",
+    "kept, and not asked for yet": "stored, but not awaited yet",
+    "nobody is asked anything": "no open questions",
+    "nothing of that is in doubt, but": "no doubts match; other doubts:",
+    "seconds from 0 on, as": "seconds from 0 onwards, as",
+    "text of 1 to 512": "string of 1 to 512",
+    "with all that it made:": "and its descendants:",
+}
 """Pieces of earlier messages, each with today's wording. Messages are no promise."""
 
 

@@ -1,1 +1,1 @@
-"""Connections to the server: the pools, the one with a session, the server's clock and errors."""
+"""Manages PostgreSQL connection pools, the liveness session, server time and driver errors."""

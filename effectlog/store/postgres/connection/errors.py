@@ -1,7 +1,6 @@
-"""What a failure of PostgreSQL or of its driver means: try the transaction again, connect again, or fail.
+"""Classifies PostgreSQL and driver errors to decide whether to retry, reconnect or fail.
 
-The one place that knows SQLSTATEs. Callers see ``StoreError`` with advice; the driver's own error is
-its cause only.
+All SQLSTATE codes are defined here. Callers get a ``StoreError`` with advice, chained to the driver's error.
 """
 
 from __future__ import annotations
@@ -15,8 +14,8 @@ from effectlog.errors import StoreError, StoreRefused, StoreTrouble
 if TYPE_CHECKING:
     from effectlog.store.postgres_url import PostgresUrl
 
+# Serialization failure, deadlock, and cancellation by statement_timeout or pg_cancel_backend.
 # https://www.postgresql.org/docs/current/errcodes-appendix.html
-# Beside the collisions: a statement that statement_timeout or pg_cancel_backend ended.
 _CONFLICTS = frozenset({"40001", "40P01", "57014"})
 LOCK_TIMEOUT = "55P03"
 DIVISION_BY_ZERO = "22012"
@@ -33,7 +32,7 @@ _INTERNAL_ERROR = "XX000"
 
 
 class LostRaceError(Exception):
-    """Somebody else inserted an idempotency key first; a new transaction will see it."""
+    """Another transaction inserted the same idempotency key first. A retry will see that key."""
 
 
 def sqlstate(error: BaseException) -> str:
@@ -41,23 +40,23 @@ def sqlstate(error: BaseException) -> str:
 
 
 def is_conflict(error: BaseException) -> bool:
-    """The transaction left no trace, and another try may go through."""
+    """Whether the transaction was rolled back by a conflict, so that a retry may succeed."""
     return isinstance(error, LostRaceError) or sqlstate(error) in _CONFLICTS
 
 
 def is_unstorable(error: BaseException) -> bool:
-    """What was to be written breaks the rules of the tables, or of their types."""
+    """Whether a value violated a table constraint or didn't fit its column's type."""
     return sqlstate(error)[:2] in ("22", "23") or isinstance(error, ValueError)
 
 
 def _is_crowded(error: BaseException) -> bool:
-    """There are too many connections for now. Supabase's pooler has no code of its own for that."""
+    """Whether the server has too many connections. Supabase's pooler says so only in the error text."""
     state = sqlstate(error)
     return state == _NO_SLOT or (state == _INTERNAL_ERROR and "max client" in str(error).lower())
 
 
 def is_lost(error: BaseException) -> bool:
-    """The connection is of no use any more, or none could be had; another one may be."""
+    """Whether the connection broke or couldn't be opened, so that a new connection may succeed."""
     if _is_crowded(error):
         return True
     state = sqlstate(error)
@@ -69,19 +68,19 @@ def is_lost(error: BaseException) -> bool:
 
 
 def translated(error: BaseException, url: PostgresUrl) -> StoreError:
-    """A driver's error in our words; ``transient`` says whether trying again can help."""
+    """Convert a driver error to a StoreError, which is ``transient`` if a retry may succeed."""
     if isinstance(error, StoreError):
         return error
     name, state = url.name, sqlstate(error)
     text = url.hide(str(error)) or type(error).__name__
     if isinstance(error, LostRaceError) or is_conflict(error):
         return StoreError(
-            f"{name}: the transaction was broken off each time ({text}); try again", transient=True
+            f"{name}: the transaction was aborted on every try ({text}); try again", transient=True
         )
     if state == LOCK_TIMEOUT:
         return StoreError(
-            f"{name}: a row, a turn or a table is kept locked by somebody else's open transaction or session; "
-            f"'effectlog doctor' or pg_stat_activity (mostly in state 'idle in transaction') shows it: end it",
+            f"{name}: a row, a concurrency limit or a table is locked by another session; find it with "
+            "'effectlog doctor' or pg_stat_activity (usually in state 'idle in transaction') and end it",
             transient=True,
         )
     if _is_crowded(error):
@@ -102,8 +101,8 @@ def translated(error: BaseException, url: PostgresUrl) -> StoreError:
         return StoreError(f"{name}: {text}; run 'effectlog migrate --store URL' first", transient=False)
     if state == _BAD_CHARACTER or isinstance(error.__cause__, UnicodeEncodeError):
         return StoreError(
-            f"{name}: a key or name holds a NUL or a lone surrogate, which PostgreSQL's text can't; "
-            f"nothing was stored",
+            f"{name}: a key or name contains a NUL or a lone surrogate, which PostgreSQL can't store as "
+            "text; nothing was stored",
             transient=False,
         )
     if state == _DISK_FULL:
@@ -116,7 +115,7 @@ def translated(error: BaseException, url: PostgresUrl) -> StoreError:
 
 
 def refused(error: BaseException, url: PostgresUrl) -> StoreRefused:
-    """The same, for a store that can't be opened; ``transient`` where a later try may open it."""
+    """Convert an error at open to StoreRefused, which is ``transient`` if a retry may succeed."""
     if isinstance(error, StoreRefused):
         return error
     state = sqlstate(error)

@@ -1,9 +1,8 @@
-"""Connections to PostgreSQL: opening them, lending them for a bounded time, and never leaking one.
+"""Opens PostgreSQL connections and lends them out for a limited time.
 
-A *lane* is a small pool. User traffic and heartbeats have a lane each, so neither waits for the other.
-The invariant: nothing here cancels a query. A cancelled COMMIT that waits for a standby would return
-as if the standby had it; so a call that takes too long loses its connection instead, and a caller's
-cancellation leaves the call to end by itself.
+Ordinary traffic and heartbeats use separate pools, so neither waits for the other. Queries are never
+cancelled, because a COMMIT cancelled while it waits for a standby reports success without being replicated. A
+call that times out has its connection closed instead. If the caller is cancelled, the call still finishes.
 """
 
 from __future__ import annotations
@@ -26,25 +25,25 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 APPLICATION = "effectlog"
-"""How the server's list of sessions shows ours, whose transactions wait for their next message alone."""
+"""The ``application_name`` of the store's own connections, whose transactions never wait for user code."""
 EFFECT_APPLICATION = "effectlog effect"
-"""How it shows those in which effects write, and wait for whatever they like."""
+"""The ``application_name`` of connections lent to effects, whose transactions may wait for user code."""
 SESSION_APPLICATION = "effectlog session"
-"""How it shows the session that keeps a process's locks: without it, a stopped process looks dead."""
+"""The ``application_name`` of the session whose locks show that a process is alive, even if suspended."""
 CONNECT_TIMEOUT = 5.0
-"""Seconds for one attempt to connect."""
+"""Timeout in seconds for each try to connect."""
 IDLE_LIFETIME = 60.0
 """Seconds after which an idle connection above the pool's minimum is closed."""
 
 
 class Querying(Protocol):
-    """What a batch needs: a statement with numbered parameters, and its rows."""
+    """A connection that can run a statement with numbered parameters and return the rows."""
 
     async def fetch(self, query: str, *args: Any) -> list[Any]: ...
 
 
 class Connection(Querying, Protocol):
-    """What the store uses of the driver's connection."""
+    """The methods of an asyncpg connection that the store uses."""
 
     async def execute(self, query: str, *args: Any) -> str: ...
     async def fetchval(self, query: str, *args: Any) -> Any: ...
@@ -63,7 +62,7 @@ def _options(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) 
     options: dict[str, Any] = {"dsn": url.dsn, "timeout": CONNECT_TIMEOUT}
     options["server_settings"] = {"application_name": application}
     if pooled:
-        # A transaction pooler assigns each transaction another server connection, without its statements.
+        # A transaction pooler switches server connections, so prepared statements can't be reused.
         options["statement_cache_size"] = 0
     if url.several_hosts and "target_session_attrs" not in url.dsn:
         options["target_session_attrs"] = "read-write"
@@ -71,7 +70,7 @@ def _options(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) 
 
 
 async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> Connection:
-    """Open a connection outside every lane."""
+    """Open a connection that belongs to no pool."""
     options = _options(url, pooled=pooled, application=application)
     connection = cast("Connection", await asyncpg.connect(**options))
     if not pooled:
@@ -82,10 +81,7 @@ async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICAT
 
 @contextlib.asynccontextmanager
 async def apart(url: PostgresUrl) -> AsyncIterator[Connection]:
-    """A connection of one's own for one thing.
-
-    Where a pooler may stand in between, so nothing is prepared.
-    """
+    """Yield a one-off connection. It caches no prepared statements, so it works behind a pooler."""
     connection = await connect(url, pooled=True)
     try:
         yield connection
@@ -95,19 +91,21 @@ async def apart(url: PostgresUrl) -> AsyncIterator[Connection]:
 
 
 def abandon(connection: Connection) -> None:
-    """End the connection at once, without a word to the server; whatever waits for it fails."""
-    # A lent connection that has ended already is no longer ours to end.
+    """Close the connection immediately, without a graceful shutdown. Pending queries fail."""
+    # asyncpg raises if a broken connection has already been returned to its pool.
     with contextlib.suppress(asyncpg.InterfaceError):
         connection.terminate()
 
 
 @contextlib.contextmanager
-def time_limit(connection: Connection, seconds: float, suspicion: Suspicion | None = None) -> Iterator[None]:
-    """Abandon the connection if the block takes longer than that, and raise suspicion of the others."""
+def time_limit(
+    connection: Connection, seconds: float, suspicion: TimeoutCounter | None = None
+) -> Iterator[None]:
+    """Close the connection if the block exceeds ``seconds``, and flag other connections as suspect."""
 
     def end() -> None:
         if suspicion is not None:
-            suspicion.rise()
+            suspicion.record_timeout()
         abandon(connection)
 
     timer = asyncio.get_running_loop().call_later(seconds, end)
@@ -118,19 +116,19 @@ def time_limit(connection: Connection, seconds: float, suspicion: Suspicion | No
 
 
 async def _keep_session(_: object) -> None:
-    """No reset when a connection comes back: nothing of ours outlives its transaction."""
+    """Skip the reset of a returned connection: the store's transactions leave no session state."""
 
 
 async def _trust_catalog_alone(connection: Connection) -> None:
-    """Let no function of another schema be taken for the server's own.
+    """Restrict ``search_path`` to pg_catalog, so that no other schema can shadow built-in functions.
 
-    As a statement, which every pooler passes on.
+    This uses SET rather than a startup parameter, because every pooler forwards statements.
     """
     await connection.execute(statements("postgres")["trust_catalog_alone"])
 
 
 async def _learn_types(connection: Connection) -> None:
-    """Let the driver ask for the types that statements take now, and not in the middle of a transaction."""
+    """Make the driver look up parameter types now, rather than in the middle of a transaction."""
     await connection.fetch(statements("postgres")["learn_types"], [], [], [], [], [])
 
 
@@ -140,40 +138,40 @@ async def _prepare(connection: Connection) -> None:
 
 
 async def _prepare_shared(connection: Connection) -> None:
-    """The same for a session that others use: an effect, or whoever a transaction pooler lends it to next."""
+    """Prepare a connection shared with effects or a pooler's clients, leaving its settings unchanged."""
     await connection.execute(statements("postgres")["begin_read"])
     await _learn_types(connection)
     await connection.execute("ROLLBACK")
 
 
-class Suspicion:
-    """Whether connections that were fine may be dead by now, for all lanes of a store.
+class TimeoutCounter:
+    """Counts connection timeouts across a store's pools, so that suspect connections can be discarded.
 
-    A network that drops connections in silence drops them all at once: when one has timed out, none that was
-    not used since is worth a time-out of its own.
+    A network that silently drops one connection usually drops them all. After one timeout, the pools discard
+    every connection that hasn't worked since, rather than waiting for each to time out.
     """
 
     def __init__(self) -> None:
         self.raised = 0
-        """How often it was raised; also from other threads, and by one too few does no harm."""
+        """The number of timeouts. Threads update it without a lock; a lost increment is harmless."""
 
-    def rise(self) -> None:
-        """A connection did not answer in time."""
+    def record_timeout(self) -> None:
+        """Record that a connection timed out."""
         self.raised += 1
 
 
 class Pool:
     """A pool of up to ``size`` connections, each lent for one transaction.
 
-    ``patience``: seconds to wait for a free connection, and for a server that is away. ``limit``: seconds
-    that a transaction may take. ``effects``: it is user code that borrows, so what it did to the session is
-    undone. ``see``: is shown each new connection.
+    ``patience`` is how many seconds to wait for a free connection or an unreachable server. ``limit`` is a
+    transaction's timeout in seconds. With ``effects``, user code borrows the connections, so they are reset
+    on return. ``see`` is called with each new connection.
     """
 
     def __init__(
         self,
         url: PostgresUrl,
-        suspicion: Suspicion,
+        suspicion: TimeoutCounter,
         *,
         size: int,
         patience: float,
@@ -183,7 +181,7 @@ class Pool:
     ) -> None:
         self._suspicion = suspicion
         self._trusted: dict[int, int] = {}
-        """By server process: how often suspicion had risen when the connection last worked."""
+        """Maps each backend pid to the store's timeout count when that connection last worked."""
         self._effects = effects
         self._see = see
         self._application = EFFECT_APPLICATION if effects else APPLICATION
@@ -216,12 +214,11 @@ class Pool:
 
     @property
     def idle(self) -> int:
-        """Connections open and not lent."""
         return int(self._pool.get_idle_size()) if self._pool is not None else 0
 
     @property
     def lent(self) -> int:
-        """Connections that a transaction is using now."""
+        """The number of connections in use."""
         return self._lent
 
     async def close(self) -> None:
@@ -235,9 +232,9 @@ class Pool:
 
     @contextlib.asynccontextmanager
     async def lend(self, *, limit: float | None = None) -> AsyncIterator[Connection]:
-        """A connection for one transaction of at most ``limit`` seconds.
+        """Lend a connection for one transaction of at most ``limit`` seconds.
 
-        Raises StoreError where all connections stay in use, and the driver's errors.
+        Raises StoreError if no connection becomes free in time. Driver errors propagate.
         """
         if self._pool is None:
             raise StoreClosed(f"{self._url.name} is not open; open the log with 'async with EffectLog(...)'")
@@ -260,7 +257,7 @@ class Pool:
             await self._pool.release(connection)
 
     async def _acquire_trusted(self) -> Connection:
-        """A connection that worked since suspicion was last raised; others are ended, each in its turn."""
+        """Acquire a connection that has worked since the last timeout, closing any that have not."""
         while True:
             connection = await self._acquire()
             if self._trusted.get(connection.get_server_pid(), -1) >= self._suspicion.raised:
@@ -283,7 +280,7 @@ class Pool:
 
 
 class Shield:
-    """Calls that go on when their caller is cancelled, and that ``settle`` waits for."""
+    """Runs coroutines to completion even if their callers are cancelled."""
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[Any]] = set()
@@ -297,10 +294,10 @@ class Shield:
     def _forget(self, task: asyncio.Task[Any]) -> None:
         self._running.discard(task)
         if not task.cancelled():
-            task.exception()  # Whoever waited has it; nobody may be left to.
+            task.exception()  # Mark the exception as retrieved, in case the caller was cancelled.
 
     async def settle(self, seconds: float) -> None:
-        """Wait until every call has ended, at most so long, then cancel the rest."""
+        """Wait up to ``seconds`` for the running calls, then cancel any that remain."""
         if self._running:
             _, late = await asyncio.wait(self._running, timeout=seconds)
             for task in late:

@@ -1,8 +1,8 @@
-"""The one connection of a process whose *session* matters: it listens for changes and keeps owners' locks.
+"""Maintains the liveness session, a connection that holds owner locks and listens for changes.
 
-It is kept open for as long as the store is: pinged, noticed when dead, opened again with growing
-pauses. After every opening the owners' locks are taken again before anybody is told that it is up.
-The invariant: while ``up`` is set, this process answered for its locks within the last few seconds.
+While the store is open, the session is pinged regularly and reconnects with backoff. After connecting, the
+session retakes the owners' advisory locks before it reports ``up``. While ``up`` is true, this process is
+known to have held its locks within the last few seconds.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ logger = logging.getLogger("effectlog")
 T = TypeVar("T")
 
 PING = 1.0
-"""Seconds between looks at the connection; an answer may take twice as long. Well within any grace."""
+"""Seconds between pings, far below the grace period. A ping times out after twice this interval."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 1.0
-_TOLD_AFTER, _TOLD_AGAIN = 5.0, 60.0
-"""Seconds without a session after which people are told, and told again."""
+_WARN_AFTER, _WARN_EVERY = 5.0, 60.0
+"""Seconds without a session before the first warning is logged, and between later warnings."""
 
 _sessions: WeakSet[Session] = WeakSet()
 
@@ -46,17 +46,17 @@ if hasattr(os, "register_at_fork"):
 
 
 class Session:
-    """Keeps a connection open; ``run`` uses it, ``announce`` tells other processes of a change.
+    """Keeps one connection open, and exchanges change notifications with other processes over it.
 
     Args:
         connect: opens a connection.
-        channel: what to listen on.
-        token: names this process in announcements, so that it doesn't wake itself.
-        notify: the statement that announces.
-        on_open: called with each new connection before it counts as up.
-        on_loss: called when one that was up has broken or fallen silent.
-        on_news: called when another process announced something, or may have while we were away.
-        described: a failure as people may see it, with the server's address and without a password.
+        channel: the LISTEN/NOTIFY channel.
+        token: identifies this process in notifications, so that it can ignore its own.
+        notify: the SQL statement that sends a notification.
+        on_open: called with each new connection before the session reports ``up``.
+        on_loss: called when an established connection breaks or stops responding.
+        on_news: called on a notification, and after connecting in case notifications were missed.
+        described: formats an error for the log, with the server's address and without the password.
     """
 
     def __init__(
@@ -86,16 +86,16 @@ class Session:
         self._wake = asyncio.Event()
         self._pending = False
         self.attempts = self.opened = 0
-        """How often a connection was tried, and had."""
+        """How many times the session tried to connect, and how many times it succeeded."""
         _sessions.add(self)
 
     @property
     def up(self) -> bool:
-        """The connection was alive a moment ago, and holds every lock it should."""
+        """Whether the connection responded recently and holds all of this process's owner locks."""
         return self._up.is_set()
 
     async def wait_up(self, seconds: float) -> bool:
-        """Wait until ``up``, at most so long."""
+        """Wait at most ``seconds`` for the session to be up, and return whether it is."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._up.wait()
@@ -112,7 +112,7 @@ class Session:
         self._drop_connection()
 
     def abandon_in_child(self) -> None:
-        """Close the socket without a word: a forked child must not keep a dead parent looking alive."""
+        """Close the socket in a forked child, where it would make a dead parent appear alive."""
         transport: Any = getattr(self._connection, "_transport", None)
         socket = transport.get_extra_info("socket") if transport is not None else None
         if socket is not None:
@@ -120,16 +120,16 @@ class Session:
                 os.close(socket.fileno())
 
     def announce(self) -> None:
-        """Tell the other processes, soon, that something changed. Cheap, and lost if the server is away."""
+        """Schedule a change notification to other processes. It may be lost if the server is down."""
         self._pending = True
         self._wake.set()
 
     async def run(self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
-        """Use the connection for one short thing; raises ConnectionError where there is none."""
+        """Run a short operation on the connection. Raise ConnectionError if the session is down."""
         async with self._using:
             connection = self._connection
             if connection is None or not self.up:
-                raise ConnectionError("the session is being opened again")
+                raise ConnectionError("the session is reconnecting")
             with time_limit(connection, limit):
                 return await use(connection)
 
@@ -141,11 +141,11 @@ class Session:
                 pause = _FIRST_PAUSE
                 await self._watch()
             except Exception as error:
-                logger.debug("effectlog: the PostgreSQL session is opened again: %s", type(error).__name__)
+                logger.debug("effectlog: reconnecting the PostgreSQL session: %s", type(error).__name__)
                 self._outage.goes_on(error)
             finally:
                 self._drop_connection()
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 - jitter is no secret
+            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 - only jitter
             pause = min(pause * 2, _LONGEST_PAUSE)
 
     async def _open(self) -> None:
@@ -158,7 +158,7 @@ class Session:
             await self._on_open(connection)
         self._up.set()
         self._outage.ends()
-        self._on_news()  # Whatever was announced while nobody listened.
+        self._on_news()  # Notifications may have been missed while disconnected.
 
     async def _watch(self) -> None:
         while True:
@@ -168,12 +168,12 @@ class Session:
             self._wake.clear()
             pending, self._pending = self._pending, False
             try:
-                await self.run(self._tell if pending else _ping, limit=PING * 2)
+                await self.run(self._send_notification if pending else _ping, limit=PING * 2)
             except Exception:
                 self._on_loss()
                 raise
 
-    async def _tell(self, connection: Connection) -> None:
+    async def _send_notification(self, connection: Connection) -> None:
         await connection.fetch(self._notify, self._channel, self._token)
 
     def _drop_connection(self) -> None:
@@ -192,31 +192,31 @@ class Session:
 
 
 class _Outage:
-    """The time without a session: nothing starts here meanwhile, and somebody may have to look why."""
+    """Logs how long the session has been down, since the process starts no work during that time."""
 
     def __init__(self, described: Callable[[BaseException], str]) -> None:
         self._described = described
         self._since: float | None = None
-        self._tell_at = 0.0
+        self._warn_at = 0.0
 
     def goes_on(self, error: BaseException) -> None:
         now = time.monotonic()
         if self._since is None:
-            self._since, self._tell_at = now, now + _TOLD_AFTER
-        elif now >= self._tell_at and not is_lost(error):  # No server at all is told for the whole store.
-            self._tell_at = now + _TOLD_AGAIN
+            self._since, self._warn_at = now, now + _WARN_AFTER
+        elif now >= self._warn_at and not is_lost(error):  # An unreachable server is logged elsewhere.
+            self._warn_at = now + _WARN_EVERY
             logger.warning(
-                "effectlog: the session by which this process shows that it is alive can't be had again for "
-                "%.0f s, so it claims no run and starts no effect: %s. It needs a free connection on the "
-                "server",
+                "effectlog: the session that shows this process is alive has been down for %.0f s, so the "
+                "process claims no run and starts no effect: %s. The session needs a free connection on "
+                "the server",
                 now - self._since,
                 self._described(error),
             )
 
     def ends(self) -> None:
         now = time.monotonic()
-        if self._since is not None and now - self._since > _TOLD_AFTER:
-            logger.info("effectlog: the session is there again after %.0f s", now - self._since)
+        if self._since is not None and now - self._since > _WARN_AFTER:
+            logger.info("effectlog: the session reconnected after %.0f s", now - self._since)
         self._since = None
 
 

@@ -1,9 +1,8 @@
-"""Tells the store's database from every other, whoever is connected to it.
+"""Identifies the database behind a connection, regardless of the connection's role.
 
-Two databases of one server differ, and so do those of two servers. A physical copy that was brought up as a
-server of its own, such as staging from a snapshot, has all rows, names and identifiers of the original: it
-differs by when it was started alone. So does a server from itself after a restart or a fail-over; whoever
-compares asks both sides anew then.
+A physical copy, such as a staging server restored from a snapshot, has the same rows, names and identifiers
+as the original. Only the server's start time distinguishes the copy. A restart or failover also changes the
+start time, so a caller that finds a mismatch must compare fresh identities from both connections.
 """
 
 from __future__ import annotations
@@ -21,16 +20,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Database:
-    """A database, as any role may see it."""
+    """The identity of a database, made of facts that need no special privileges."""
 
     name: str
     oid: int
     runs: int | None
-    """The oid of our table there: for where somebody took the right to ask for the cluster."""
+    """The oid of the ``runs`` table, compared if the role may not read the system identifier."""
     cluster: int | None
-    """The system identifier, which all standbys and copies of a server share with it."""
+    """The server's system identifier, which its standbys and physical copies share."""
     started: float
-    """When the server was started: a wall time to the microsecond."""
+    """The server's start time, as a Unix timestamp with microsecond precision."""
 
     def is_same(self, other: Database) -> bool:
         if (self.name, self.oid, self.started) != (other.name, other.oid, other.started):
@@ -46,7 +45,7 @@ class Database:
 
 
 async def which_database(connection: Querying, sql: Mapping[str, str]) -> Database:
-    """Ask for the database of the connection, in its transaction; nothing fails for want of a right."""
+    """Query the database's identity in the current transaction. Missing privileges cause no error."""
     ((name, oid, runs, may_ask, started),) = await connection.fetch(sql["which_database"])
     cluster = (await connection.fetch(sql["which_cluster"]))[0][0] if may_ask else None
     return Database(name, oid, runs, cluster, started)

@@ -1,1 +1,1 @@
-"""Transactions on the server: ours until their outcome is known, the callers', and those of effects."""
+"""Handles the PostgreSQL transactions of the store, of its callers and of effects."""

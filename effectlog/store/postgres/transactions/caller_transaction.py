@@ -1,7 +1,7 @@
-"""Commands inside a transaction that belongs to the caller, on whatever driver the caller uses.
+"""Applies commands inside the caller's PostgreSQL transaction, using the caller's driver.
 
-Nothing here begins, commits or rolls back the transaction; tries that lost a race go back to a savepoint. The
-invariant: what is reported is stored exactly if the caller's own writes are.
+The store never begins or ends the caller's transaction. After a conflict, it rolls back to its own savepoint
+and retries. The commands are stored if and only if the caller's transaction commits.
 """
 
 from __future__ import annotations
@@ -45,10 +45,10 @@ _IDLE = 0
 
 
 class Borrowed(Protocol):
-    """The caller's connection, whatever its driver."""
+    """A driver-independent wrapper around the caller's connection."""
 
     waits: bool
-    """Whether calls are awaited; a blocking driver's are done when they return."""
+    """Whether the driver is asynchronous. With a blocking driver, ``fetch`` never suspends."""
 
     async def fetch(self, query: str, *args: Any) -> list[Any]: ...
 
@@ -87,7 +87,7 @@ class _Psycopg:
 
 
 async def _borrow(transaction: Any) -> Borrowed:
-    """Return the driver's connection, known by what it can do: no driver is imported."""
+    """Wrap the caller's connection. Detect its driver by duck typing, to avoid importing drivers."""
     connection = transaction if _known(transaction) else await driver_connection(transaction)
     if hasattr(connection, "is_in_transaction"):
         return _Asyncpg(connection)
@@ -101,7 +101,7 @@ def _known(connection: Any) -> bool:
 
 
 def _is_psycopg(connection: Any) -> bool:
-    return hasattr(connection, "pgconn") and hasattr(connection, "cursor")  # Its transactions have no cursor.
+    return hasattr(connection, "pgconn") and hasattr(connection, "cursor")  # A Transaction has no cursor.
 
 
 async def apply(
@@ -113,46 +113,46 @@ async def apply(
     database: Database,
     ask_again: Callable[[], Future[Database]],
 ) -> list[c.Outcome]:
-    """Apply the commands on the caller's connection; where one is refused or late, none of them.
+    """Apply the commands on the caller's connection. Undo all of them if any is refused or late.
 
-    ``database``: which one the store was on when it last looked; ``ask_again`` looks now.
+    ``database`` is the last known identity of the store's database, and ``ask_again`` refreshes it.
     """
     try:
         connection = await _borrow(transaction)
         check_commands(commands)
-        if not all(isinstance(command, c.FinishEffect) for command in commands):  # An effect's one is ours.
+        if not all(isinstance(command, c.FinishEffect) for command in commands):  # Effects use our pool.
             there = await which_database(connection, sql)
             if not there.is_same(database):
-                await _check_anew(connection, there, url, ask_again())
+                await _recheck_database(connection, there, url, ask_again())
         return await _apply(connection, commands, sql, schema)
     except EffectLogError:
         raise
     except Exception as error:
         if sqlstate(error) == TRANSACTION_ABORTED:
             raise ConfigurationError(
-                "an earlier statement of this transaction failed and its error was swallowed, so nothing "
-                "more can be done in it; roll back, and put what may fail into a savepoint of its own"
+                "an earlier statement failed and its error was swallowed, so this transaction is aborted; "
+                "roll back, and put each statement that may fail into a savepoint of its own"
             ) from error
         raise translated(error, url) from error
 
 
-async def _check_anew(
+async def _recheck_database(
     connection: Borrowed, there: Database, url: PostgresUrl, asked: Future[Database]
 ) -> None:
-    """Raise ConfigurationError where the store's database is another one than the connection's."""
+    """Raise ConfigurationError if the caller's connection is not to the store's database."""
     database = await asyncio.wrap_future(asked) if connection.waits else asked.result()
     if not there.is_same(database):
         raise ConfigurationError(
-            f"the connection is to {there}, and the store {url.name} is {database}; only a transaction on "
-            "the store's own database can hold both"
+            f"the connection is to {there}, and the store {url.name} is {database}; to commit your writes "
+            "together with effectlog's, use a connection to the store's own database"
         )
 
 
 async def _apply(
     connection: Borrowed, commands: Sequence[c.Command], sql: Mapping[str, str], schema: str
 ) -> list[c.Outcome]:
-    # Creating runs looks at the parent without locking it: a long transaction must not stop its heartbeats.
-    # What is refused for that reason lets go of its locks at once, with the savepoint.
+    # Creating runs doesn't lock the parent run, because a long transaction would block its heartbeats. For
+    # the same reason, a refused batch releases its locks at once by rolling back to the savepoint.
     locking = any(isinstance(command, c.FinishEffect | c.SettleEffect) for command in commands)
     for tries in range(1, _TRIES + 1):
         await connection.fetch("SAVEPOINT effectlog")
@@ -163,8 +163,8 @@ async def _apply(
             await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
             if tries == _TRIES:
                 raise StoreError(
-                    f"somebody else's transaction keeps what this one needs ({error}); roll back and try "
-                    f"again",
+                    f"another transaction holds a lock that this one needs ({error}); roll back and try "
+                    "again",
                     transient=True,
                 ) from error
             if connection.waits:
@@ -182,7 +182,7 @@ async def _apply(
 
 
 async def _write_something(connection: Borrowed, sql: Mapping[str, str]) -> None:
-    """The caller may write nothing else, and its commit would then not wait for the standby."""
+    """Make a dummy write, because a commit without any writes wouldn't wait for the standby."""
     passing = secrets.randbits(62)
     await connection.fetch(sql["add_writer"], passing)
     await connection.fetch(sql["remove_writer"], passing)

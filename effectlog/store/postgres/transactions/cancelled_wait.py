@@ -1,7 +1,7 @@
-"""Notices a commit that was answered before its synchronous standby had it.
+"""Detects commits that the server acknowledged before its synchronous standby received them.
 
-``pg_cancel_backend`` ends the wait, and the server answers success, with a warning beside it. The transaction
-is visible then, and a fail-over may take it back: its outcome is as unknown as where the answer was lost.
+If ``pg_cancel_backend`` interrupts the wait for the standby, the server reports success with a warning. The
+transaction is then visible, but a failover could lose it, so the store treats its outcome as unknown.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.connection.pool import Connection
 
 _WAITS = "SyncRepWaitForLSN"
-"""The server's function that waits and warns: the warning has no code, and its text is translated."""
+"""The server function that emits the warning. The warning has no specific code, and its text is localized."""
 
 
 class WaitCancelledError(ConnectionError):
-    """The commit is on the primary, and maybe nowhere else."""
+    """The transaction committed on the primary, but may not have reached the standby."""
 
 
 @contextlib.contextmanager
@@ -37,5 +37,5 @@ def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
     try:
         yield cancelled
     finally:
-        with contextlib.suppress(asyncpg.InterfaceError):  # It broke, and has gone back to its pool already.
+        with contextlib.suppress(asyncpg.InterfaceError):  # The connection broke and is back in its pool.
             connection.remove_log_listener(hear)

@@ -1,9 +1,9 @@
-"""A transaction until its outcome is known: committed, tried again after a collision or a lost connection.
+"""Runs PostgreSQL transactions, retrying safely after conflicts and lost connections.
 
-Every transaction that wrote something raises the number of its *writer* (a row of its own) as the last
-thing before COMMIT. When the answer to a COMMIT is lost, that number tells whether it landed; asking
-also moves the number on, so that a COMMIT still on its way can't land afterwards. The invariant: a
-unit of work is repeated only when its earlier try is known not to have landed.
+Just before COMMIT, each write transaction increments a counter in a *writer* row that it alone is using. If
+the response to COMMIT is lost, the counter shows whether the transaction committed. Checking the counter also
+advances it, so a delayed COMMIT can't succeed afterwards. Work is retried only when the previous try is known
+not to have committed.
 """
 
 from __future__ import annotations
@@ -38,33 +38,33 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 FIND_OUT = 60.0
-"""Seconds to go on asking what became of a commit before saying that it isn't known."""
+"""Seconds to keep checking whether a commit succeeded before reporting its outcome as unknown."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.005, 0.5
 
 
 @dataclass(slots=True)
 class Writer:
-    """A row whose number says how many transactions of this writer have landed."""
+    """A counter row that each commit increments, used to check commits whose response was lost."""
 
     id: int = field(default_factory=lambda: secrets.randbits(62))
     batch: int = 0
     backend: int = 0
-    """The server process of its latest transaction."""
+    """The backend pid of this writer's latest transaction."""
 
 
 @dataclass(slots=True)
 class TransactionState:
-    """What one try of a unit of work says of itself."""
+    """The state that a unit of work reports back during one try."""
 
     wrote: bool = False
-    """It wrote something, or tells what has to be as durable as a write: it needs a commit that counts."""
+    """Whether a durable commit is needed, because the work wrote data or read data that must be durable."""
 
 
 Unit: TypeAlias = Callable[[Connection, TransactionState], Awaitable[T]]
 
 
 class _NotLandedError(Exception):
-    """The commit's answer was lost because of ``cause``, and it did not land: try again."""
+    """The commit was interrupted by ``cause`` and is known to have failed, so a retry is safe."""
 
     def __init__(self, cause: Exception) -> None:
         super().__init__(str(cause))
@@ -80,18 +80,18 @@ class Transactions:
         self.begin = sql["begin"]
         self.pooled = False
         self._orphans: set[int] = set()
-        """Server processes whose transaction we abandoned, and which may not know it yet."""
+        """The pids of backends that may still be running a transaction that this process abandoned."""
         self._writers: list[Writer] = []
 
     async def read(self, pool: Pool, work: Unit[T], *, one_statement: bool, limit: float | None = None) -> T:
-        """As ``run``, for work that only reads, in one snapshot."""
+        """Run read-only ``work`` in one snapshot, with the same retries as ``run``."""
         bare = one_statement and not self.pooled
         return await self._again(pool, lambda: self._read(pool, work, limit, bare=bare))
 
     async def run(self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
-        """Run ``work`` in a transaction of at most ``limit`` seconds, durable on return.
+        """Run ``work`` in a transaction of at most ``limit`` seconds, and commit it durably.
 
-        Raises StoreError or the driver's error, after ``pool.patience`` seconds of trying.
+        Raises StoreError or the driver's error after retrying for ``pool.patience`` seconds.
         """
         return await self._again(pool, lambda: self._write(pool, work, limit))
 
@@ -103,18 +103,17 @@ class Transactions:
                 return await once()
             except Exception as error:
                 cause = error.cause if isinstance(error, _NotLandedError) else error
-                # A connection that went silent uses the time up, and a fresh one may do at once: two tries at
-                # least.
+                # Try at least twice: a dead connection can use up the timeout when a new one would work.
                 late = tries > 1 and time.monotonic() + pause > deadline
                 if late or not (is_conflict(cause) or is_lost(cause)):
                     raise cause from error.__cause__
-            await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311 - jitter is no secret
+            await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
             pause = min(pause * 2, _LONGEST_PAUSE)
-        raise AssertionError  # The loop has no other end.
+        raise AssertionError  # The loop always returns or raises.
 
     async def _read(self, pool: Pool, work: Unit[T], limit: float | None, *, bare: bool) -> T:
         async with pool.lend(limit=limit) as connection:
-            if bare:  # A statement is a snapshot by itself, and costs one round trip instead of three.
+            if bare:  # A single statement has its own snapshot, and takes one round trip instead of three.
                 return await work(connection, TransactionState())
             await connection.execute(self._sql["begin_read"])
             try:
@@ -135,14 +134,14 @@ class Transactions:
         return result
 
     async def run_at_once(self, pool: Pool, statement: str, args: Sequence[Any]) -> bool:
-        """Send a statement that is a transaction by itself; False where it has stored nothing, whatever for.
+        """Run one statement in autocommit mode. Return False if it stored nothing, for any reason.
 
-        Its first two arguments are the writer's id and next number, and it returns whether it has stored all.
+        The statement takes the writer's id and next counter value first, and returns whether it succeeded.
         """
         writer = self._writers.pop() if self._writers else Writer()
         stored, lost = False, None
         try:
-            if self.pooled or writer.batch == 0:  # Prepared for each session, and with a row to raise.
+            if self.pooled or writer.batch == 0:  # Prepared statements and a writer row are required.
                 return False
             async with pool.lend() as connection:
                 await self._end_orphans(connection)
@@ -163,7 +162,7 @@ class Transactions:
     async def _transact(
         self, connection: Connection, writer: Writer, work: Unit[T]
     ) -> tuple[T, Exception | None]:
-        """The work's result, with the error of a COMMIT whose outcome isn't known."""
+        """Run and commit the work. Return its result, plus the error if the commit's outcome is unknown."""
         writer.backend = connection.get_server_pid()
         try:
             await connection.execute(self.begin)
@@ -182,7 +181,7 @@ class Transactions:
         return result, await self._commit(connection, writer)
 
     async def _end_orphans(self, connection: Connection) -> None:
-        """End transactions that were abandoned here: they would lock rows until the server notices."""
+        """Terminate this process's abandoned transactions, which hold locks until the server notices."""
         while self._orphans and not self.pooled:
             backend = self._orphans.pop()
             if backend != connection.get_server_pid():
@@ -199,7 +198,7 @@ class Transactions:
                 return error
             await _roll_back(connection)
             if sqlstate(error) == DIVISION_BY_ZERO:
-                # The row is gone (an operator tidied up): nothing was committed; begin a new one.
+                # Nothing was committed, because a cleanup deleted the writer row. Retry with a new row.
                 writer.id, writer.batch = Writer().id, 0
                 raise _NotLandedError(LostRaceError("this writer's row was removed")) from error
             raise
@@ -209,7 +208,7 @@ class Transactions:
         return None
 
     async def _find_out(self, pool: Pool, writer: Writer, lost: Exception) -> None:
-        """Return if the transaction landed; raise if it did not, or if nobody can say."""
+        """Return if the transaction committed. Raise if it didn't, or if its outcome stays unknown."""
         batch = writer.batch + 1
         waits = False
         deadline = time.monotonic() + FIND_OUT
@@ -217,8 +216,8 @@ class Transactions:
         while time.monotonic() < deadline:
             try:
                 async with pool.lend() as connection:
-                    landed = await self._ask(connection, writer.id, batch)
-            except Exception as error:  # Whatever keeps us from asking, the question stays.
+                    landed = await self._check_committed(connection, writer.id, batch)
+            except Exception as error:  # After any error the outcome is still unknown, so retry.
                 waits = sqlstate(error) == LOCK_TIMEOUT
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, _LONGEST_PAUSE)
@@ -227,23 +226,23 @@ class Transactions:
                 writer.batch = batch
                 return
             writer.batch = batch + 1
-            self._orphans.add(writer.backend)  # Its commit can't succeed any more, so it may be ended.
+            self._orphans.add(writer.backend)  # The backend can no longer commit, so ending it is safe.
             raise _NotLandedError(lost)
         writer.id, writer.batch = Writer().id, 0
         since = (
-            "the server is still at it, as where it waits for a synchronous standby: bring the standby back"
+            "the server is still committing; if it waits for a synchronous standby, bring the standby back"
         )
         if not waits:
-            since = "the server has been away since: look when it is back"
+            since = "the server has been unreachable since then: check when it is back"
         raise StoreError(
-            f"{self._name}: a commit was not answered in time, and for {FIND_OUT:g} s nobody could say what "
-            f"became of it: whether these records are stored is not known; {since}",
+            f"{self._name}: a commit was not confirmed in time, and after {FIND_OUT:g} s of checking it is "
+            f"not known whether the records were stored; {since}",
             transient=False,
             reason=StoreTrouble.OUTCOME_UNKNOWN,
         ) from lost
 
-    async def _ask(self, connection: Connection, writer_id: int, batch: int) -> bool:
-        """Whether the batch landed; if not, it never can any more."""
+    async def _check_committed(self, connection: Connection, writer_id: int, batch: int) -> bool:
+        """Return whether the batch committed. If it didn't, prevent it from committing later."""
         await connection.execute(self.begin)
         try:
             given_up = await connection.fetchval(self._sql["give_up_batch"], writer_id, batch)
@@ -258,7 +257,7 @@ class Transactions:
         return given_up is None and number == batch
 
     async def close(self, pool: Pool) -> None:
-        """Remove the rows of this process's writers, where the server is there to do it."""
+        """Delete this process's writer rows, if the server is reachable."""
         for writer in self._writers:
             if writer.batch:
                 with contextlib.suppress(Exception):
@@ -268,7 +267,7 @@ class Transactions:
 
 
 async def _send(connection: Connection, statement: str, *args: Any) -> tuple[bool, Exception | None]:
-    """Whether the statement has stored something, with the error of an answer that was lost."""
+    """Return whether the statement may have stored its rows, plus the error if that is uncertain."""
     try:
         with cancelled_wait.noticed(connection) as cancelled:
             stored = bool(await connection.fetchval(statement, *args))
@@ -281,7 +280,7 @@ async def _send(connection: Connection, statement: str, *args: Any) -> tuple[boo
 
 
 async def _roll_back(connection: Connection) -> None:
-    """End the transaction; a connection on which that fails is of no use."""
+    """Roll back the transaction, and close the connection if the rollback fails."""
     try:
         await connection.execute("ROLLBACK")
     except Exception:

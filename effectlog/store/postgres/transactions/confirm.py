@@ -1,8 +1,8 @@
-"""Makes answers that wrote nothing as durable as a write, where commits wait for a standby.
+"""Confirms that data read from the primary has reached the synchronous standby.
 
-A transaction whose wait for the standby was cut short (a restart, an ended session) is visible on the primary
-alone, and a fail-over takes it back. Whoever only reads waits for no standby. A commit of one's own does, and
-what was visible before it is in the log before it.
+If a restart or a terminated session interrupts a commit's wait for the standby, the data may exist only on
+the primary, and a failover would lose it. Reads never wait for the standby, so the store commits a small
+write. When that commit returns, all earlier WAL records have been replicated too.
 """
 
 from __future__ import annotations
@@ -21,23 +21,20 @@ if TYPE_CHECKING:
 
 
 def tells(outcome: c.Outcome) -> bool:
-    """Whether the outcome tells its caller what is stored, though it may have written nothing."""
+    """Whether the outcome reports stored state to the caller, even if its command wrote nothing."""
     if isinstance(outcome, c.Refused):
         return outcome.reason is not c.Refusal.BUSY
     return isinstance(outcome, c.Created | c.EffectStored | c.RunMoved)
 
 
 async def has_standby(connection: Querying, sql: Mapping[str, str]) -> bool:
-    """Whether commits wait for a standby here, as far as the server knows now."""
+    """Whether the server is currently configured to make commits wait for a standby."""
     ((length,),) = await connection.fetch(sql["standby_names_length"])
     return bool(length)
 
 
 class Confirmation:
-    """Makes sure that what was read is where a write of now would be.
-
-    Callers of one moment share a commit.
-    """
+    """Waits until data that was read is durable on the standby. Concurrent callers share one commit."""
 
     def __init__(self, commits: Transactions, pool: Pool, sql: Mapping[str, str], name: str) -> None:
         self._commits = commits
@@ -45,17 +42,14 @@ class Confirmation:
         self._sql = sql
         self._name = name
         self._next: asyncio.Task[None] | None = None
-        """A round that has not begun, so that it covers all that was read by now."""
+        """The next confirmation commit. It hasn't started yet, so it will cover every read so far."""
         self._present: asyncio.Task[None] | None = None
 
     async def confirm(self) -> None:
-        """Return once all that was visible at the call is confirmed.
-
-        Raises StoreError, or the driver's error.
-        """
+        """Wait until all currently visible data is durable. Raises StoreError or the driver's error."""
         if self._next is None:
             self._next = asyncio.ensure_future(self._round(self._present))
-            self._next.add_done_callback(_look_at)
+            self._next.add_done_callback(_retrieve_exception)
         await asyncio.shield(self._next)
 
     async def _round(self, before: asyncio.Task[None] | None) -> None:
@@ -68,8 +62,8 @@ class Confirmation:
             if error.reason is not StoreTrouble.OUTCOME_UNKNOWN:
                 raise
             raise StoreError(
-                f"{self._name}: what was read may be on the primary alone, and no commit has been confirmed "
-                "by its synchronous standby for a while; it is asked again",
+                f"{self._name}: the data just read may exist only on the primary, because its synchronous "
+                "standby has confirmed no commit for a while; effectlog will check again",
                 transient=True,
             ) from error
 
@@ -77,7 +71,7 @@ class Confirmation:
         state.wrote = await has_standby(connection, self._sql)
 
 
-def _look_at(task: asyncio.Task[None]) -> None:
-    """Whoever waited has its error; nobody may be left to."""
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
+    """Mark the task's exception as retrieved, in case all callers were cancelled."""
     if not task.cancelled():
         task.exception()

@@ -1,7 +1,7 @@
-"""Transactions that effects write in, on the loops that the effects run on.
+"""Opens PostgreSQL transactions for effects' own writes.
 
-Each loop has a lane of its own, because a connection can't change its loop. The invariant: what was not
-committed here is rolled back by the server, whatever becomes of us.
+Each event loop has its own pool, because a connection can't move between loops. The server rolls back any
+uncommitted writes, even if this process dies.
 """
 
 from __future__ import annotations
@@ -20,15 +20,15 @@ from effectlog.store.postgres.transactions import cancelled_wait
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping
 
-    from effectlog.store.postgres.connection.pool import Suspicion
+    from effectlog.store.postgres.connection.pool import TimeoutCounter
     from effectlog.store.postgres_url import PostgresUrl
 
 LONGEST = 600.0
-"""Seconds after which an effect's transaction counts as dead and loses its connection."""
+"""Seconds after which an effect's transaction times out and its connection is closed."""
 
 
 class OpenTransaction:
-    """A transaction that an effect writes in; it ends with ``commit``, or is rolled back."""
+    """A transaction for an effect's own writes, rolled back unless ``commit`` is called."""
 
     def __init__(self, connection: Any, transaction: Any, url: PostgresUrl, limit: float) -> None:
         self.connection = connection
@@ -38,16 +38,16 @@ class OpenTransaction:
 
     @property
     def is_open(self) -> bool:
-        """The function has not ended it. One that a lost connection ended says so when it is used."""
+        """Whether the effect left the transaction open. A lost connection counts as open; using it fails."""
         try:
             return self.connection.is_closed() or bool(self.connection.is_in_transaction())
-        except asyncpg.InterfaceError:  # It was lost, and has gone back to its pool already.
+        except asyncpg.InterfaceError:  # The connection broke and is back in its pool.
             return True
 
     async def commit(self) -> None:
-        """Commit; raises StoreError with ``StoreTrouble.OUTCOME_UNKNOWN`` where the answer was lost.
+        """Commit. Raise StoreError with ``StoreTrouble.OUTCOME_UNKNOWN`` if the response is lost.
 
-        The same where the wait for the synchronous standby was cancelled.
+        The same error is raised if the wait for the synchronous standby is cancelled.
         """
         try:
             with (
@@ -59,7 +59,7 @@ class OpenTransaction:
                 raise cancelled[0]
         except Exception as error:
             if not is_lost(error):
-                raise  # The server refused it, such as by a constraint that was deferred.
+                raise  # The server refused the commit, for example because of a deferred constraint.
             abandon(self.connection)
             raise StoreError(
                 f"{self._url.name}: a commit was not confirmed ({type(error).__name__})",
@@ -69,16 +69,16 @@ class OpenTransaction:
 
 
 def _is_unknown(error: BaseException) -> bool:
-    """Whether the commit itself was lost: then its writes may be stored, and the journal says so."""
+    """Whether the commit's outcome is unknown, so only the journal can show if the writes were stored."""
     return isinstance(error, StoreError) and error.reason is StoreTrouble.OUTCOME_UNKNOWN
 
 
-def _comes_of_a_loss(error: BaseException | None) -> bool:
-    """Whether a lost connection is what the exception is, or what it was raised because of."""
+def _caused_by_lost_connection(error: BaseException | None) -> bool:
+    """Whether the exception, or any exception in its chain, reports a lost connection."""
     seen = set[int]()
     while isinstance(error, Exception) and id(error) not in seen:
         if is_lost(error) or (
-            isinstance(error, ExceptionGroup) and any(map(_comes_of_a_loss, error.exceptions))
+            isinstance(error, ExceptionGroup) and any(map(_caused_by_lost_connection, error.exceptions))
         ):
             return True
         seen.add(id(error))
@@ -87,13 +87,13 @@ def _comes_of_a_loss(error: BaseException | None) -> bool:
 
 
 class EffectTransactions:
-    """Opens transactions for effects, on whatever loop asks."""
+    """Opens transactions for effects on the caller's event loop."""
 
     def __init__(
         self,
         url: PostgresUrl,
         sql: Mapping[str, str],
-        suspicion: Suspicion,
+        suspicion: TimeoutCounter,
         *,
         size: int,
         patience: float,
@@ -110,7 +110,7 @@ class EffectTransactions:
 
     @contextlib.asynccontextmanager
     async def open(self) -> AsyncIterator[OpenTransaction]:
-        """A transaction on a connection that nobody else uses meanwhile."""
+        """Open a transaction on a connection reserved for the caller."""
         stack = contextlib.AsyncExitStack()
         try:
             connection, transaction = await self._begin(stack)
@@ -120,11 +120,11 @@ class EffectTransactions:
                 if await self._rolled_back(connection, transaction):
                     raise
                 abandon(connection)
-                if not _is_unknown(error) and _comes_of_a_loss(error):
+                if not _is_unknown(error) and _caused_by_lost_connection(error):
                     raise self._lost(error) from error
                 raise
         finally:
-            with contextlib.suppress(Exception):  # What is committed is no less so where the reset fails.
+            with contextlib.suppress(Exception):  # A failed connection reset doesn't undo the commit.
                 await stack.aclose()
 
     async def _begin(self, stack: contextlib.AsyncExitStack) -> tuple[Any, Any]:
@@ -138,7 +138,7 @@ class EffectTransactions:
         return connection, transaction
 
     def _lost(self, error: BaseException) -> StoreError:
-        """The server went away and rolled everything back: it is not the function that failed."""
+        """Return an error that attributes the rollback to the lost connection, not the effect function."""
         return StoreError(
             f"{self._url.name}: the connection of an effect's transaction was lost before the commit "
             f"({self._url.hide(str(error)) or type(error).__name__}), so nothing that it wrote is stored",
@@ -152,7 +152,7 @@ class EffectTransactions:
                 await transaction.rollback()
         except (
             BaseException
-        ):  # A second cancellation included: without its connection the transaction is over too.
+        ):  # Catch a second cancellation too: the caller closes the connection, which ends the transaction.
             return False
         return True
 
@@ -175,7 +175,7 @@ class EffectTransactions:
         return pool
 
     async def close(self) -> None:
-        """Close every loop's connections where that loop still runs; the process's end closes the others."""
+        """Close the pools of running event loops. Other connections close when the process exits."""
         pools, self._lanes = self._lanes, {}
         for loop, (pool, _) in pools.items():
             if loop.is_running():

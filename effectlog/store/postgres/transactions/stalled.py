@@ -1,9 +1,8 @@
-"""Transactions of ours whose process was stopped in the middle: they keep their rows locked until it goes on.
+"""Terminates effectlog transactions that hold locks while their process is suspended.
 
-Only transactions of effectlog under this role are ended, only where they keep somebody waiting, and only if
-the server has been waiting for their process for a while. Ending one takes nothing from its owner but a
-try: the transaction is rolled back, and done again on another connection. Sessions of anybody else are
-reported, never ended.
+A transaction is terminated only if it belongs to effectlog under the same role, may be blocking other work,
+and has been waiting for its client for a while. Its process loses only one try: the transaction is rolled
+back and retried on another connection. Other applications' sessions are reported, never terminated.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 KEEPS_A_RUN = 0.25
-"""Seconds of silence in the middle of a transaction that holds a run's row after which it may be ended."""
+"""Seconds that a transaction may sit idle while it locks a needed run before it can be terminated."""
 KEEPS_OTHERS = 1.0
-"""The same where it may be in the way, and nobody can tell. Slow processes must not end each other."""
+"""Idle seconds allowed for a merely suspected blocker; longer, so slow processes don't abort each other."""
 _NOT_READING = 10.0
-"""Seconds on top where the server waits for its answer to be read, which takes a slow network longer."""
+"""Extra seconds allowed while the server waits for the client to read a response, for slow networks."""
 
 
 class Stalled:
-    """Ends stalled transactions, at most as often as it makes sense to look."""
+    """Finds and terminates stalled transactions."""
 
     def __init__(self, commits: Transactions, sql: Mapping[str, str]) -> None:
         self._commits = commits
@@ -39,15 +38,13 @@ class Stalled:
         self._next_look = 0.0
 
     async def end_holders(self, pool: Pool, run_ids: Iterable[str]) -> bool:
-        """End those that keep the rows of these runs; True if there was one."""
+        """Terminate the stalled transactions that lock these runs. Return whether there were any."""
         return await self._end(pool, KEEPS_A_RUN, [APPLICATION, EFFECT_APPLICATION], sorted(run_ids))
 
     async def end_in_the_way(self, pool: Pool) -> bool:
-        """End those that may be in the way of a claim, a turn or a key.
+        """Terminate stalled transactions that may block a claim, a concurrency limit or an idempotency key.
 
-        Not more often than can make a difference.
-
-        An effect's own transaction may wait for whatever it likes, and is let be.
+        The search is throttled. Effects' own transactions are exempt, because they may wait for user code.
         """
         now = time.monotonic()
         if now < self._next_look:
@@ -65,11 +62,11 @@ class Stalled:
         try:
             return await self._commits.read(pool, work, one_statement=True)
         except Exception as error:
-            logger.debug("effectlog: no look for commits that wait: %s", type(error).__name__)
+            logger.debug("effectlog: can't check for commits awaiting a standby: %s", type(error).__name__)
             return False
 
     async def _end(self, pool: Pool, seconds: float, names: list[str], runs: list[str] | None) -> bool:
-        """A look that fails (an engine without these views) finds nothing: the server's time-outs remain."""
+        """Terminate matching transactions. If the query fails or is unsupported, rely on server timeouts."""
 
         async def work(connection: Connection, _: TransactionState) -> int:
             rows = await connection.fetch(self._sql["end_stalled"], names, seconds, _NOT_READING, runs)
@@ -78,8 +75,8 @@ class Stalled:
         try:
             ended = await self._commits.read(pool, work, one_statement=True)
         except Exception as error:
-            logger.debug("effectlog: no look for stalled transactions: %s", type(error).__name__)
+            logger.debug("effectlog: can't check for stalled transactions: %s", type(error).__name__)
             return False
         if ended:
-            logger.info("effectlog: ended %d transaction(s) whose process stopped in the middle", ended)
+            logger.info("effectlog: ended %d transaction(s) whose process had stalled", ended)
         return ended > 0

@@ -1,1 +1,1 @@
-"""The database as a file: whether it may be trusted, what loses its records, and who else writes to it."""
+"""Validates the SQLite file, protects it against data loss and watches it for changes."""

@@ -1,8 +1,8 @@
-"""Tells when another connection has committed to an SQLite file: its ``data_version`` says so.
+"""Detects commits by other connections to a SQLite file by checking ``data_version``.
 
-Looks from a thread of its own, where a look costs half of what it costs on an event loop. Where the operating
-system tells of writes to the WAL it looks only then; elsewhere, and where it turns out to be deaf, at short
-intervals. It reads no tables. The invariant: no commit stays unnoticed for longer than ``SILENCE``.
+Checks read no tables and run on a dedicated thread, where they cost half as much as on an event loop. If the
+operating system reports writes to the WAL, those reports trigger the checks. If reports are unavailable or
+prove unreliable, the thread polls. Every commit is detected within ``SILENCE`` seconds.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from effectlog.store.sqlite.file.inotify import FileWrites
 
 POLL_INTERVAL = 0.025
-"""Seconds between two looks while much is written, or nothing told of."""
+"""Seconds between checks for commits while writes are frequent or the system doesn't report them."""
 SILENCE = 1.0
-"""Seconds after which it looks although no write was told of, and for which it goes on looking after one."""
+"""Maximum seconds between checks for commits, and how long polling continues after a reported write."""
 _FIRST_PAUSE = 0.001
 
 
 class ChangeWatch:
-    """Looks from the first ``changed`` until ``stop``, through a connection that may change threads."""
+    """Watches for commits from the first ``changed`` call until ``stop``, using a cross-thread connection."""
 
     def __init__(self, connection: sqlite3.Connection, wal: str) -> None:
         self._connection = connection
@@ -37,14 +37,14 @@ class ChangeWatch:
         self._stopping = False
         self._writes: FileWrites | None = None
         self._changed = asyncio.Event()
-        self._told = False
+        self._notified = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
     async def changed(self) -> bool:
-        """Return once another connection has committed since the last call.
+        """Wait until another connection has committed since the last call, and return False.
 
-        Or once ``tell`` was called, and then True.
+        Return True instead if ``tell`` was called.
         """
         if self._thread is None:
             self._loop = asyncio.get_running_loop()
@@ -53,21 +53,21 @@ class ChangeWatch:
             self._thread.start()
         await self._changed.wait()
         self._changed.clear()
-        told, self._told = self._told, False
+        told, self._notified = self._notified, False
         return told
 
     def tell(self) -> None:
-        """Let ``changed`` return; callable from any thread."""
-        self._told = True
+        """Make ``changed`` return True without a commit. Thread-safe."""
+        self._notified = True
         self._wake()
 
     def _wake(self) -> None:
         if self._loop is not None:
-            with contextlib.suppress(RuntimeError):  # It is closed by now.
+            with contextlib.suppress(RuntimeError):  # The event loop is already closed.
                 self._loop.call_soon_threadsafe(self._changed.set)
 
     def stop(self) -> None:
-        """End the thread; it never waits for anything but its interval."""
+        """Stop the watcher thread. This is quick: the thread blocks for at most one polling interval."""
         self._stopping = True
         if self._writes is not None:
             self._writes.stop()
@@ -81,7 +81,7 @@ class ChangeWatch:
         self._look()
         listening = self._writes is not None
         while not self._stopping:
-            # Waiting on an event of threading's would cost as much again as the look itself.
+            # Poll with sleep(): waiting on a threading.Event would double the cost of each check.
             if listening and self._writes is not None:
                 listening = self._listen(self._writes)
             else:
@@ -89,20 +89,17 @@ class ChangeWatch:
                 self._look()
 
     def _listen(self, writes: FileWrites) -> bool:
-        """Wait for a write and look for the commit that it belongs to.
-
-        False if one came without a write told of.
-        """
+        """Wait for a write and check for its commit. Return False if a commit went unreported."""
         writes.wait(SILENCE)
         if writes.any():
             self._look_for_commits(writes)
             return True
-        # A write comes before its commit is seen, so it would have been told of by now, unless the disk took
-        # longer than our silence; taken for deafness, that costs looks and nothing else.
+        # Writes precede their commit, so a commit with no reported write means that reports are unreliable. A
+        # disk slower than SILENCE causes a false alarm, which only costs extra polling.
         return not self._look() or writes.any()
 
     def _look_for_commits(self, writes: FileWrites) -> None:
-        """Look until writes cease: each may belong to a commit that can't be seen yet."""
+        """Poll until the writes stop, because any write may belong to a commit that isn't visible yet."""
         pause, written = _FIRST_PAUSE, time.monotonic()
         while not self._stopping and time.monotonic() - written < SILENCE:
             self._look()
@@ -115,7 +112,7 @@ class ChangeWatch:
                 pause, written = _FIRST_PAUSE, time.monotonic()
 
     def _look(self) -> bool:
-        """Look once, and tell of a change."""
+        """Check ``data_version`` once. If it changed, wake the waiting caller and return True."""
         version = at_work(data_version, self._connection)
         if version == self._seen:
             return False
@@ -125,9 +122,9 @@ class ChangeWatch:
 
 
 def data_version(connection: sqlite3.Connection) -> int:
-    """Changes with each commit of another connection, and with none of this one."""
+    """Return a number that changes when another connection commits, but not when this one does."""
     try:
         (version,) = connection.execute("PRAGMA data_version").fetchone()
     except sqlite3.Error:
-        return -2  # Whoever looks at the store next gets the reason.
+        return -2  # The next store operation will raise the error.
     return int(version)

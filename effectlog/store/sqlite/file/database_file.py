@@ -1,4 +1,4 @@
-"""What must be true of a SQLite file before effectlog trusts it, checked at open."""
+"""Validates, configures, migrates and backs up the SQLite database file."""
 
 from __future__ import annotations
 
@@ -18,48 +18,46 @@ from effectlog.store.sqlite.file.mount import shared_file_system
 from effectlog.store.sqlite.liveness import has_live_owner
 
 OLDEST_SQLITE = (3, 38, 0)
-"""The first with the ``->>`` that the statements use."""
+"""The first SQLite version with the ``->>`` operator, which the store's SQL uses."""
 _WITHOUT_RESET_BUG = (3, 51, 3)
-_MENDED_SINCE: dict[tuple[int, ...], int] = {(3, 44): 6, (3, 50): 7}
-"""Earlier lines of SQLite that got the repair as well, and their first patch with it."""
+_FIXED_SINCE: dict[tuple[int, ...], int] = {(3, 44): 6, (3, 50): 7}
+"""The first patch release with the WAL-reset fix, for each older SQLite series that received it."""
 
 
 def reset_bug(version: tuple[int, ...] = sqlite3.sqlite_version_info) -> str:
-    """What the WAL-reset bug (https://sqlite.org/changes.html) means for a store in this SQLite.
+    """Describe how the WAL-reset bug (https://sqlite.org/changes.html) affects this SQLite version.
 
-    A system may have mended its build without giving it another number.
+    A distribution may have fixed its build without changing the version number.
     """
     mended = ".".join(map(str, _WITHOUT_RESET_BUG))
-    if version >= _WITHOUT_RESET_BUG or version[2] >= _MENDED_SINCE.get(version[:2], math.inf):
+    if version >= _WITHOUT_RESET_BUG or version[2] >= _FIXED_SINCE.get(version[:2], math.inf):
         return "not in this version"
     if HAS_OFD_LOCKS:
-        return f"effectlog's commits avoid it; update to {mended} if others write to this file too"
-    return f"can lose commits where several processes use this file; update to {mended}"
+        return f"effectlog's commits avoid it; update to {mended} if other code also writes to this file"
+    return f"can lose commits if several processes use this file; update to {mended}"
 
 
-def check_place(path: str) -> None:
-    """Refuse a path that can't hold a trustworthy store, before SQLite touches it."""
+def check_path(path: str) -> None:
+    """Raise StoreRefused if the path is unsafe or unusable for a store. Call before SQLite opens it."""
     if "\0" in path:
-        raise StoreRefused(f"{path!r} can't be a file's path: it has a NUL; choose another path")
+        raise StoreRefused(f"{path!r} is not a valid path: it has a NUL character; choose another path")
     try:
         _check_place(Path(path).absolute())
-    except OSError as error:  # Such as a name that is too long.
+    except OSError as error:  # For example, the file name is too long.
         raise StoreRefused(f"{path} can't hold a store ({error.strerror}); choose another path") from error
 
 
 def _check_place(file: Path) -> None:
     folder = file.parent
     if not folder.is_dir():
-        hint = (
-            "; '~' stands for nothing here: expand it, as Path.expanduser does" if "~" in file.parts else ""
-        )
+        hint = "; '~' is not expanded automatically: use Path.expanduser" if "~" in file.parts else ""
         raise StoreRefused(f"{file}: the folder {folder} does not exist; create it first{hint}")
     if file.is_dir():
         raise StoreRefused(f"{file} is a folder; name a file in it, such as {file / 'effectlog.db'}")
     if (file_system := shared_file_system(folder)) is not None:
         raise StoreRefused(
-            f"{file} lies on a network or shared file system ({file_system}), where SQLite's locks don't "
-            f"hold between machines; use a local disk, or PostgreSQL for several machines"
+            f"{file} is on a network or shared file system ({file_system}), where SQLite's locks don't work "
+            "across machines; use a local disk, or PostgreSQL for several machines"
         )
     for place in (folder, file):
         if place.exists() and not _writable(place):
@@ -67,10 +65,7 @@ def _check_place(file: Path) -> None:
 
 
 def guarded(path: str) -> FileGuard:
-    """Hold the file, or a new one, against what would lose records.
-
-    Raises StoreRefused for what is no database.
-    """
+    """Open or create the file and return its guard. Raise StoreRefused if it isn't a SQLite database."""
     try:
         guard = FileGuard(path)
         start = guard.first_bytes()
@@ -83,10 +78,10 @@ def guarded(path: str) -> FileGuard:
 
 
 def roll_back_journal(path: str) -> None:
-    """Let SQLite undo a change of the journal's mode that was cut off: it locks the whole file for that.
+    """Let SQLite roll back an interrupted change of journal mode.
 
-    It has to be done before the file is held, and by a connection that is gone when it is. A journal in use
-    belongs to another process, which is making the store this moment.
+    The rollback locks the whole file, so its connection must be closed before ``FileGuard`` takes its locks.
+    If the rollback journal is still in use, another process is creating the store right now.
     """
     if Path(f"{path}-journal").exists():
         with contextlib.closing(_existing(path)) as connection, contextlib.suppress(sqlite3.OperationalError):
@@ -98,10 +93,9 @@ def _existing(path: str) -> sqlite3.Connection:
 
 
 def tidy(path: str) -> None:
-    """Write what is left in the WAL into the file, and remove the WAL, where nobody else has the file open.
+    """Checkpoint and delete the WAL, unless another connection has the database open.
 
-    By a connection that is made for it: one that was open before may have lost its locks to somebody's plain
-    close.
+    Use a new connection: an older one has lost its locks if any code closed a descriptor of the file.
     """
     with (
         contextlib.suppress(sqlite3.Error),
@@ -112,14 +106,14 @@ def tidy(path: str) -> None:
 
 
 def _writable(place: Path) -> bool:
-    # Root may write where nobody is meant to: a missing write bit is then the only sign.
+    # Check the mode bits too, because os.access() reports even read-only files as writable for root.
     return os.access(place, os.W_OK) and place.stat().st_mode & 0o222 != 0
 
 
 def prepare(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
-    """Make the connection durable and bring the schema up to date; runs on the connection's thread.
+    """Configure the connection for durable commits and migrate the schema.
 
-    Returns the migrations that it lacked.
+    Runs on the connection's thread. Returns the names of the migrations that were applied.
     """
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         raise StoreRefused(
@@ -130,10 +124,10 @@ def prepare(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
     if journal not in ("wal", "memory"):
         raise StoreRefused(f"{name}: SQLite can't use its write-ahead log there (it uses '{journal}')")
     connection.execute("PRAGMA synchronous = FULL")
-    connection.execute("PRAGMA fullfsync = ON")  # macOS alone: elsewhere a sync reaches the disk anyway.
+    connection.execute("PRAGMA fullfsync = ON")  # Only macOS needs this for a sync to reach the disk.
     connection.execute("PRAGMA foreign_keys = ON")
     if not missing_migrations("sqlite", _applied(connection), name):
-        return ()  # Without the write lock, so that a store that somebody keeps locked can at least be read.
+        return ()  # Skip the write lock, so that a store locked by another connection can still be read.
     _wait_for(connection, "BEGIN IMMEDIATE")
     try:
         migrated = _migrate(connection, name)
@@ -146,9 +140,9 @@ def prepare(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
 
 
 def _wait_for(connection: sqlite3.Connection, statement: str) -> list[Any]:
-    """Execute what needs the file alone, which another process may have while it opens a store of before.
+    """Execute a statement, retrying while the file is locked, for example by a process that migrates it.
 
-    Switching to WAL does not wait for it by itself.
+    SQLite doesn't apply its busy timeout when it switches to WAL mode.
     """
     (wait_ms,) = connection.execute("PRAGMA busy_timeout").fetchone()
     deadline = time.monotonic() + max(wait_ms / 1000, 30.0)
@@ -179,7 +173,7 @@ def _migrate(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
         (path,) = connection.execute(file).fetchone()
         if has_live_owner(path):
             raise in_use(name)
-    # Asked each time: one may make the next needless.
+    # Recompute the list each time, because one migration can make the next unnecessary.
     while missing := missing_migrations("sqlite", _applied(connection), name):
         migration = missing[0]
         for statement in _split(migration.script):
@@ -193,7 +187,7 @@ def _migrate(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
 
 
 def _split(script: str) -> list[str]:
-    """The statements of a script: ``executescript`` would commit the transaction that guards them."""
+    """Split a script into statements, because ``executescript`` would commit the open transaction."""
     statements, current = [], ""
     for line in script.splitlines(keepends=True):
         current += line
@@ -208,43 +202,43 @@ def make_reader(connection: sqlite3.Connection) -> None:
 
 
 def back_up(connection: sqlite3.Connection, target: str) -> None:
-    """Copy the database as it is at one moment into a new file, durable on return.
+    """Copy a consistent snapshot of the database to a new file, and sync the copy to disk.
 
-    Raises ConfigurationError where the file exists: an open store must not be written over.
+    Raises ConfigurationError if the target exists, so that an open store is never overwritten.
     """
     partial = Path(f"{target}.partial")
     for file in (Path(target), partial):
         if file.exists():
             raise ConfigurationError(
-                f"{file} exists, and a backup goes into a new file; name another, or move that one"
+                f"{file} exists, and a backup needs a new file; choose another path, or move the file"
             )
     partial.touch(mode=0o600, exist_ok=False)
     try:
         with contextlib.closing(sqlite3.connect(partial)) as copy:
             copy.execute("PRAGMA fullfsync = ON")
-            connection.backup(copy)  # In one step: in several it would begin anew with each write of others.
-            copy.execute("PRAGMA journal_mode = DELETE")  # One file is the whole of it.
+            connection.backup(copy)  # Copy in one step: concurrent writes restart a stepwise backup.
+            copy.execute("PRAGMA journal_mode = DELETE")  # Make the backup a single file, with no WAL.
         with partial.open("rb+") as written:
             os.fsync(written.fileno())
         partial.rename(target)
     except BaseException:
         partial.unlink(missing_ok=True)
         raise
-    _keep_name(Path(target))
+    _sync_folder(Path(target))
 
 
-def _keep_name(file: Path) -> None:
-    """Let a new name survive a power failure: it is stored in the folder, which has a sync of its own.
+def _sync_folder(file: Path) -> None:
+    """Sync the parent folder, so that the file's new name survives a power failure.
 
-    Raises OSError, without the file, where the disk fails.
+    If the sync fails, delete the file and raise OSError.
     """
     if os.name == "nt":
-        return  # A folder can't be opened there, and its journal keeps the order.
+        return  # Windows can't open a folder, and its file system journal keeps changes in order.
     folder = os.open(file.parent, os.O_RDONLY)
     try:
         os.fsync(folder)
     except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # Some file systems know no sync of a folder.
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # Some file systems can't sync a folder.
             file.unlink(missing_ok=True)
             raise
     finally:

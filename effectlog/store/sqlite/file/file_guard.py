@@ -1,18 +1,17 @@
-"""Keeps a SQLite file's locks against what SQLite can't see: plain closes, forks, links.
+"""Protects a SQLite file's locks against stray ``close()`` calls, forks and links.
 
-POSIX drops every lock that a process has on a file as soon as the process closes *any* descriptor of it, and
-passes no lock on to a forked child (https://sqlite.org/howtocorrupt.html, sections 2.2 and 2.6). Another
-process then takes itself for the last one that has the file open, and deletes the live WAL: what was
-acknowledged is gone. So this process opens the file once, beside SQLite:
+POSIX drops all of a process's locks on a file when the process closes *any* descriptor of that file, and a
+forked child inherits no locks (https://sqlite.org/howtocorrupt.html, sections 2.2 and 2.6). Another process
+then assumes that it is the file's last user and deletes the live WAL, which loses committed data.
 
-- that descriptor stays open for as long as anybody holds locks on the file;
-- through it, the process holds read locks of its own on the bytes that SQLite locks before it deletes a WAL
-  or truncates a WAL index. They are OFD locks (https://man7.org/linux/man-pages/man2/fcntl_locking.2.html):
-  they belong to the open file, so neither a close of another descriptor nor a fork takes them away.
+To prevent this loss, ``FileGuard`` opens one extra descriptor and keeps it open while the file has any locks.
+Through that descriptor, the guard read-locks the bytes that SQLite must lock to delete a WAL or truncate a
+WAL index. The guard uses open file description (OFD) locks, which survive a fork and the closing of other
+descriptors (https://man7.org/linux/man-pages/man2/fcntl_locking.2.html).
 
-The invariant: while a store is open here, no process that goes through SQLite deletes its WAL or resets its
-index. Only Linux has OFD locks; elsewhere nothing of effectlog's closes a descriptor too early, and others
-must not either.
+While this process has a store open, no SQLite connection can delete its WAL or reset its WAL index. Only
+Linux has OFD locks. On other systems, effectlog never closes a descriptor of a file that is in use, and
+application code must not do so either.
 """
 
 from __future__ import annotations
@@ -40,37 +39,34 @@ if sys.platform != "win32":
 
 HEADER = b"SQLite format 3\x00"
 _IN_WAL_MODE = (18, 2)
-"""The header's byte for the kind of journal, and a WAL's value (https://sqlite.org/fileformat2.html)."""
+"""Header offset of the journal mode, and the value for WAL (https://sqlite.org/fileformat2.html)."""
 _SHARED_RANGE = (0x40000002, 510)
-"""Every reader holds a read lock on these bytes of the database.
-
-Who closes last asks for a write lock on them.
-"""
+"""The database bytes that every reader read-locks and that the last connection write-locks on close."""
 _INDEX_IN_USE = (128, 1)
-"""The "deadman switch" of the WAL index: who finds it unlocked truncates the index."""
+"""The WAL index's "deadman switch" byte. A connection that finds it unlocked truncates the index."""
 _WRITING = (120, 1)
-"""The lock in the WAL index of the connection that writes."""
+"""The byte of the WAL index that the writing connection locks."""
 _CHECKPOINTING = 121
-"""The lock in the WAL index of the connection that copies the WAL into the database."""
+"""The byte of the WAL index that a connection locks during a checkpoint."""
 _READING_WAL = (127, 126, 125, 124)
-"""Those of who reads the WAL. While anybody has one of them, a writer goes on at the WAL's end."""
+"""The index bytes that WAL readers lock. While any is locked, writers append to the WAL."""
 _INDEX_HEADER = 48
-"""Bytes at the beginning of the WAL index that change with every commit."""
+"""Size in bytes of the WAL index header, which changes with every commit."""
 _PROGRESS = struct.Struct("@16x I 76x I")
-"""Of the index: how many frames the WAL has, and how many of them have been copied into the database."""
+"""Two fields of the WAL index: the number of frames in the WAL and the number already checkpointed."""
 _FLOCK = struct.Struct("@hhqqi")
 HAS_OFD_LOCKS = sys.platform == "linux" and hasattr(fcntl, "F_OFD_SETLK")
 _READING = (
     os.O_RDONLY | getattr(os, "O_CLOEXEC", 0) | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0)
 )
-"""A FIFO is not waited for; what Windows lacks it does not need."""
+"""``O_NONBLOCK`` avoids blocking on a FIFO. Windows doesn't need the flags that it lacks."""
 _MODE_OF_NEW = 0o600
 _PATIENCE = 5.0
-"""Seconds that the first reader waits for the last one to write the WAL back."""
+"""Seconds to wait at open for a closing connection to finish its final checkpoint."""
 
 
 class _HeldFile:
-    """One file that this process has open beside SQLite, while anything here may have locks on it."""
+    """An extra descriptor of a SQLite file, kept open while this process may hold locks on the file."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor
@@ -78,7 +74,7 @@ class _HeldFile:
         self.locked = False
 
     def try_lock(self, kind: int, start: int, length: int) -> bool:
-        """Take or give back a lock, unless somebody else has one that forbids it."""
+        """Acquire or release a lock without blocking. Return False if a conflicting lock exists."""
         try:
             fcntl.fcntl(self.descriptor, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, start, length, 0))
         except BlockingIOError:
@@ -86,15 +82,15 @@ class _HeldFile:
         return True
 
     def lock(self, start: int, length: int) -> None:
-        """Take a read lock, once who closes or opens the file this very moment is done. Raises StoreError."""
+        """Take a read lock, waiting for any concurrent open or close. Raise StoreError on timeout."""
         if not HAS_OFD_LOCKS or self.locked:
             return
         deadline = time.monotonic() + _PATIENCE
         while not self.try_lock(fcntl.F_RDLCK, start, length):
             if time.monotonic() > deadline:
                 raise StoreError(
-                    "another process has locked the whole SQLite file, as one that is stopped while it "
-                    "closes it, or that uses locking_mode=EXCLUSIVE; find it, and open the log again",
+                    "another process has locked the whole SQLite file: it may be suspended while closing "
+                    "the file, or use locking_mode=EXCLUSIVE; find it, and open the log again",
                     transient=True,
                 )
             time.sleep(0.005)
@@ -106,7 +102,7 @@ class _HeldFile:
             self.locked = False
 
     def locked_by(self, start: int, length: int) -> int:
-        """The process that keeps this part locked for itself; 0 where none does. Only where OFD locks are."""
+        """Return the pid that holds a write lock on this byte range, or 0. Requires OFD locks."""
         asked = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
         found = fcntl.fcntl(self.descriptor, fcntl.F_OFD_GETLK, asked)
         kind, *_, process = _FLOCK.unpack(found[: _FLOCK.size])
@@ -114,7 +110,7 @@ class _HeldFile:
 
     @property
     def may_be_closed(self) -> bool:
-        """Nobody, here or elsewhere, has locks on the file: a close takes none away."""
+        """Whether the file is known to have no locks, so that closing the descriptor can't drop any."""
         if not HAS_OFD_LOCKS:
             return False
         asked = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
@@ -123,7 +119,7 @@ class _HeldFile:
 
 
 class _HeldFiles:
-    """The held files of this process, each once, whatever names it is opened by."""
+    """The process's extra descriptors: one per file, even if the file is opened by several paths."""
 
     def __init__(self) -> None:
         self._reset()
@@ -133,11 +129,11 @@ class _HeldFiles:
         self._files: dict[tuple[int, int], _HeldFile] = {}
 
     def take(self, path: str, *, create: bool) -> _HeldFile:
-        """The file under this path, held once more. Raises OSError."""
+        """Open the file if necessary and increment its reference count. Raises OSError."""
         with self._lock:
             self._sweep()
             with contextlib.suppress(FileNotFoundError):
-                found = os.stat(path)  # noqa: PTH116 - as elsewhere here: descriptors, not paths
+                found = os.stat(path)  # noqa: PTH116 - consistent with the os calls nearby
                 if (known := self._files.get((found.st_dev, found.st_ino))) is not None:
                     known.users += 1
                     return known
@@ -145,12 +141,12 @@ class _HeldFiles:
             held = _HeldFile(os.open(path, flags, _MODE_OF_NEW))
             held.users = 1
             opened = os.fstat(held.descriptor)
-            # One that was put in its place between the two looks is another file, and not known either.
+            # Use the descriptor's identity: a new file may have replaced the old one since stat().
             self._files[opened.st_dev, opened.st_ino] = held
             return held
 
     def drop(self, held: _HeldFile) -> bool:
-        """Hold it once less. True if nobody here holds it any more."""
+        """Decrement the file's reference count, and return whether it reached zero."""
         with self._lock:
             held.users -= 1
             last = held.users == 0
@@ -160,14 +156,17 @@ class _HeldFiles:
             return last
 
     def _sweep(self) -> None:
-        """Close what nobody uses and nobody has locks on, such as a connection of the user's own."""
+        """Close unused files, unless a connection (the application's, for example) has locks on them."""
         for identity, held in list(self._files.items()):
             if held.users == 0 and held.may_be_closed:
                 os.close(held.descriptor)
                 del self._files[identity]
 
     def abandon(self) -> None:
-        """In a forked child: it has no locks of its own yet, and must not keep those of a dead parent."""
+        """Close all descriptors in a forked child, so that the parent's locks end when the parent dies.
+
+        Closing is safe because the child has no locks of its own yet.
+        """
         for held in self._files.values():
             with contextlib.suppress(OSError):
                 os.close(held.descriptor)
@@ -181,40 +180,37 @@ if hasattr(os, "register_at_fork"):
 
 
 class FileGuard:
-    """What one open store holds and checks of its file, its WAL and its WAL index."""
+    """Locks an open store's database and WAL index, and detects when its files are replaced."""
 
     def __init__(self, path: str) -> None:
-        """Open the file, or make an empty one. Raises OSError, and StoreRefused for a file of two names."""
+        """Open or create the file. Raises OSError, or StoreRefused if it has several hard links."""
         self._path = path
         self._database = _held_files.take(path, create=True)
         self._index: _HeldFile | None = None
         self._wal: tuple[int, int] | None = None
         self._pid = os.getpid()
         self.broken = False
-        """The files are no longer those that were opened."""
+        """Whether one of the store's files was deleted, moved or replaced after it was opened."""
         try:
-            self._refuse_what_is_no_file_of_its_own()
+            self._check_regular_file()
         except BaseException:
             self.release()
             raise
 
-    def _refuse_what_is_no_file_of_its_own(self) -> None:
+    def _check_regular_file(self) -> None:
         found = os.fstat(self._database.descriptor)
         if not stat.S_ISREG(found.st_mode):
-            raise StoreRefused(f"{self._path} is no regular file; choose another path")
+            raise StoreRefused(f"{self._path} is not a regular file; choose another path")
         names = found.st_nlink
         if names > 1:
             raise StoreRefused(
-                f"{self._path} has {names} names (hard links), and SQLite keeps a log of its own beside "
-                "each: what is written under one is not seen under the other, and the file is damaged. "
-                "Remove the other names, or make a copy with 'effectlog backup'"
+                f"{self._path} has {names} names (hard links). SQLite keeps a separate WAL for each name, "
+                "so writes under one name are invisible under the others and damage the file. Remove the "
+                "other names, or make a copy with 'effectlog backup'"
             )
 
     def first_bytes(self) -> bytes:
-        """What tells a database from another file; empty for a new one.
-
-        Read without opening the file again.
-        """
+        """Read the file's header without reopening the file. A new file's header is empty."""
         descriptor = self._database.descriptor
         if hasattr(os, "pread"):
             return os.pread(descriptor, 100, 0)
@@ -222,17 +218,17 @@ class FileGuard:
         return os.read(descriptor, 100)
 
     def hold_database(self) -> None:
-        """Let nobody delete the WAL from now on. Nothing to do where the file has none yet."""
+        """Prevent other connections from deleting the WAL. Do nothing if the file isn't in WAL mode."""
         start = self.first_bytes()
         place, value = _IN_WAL_MODE
         if len(start) > place and start[place] == value:
             self._database.lock(*_SHARED_RANGE)
 
     def hold(self) -> None:
-        """Hold the database and the index, and remember which files they are.
+        """Lock the database and the WAL index, and record the identity of the store's files.
 
-        To be called once SQLite has the index open: whoever comes first has to find it unlocked.
-        Raises StoreError where they were taken away meanwhile.
+        Call this after SQLite has opened the index, because the first connection must find it unlocked.
+        Raises StoreError if the files were removed in the meantime.
         """
         self.hold_database()
         try:
@@ -246,7 +242,7 @@ class FileGuard:
         self.check()
 
     def check(self) -> None:
-        """Raise StoreError once a file is no longer what its path names; before and after every commit."""
+        """Raise StoreError if the database or WAL was removed or replaced. Called around every commit."""
         database = self._database.descriptor
         if _identity(self._path) != _identity(database):
             raise self._gone(self._path)
@@ -254,7 +250,7 @@ class FileGuard:
             raise self._gone(f"{self._path}-wal")
 
     def written_here(self) -> bytes | None:
-        """The WAL as the last commit left it, if a connection of this process has the write lock."""
+        """Return the WAL index header if a connection in this process holds the write lock, else None."""
         if self._index is None or not hasattr(os, "pread"):
             return None
         with contextlib.suppress(OSError):  # The store is being closed.
@@ -262,12 +258,12 @@ class FileGuard:
             return os.pread(self._index.descriptor, _INDEX_HEADER, 0) if here else None
         return None
 
-    def apart_from_checkpoints(self) -> contextlib.AbstractContextManager[None]:
-        """Let no checkpoint begin while the transaction that was just begun may start the WAL anew.
+    def blocking_checkpoints(self) -> contextlib.AbstractContextManager[None]:
+        """Prevent new checkpoints while the transaction that just began might restart the WAL.
 
-        Up to SQLite 3.51.2, a checkpoint that has only just begun takes the new WAL for the old one, and what
-        was committed is lost (https://sqlite.org/changes.html). Where one is at work already, the
-        transaction goes on at the WAL's end instead. It waits for nobody.
+        Up to SQLite 3.51.2, a checkpoint that has just started can mistake the new WAL for the old one and
+        lose commits (https://sqlite.org/changes.html). If a checkpoint is already running, the transaction is
+        forced to append to the WAL instead. This method never blocks.
         """
         index = self._index
         if index is None or not HAS_OFD_LOCKS or not _is_copied(index.descriptor):
@@ -277,17 +273,17 @@ class FileGuard:
     def _gone(self, path: str) -> StoreError:
         self.broken = True
         return StoreError(
-            f"{path} was deleted, moved or replaced while the store was open: what is written now would be "
-            "seen by nobody. End this process, see to it that the right file is there, and start again",
+            f"{path} was deleted, moved or replaced while the store was open, so new writes would be lost. "
+            "Stop this process, make sure that the right file is there, and start again",
             transient=False,
             reason=StoreTrouble.STORE_GONE,
         )
 
     def release(self) -> bool:
-        """Let the files go, once no connection of the store is open. True if no other log here has them open.
+        """Release the files after the store's connections have closed.
 
-        Those of a store that was taken away stay held until the process ends, so that no connection that is
-        left writes an old WAL into a new file.
+        Returns True if no other log in this process has the files open. Removed or replaced files stay locked
+        until the process exits, so that a leftover connection can't write an old WAL into a new file.
         """
         if os.getpid() != self._pid:
             return False
@@ -317,51 +313,51 @@ def _checkpoints_kept_off(index: _HeldFile) -> Iterator[None]:
 
 
 def _is_copied(index: int) -> bool:
-    """Whether the database has all that the WAL has: who writes next starts the WAL anew."""
+    """Whether the whole WAL has been checkpointed, so that the next writer will restart the WAL."""
     frames, copied = _PROGRESS.unpack(os.pread(index, _PROGRESS.size, 0))
     return bool(frames) and frames == copied
 
 
 def _any_transaction() -> bool:
-    """Whether a connection of this process is in a transaction, on whatever file: macOS tells no more."""
+    """Whether this process has a SQLite transaction open on any file. macOS offers no per-file check."""
     for found in gc.get_objects():
         if isinstance(found, sqlite3.Connection):
-            with contextlib.suppress(sqlite3.ProgrammingError):  # It is closed.
+            with contextlib.suppress(sqlite3.ProgrammingError):  # The connection is closed.
                 if found.in_transaction:
                     return True
     return False
 
 
-def apart_from_checkpoints(guard: FileGuard | None) -> contextlib.AbstractContextManager[None]:
-    """As ``FileGuard.apart_from_checkpoints``; a store in memory has no checkpoints."""
-    return _NOTHING if guard is None else guard.apart_from_checkpoints()
+def blocking_checkpoints(guard: FileGuard | None) -> contextlib.AbstractContextManager[None]:
+    """Call ``guard.blocking_checkpoints``, unless the store is in memory and has no guard."""
+    return _NOTHING if guard is None else guard.blocking_checkpoints()
 
 
 def check_not_moved(guard: FileGuard | None) -> None:
-    """As ``FileGuard.check``; a store in memory has no files."""
+    """Call ``guard.check``, unless the store is in memory and has no guard."""
     if guard is not None:
         guard.check()
 
 
 def _identity(path: str | int) -> tuple[int, int] | None:
     try:
-        found = os.stat(path)  # noqa: PTH116 - before every commit, and pathlib's takes twice as long
+        found = os.stat(path)  # noqa: PTH116 - runs for every commit; Path.stat takes twice as long
     except OSError:
         return None
     return found.st_dev, found.st_ino
 
 
 def real_path(path: str | os.PathLike[str]) -> str:
-    """The file behind a path, links resolved: WAL, index and owners lie beside that one.
+    """Resolve symlinks, because the WAL, its index and the owners folder are next to the real file.
 
-    Raises StoreRefused for links that lead in a circle.
+    Raises StoreRefused for a symlink loop.
     """
     try:
         found = Path(path).resolve()
-        if found.is_symlink():  # From Python 3.13 on, a circle raises nothing.
+        if found.is_symlink():  # Since Python 3.13, resolve() doesn't raise for a symlink loop.
             raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
         return str(found)
     except ValueError:
-        return str(path)  # It has a NUL, which is refused at open.
+        return str(path)  # The path contains a NUL; opening the store will refuse it.
     except (OSError, RuntimeError) as error:
-        raise StoreRefused(f"{path} can't be followed to a file ({error}); choose another path") from error
+        raise StoreRefused(f"{path} can't be resolved to a file ({error}); choose another path") from error

@@ -1,8 +1,8 @@
-"""Keeps a process from forking while SQLite is at work in one of its threads.
+"""Delays a fork while any thread of the process is inside a SQLite call.
 
-SQLite keeps who holds which of a file's locks in the process's memory. A child that is forked in the middle
-of a transaction inherits that as held for ever, and a log of its own on the same file would never get to
-write. The invariant: at a fork no function that was called through ``at_work`` is running.
+SQLite tracks a file's locks in process memory. A child forked during a transaction would consider the locks
+permanently taken, and could never write to that file. A fork therefore waits until no function called through
+``at_work`` is running.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LONGEST_WAIT = 10.0
-"""Seconds after which a fork goes on regardless, such as when another process keeps the file locked."""
+"""Maximum seconds to delay a fork, for example while another process keeps the database locked."""
 
 
 class _Gate:
-    """Lets any number of threads work, or one fork."""
+    """A lock that admits either any number of SQLite calls or one fork."""
 
     def __init__(self) -> None:
         self.reset()
@@ -44,7 +44,7 @@ class _Gate:
                 self._changed.notify_all()
 
     def close(self) -> None:
-        """Wait until nobody is at work, and keep everybody out."""
+        """Block new SQLite calls and wait for the running calls to finish."""
         with self._changed:
             self._forking = True
             self._changed.wait_for(lambda: not self._at_work, LONGEST_WAIT)
@@ -62,6 +62,6 @@ if hasattr(os, "register_at_fork"):
 
 
 def at_work(function: Callable[..., T], *args: Any) -> T:
-    """Call the function while no fork happens."""
+    """Call the function, delaying any fork until it returns."""
     with _gate:
         return function(*args)

@@ -1,8 +1,7 @@
-"""Wakes a thread when somebody writes to a file, where the operating system tells: Linux, by inotify.
+"""Wakes a thread when a file is written to, using inotify on Linux.
 
-What it wakes for is a hint. Elsewhere, or where a file system reports nothing, ``watch_writes`` returns None
-or a watch that stays silent, and whoever waits has to look by itself.
-(https://man7.org/linux/man-pages/man7/inotify.7.html)
+A wake-up is only a hint. On other systems ``watch_writes`` returns None, and some file systems report no
+events. In both cases the caller has to poll. See https://man7.org/linux/man-pages/man7/inotify.7.html.
 """
 
 from __future__ import annotations
@@ -14,11 +13,11 @@ import sys
 
 _IN_MODIFY = 0x2
 _EVENTS = 4096
-"""Bytes read at once; an event of a watched file takes 16, and equal ones in a row are one."""
+"""Read buffer size in bytes. An event takes 16 bytes, and the kernel merges consecutive equal events."""
 
 
 class FileWrites:
-    """The writes to one file since the last look."""
+    """An inotify watch for writes to one file."""
 
     def __init__(self, watch: int) -> None:
         self._watch = watch
@@ -28,7 +27,7 @@ class FileWrites:
         self._poll.register(self._stop, select.POLLIN)
 
     def wait(self, seconds: float) -> None:
-        """Return when the file is written to, after ``seconds``, or when told to stop."""
+        """Block until the file is written to, ``seconds`` have passed, or ``stop`` is called."""
         self._poll.poll(seconds * 1000)
 
     def any(self) -> bool:
@@ -38,20 +37,20 @@ class FileWrites:
         return False
 
     def stop(self) -> None:
-        """Let ``wait`` return from now on; callable from any thread."""
+        """Make current and future ``wait`` calls return immediately. Thread-safe."""
         os.eventfd_write(self._stop, 1)
 
     def close(self) -> None:
-        """To be called when nobody waits any more."""
+        """Close the descriptors. No thread may still be inside ``wait``."""
         os.close(self._watch)
         os.close(self._stop)
 
 
 def watch_writes(path: str) -> FileWrites | None:
-    """A watch of the file, or None where there is none to be had."""
-    if sys.platform != "linux" or not hasattr(select, "poll"):  # eventlet takes it away.
+    """Start watching the file for writes. Return None if inotify is unavailable."""
+    if sys.platform != "linux" or not hasattr(select, "poll"):  # eventlet removes select.poll.
         return None
-    import ctypes  # noqa: PLC0415 - costs milliseconds, and only those who wait for others need it
+    import ctypes  # noqa: PLC0415 - takes milliseconds to import, and only watchers need it
 
     libc = ctypes.CDLL(None)
     watch = libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)

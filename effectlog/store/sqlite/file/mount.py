@@ -1,4 +1,4 @@
-"""Which file system a folder lies on, and whether another machine may have the same files open."""
+"""Detects whether a folder is on a file system that other machines may share."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ _SHARED = frozenset(
     {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "virtiofs", "afs", "ceph", "lustre", "gpfs", "glusterfs"}
     | {"beegfs", "fhgfs", "orangefs", "pvfs2", "wekafs", "panfs", "coda", "vboxsf", "vmhgfs", "prl_fs"}
 )
-# Programs that keep their files on this machine. Most of the others behind FUSE bring a server or a bucket; a
-# disk, such as one with NTFS, is a "fuseblk".
+# FUSE drivers that store files locally. Most other FUSE drivers mount a server or a bucket. FUSE mounts of a
+# block device, such as an NTFS disk, have the separate type "fuseblk".
 _LOCAL_FUSE = frozenset(
     {"fuse-overlayfs", "unionfs", "unionfs-fuse", "mergerfs", "mhddfs", "shfs", "bindfs", "portal"}
     | {"gocryptfs", "cryfs", "encfs", "securefs", "veracrypt"}
@@ -35,10 +35,9 @@ _LOCAL_FUSE = frozenset(
 
 
 def shared_file_system(folder: Path) -> str | None:
-    """The type of the file system below ``folder`` where other machines may share it; None for a local one.
+    """Return the folder's file system type if other machines may share it, or None if it is local.
 
-    A program behind FUSE that isn't known to keep its files here counts as shared. Without a mount table,
-    as on macOS, everything counts as local.
+    Unknown FUSE drivers count as shared. Without a mount table, as on macOS, every folder counts as local.
     """
     kind = _file_system_of(folder)
     if kind is None:
@@ -57,7 +56,7 @@ def _file_system_of(folder: Path) -> str | None:
     target = os.path.realpath(folder)
     for line in filter(
         None, table.split("\n")
-    ):  # A mount's name may hold what splitlines() takes for an end.
+    ):  # A mount path may contain characters that splitlines() treats as line breaks.
         fields, _, tail = line.partition(" - ")
         mount = _unescaped(fields.split(" ")[4])
         inside = target == mount or target.startswith(mount.rstrip("/") + "/")
@@ -67,5 +66,5 @@ def _file_system_of(folder: Path) -> str | None:
 
 
 def _unescaped(name: str) -> str:
-    """The kernel writes space, tab, line break and backslash in octal, and all else as it is."""
+    """Decode the octal escapes that the kernel uses for space, tab, newline and backslash."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), name)
