@@ -25,7 +25,7 @@ from effectlog import EffectLog
 from effectlog.doctor.examination import examine
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from tests.support.postgres_commands import claim, create, do, finish, new_run, start
 
 if TYPE_CHECKING:

@@ -69,17 +69,15 @@ if TYPE_CHECKING:
     from effectlog.context import CurrentAttempt, current_attempt, current_transaction, operation_id
     from effectlog.contract import Destination, Rate
     from effectlog.decorators.effect import effect
-    from effectlog.decorators.signal import BlockingSignal, Signal, signal
     from effectlog.decorators.task import Task, durable_task
-    from effectlog.decorators.waits import fact, sleep, sleep_until
+    from effectlog.decorators.waits import BlockingSignal, Signal, fact, signal, sleep, sleep_until
     from effectlog.log import EffectLog, current_log
     from effectlog.retry import Retry
-    from effectlog.runs.join import join
-    from effectlog.runs.run import Run
+    from effectlog.runs.run import Run, join
     from effectlog.worker.worker import Worker
 
 _LATER = {
-    "BlockingSignal": "decorators.signal",
+    "BlockingSignal": "decorators.waits",
     "Codec": "codec",
     "CurrentAttempt": "context",
     "Destination": "contract",
@@ -88,7 +86,7 @@ _LATER = {
     "Rate": "contract",
     "Retry": "retry",
     "Run": "runs.run",
-    "Signal": "decorators.signal",
+    "Signal": "decorators.waits",
     "Task": "decorators.task",
     "Worker": "worker.worker",
     "current_attempt": "context",
@@ -97,9 +95,9 @@ _LATER = {
     "durable_task": "decorators.task",
     "effect": "decorators.effect",
     "fact": "decorators.waits",
-    "join": "runs.join",
+    "join": "runs.run",
     "operation_id": "context",
-    "signal": "decorators.signal",
+    "signal": "decorators.waits",
     "sleep": "decorators.waits",
     "sleep_until": "decorators.waits",
 }

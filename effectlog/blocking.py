@@ -22,7 +22,7 @@ __all__ = ["join", "sleep", "sleep_until"]
 def join(runs: Iterable[SyncRun[R]]) -> list[R]:
     """Blocking version of ``effectlog.join``, for the runs that ``log.sync`` returns."""
     # Imported lazily, so that a module that only declares tasks does not load the worker code.
-    from effectlog.runs.join import all_of, first_error_or_all, results_in_attempt  # noqa: PLC0415
+    from effectlog.runs.run import all_of, first_error_or_all, results_in_attempt  # noqa: PLC0415
     from effectlog.sync import SyncRun  # noqa: PLC0415
 
     wanted = all_of(SyncRun, runs, "blocking.join")

@@ -13,11 +13,25 @@ from typing import Any
 
 TODAY = {
     "effectlog.codec.jsoncodec": "effectlog.codec.json_codec",
+    "effectlog.decorators.signal": "effectlog.decorators.waits",
     "effectlog.destinations.answers": "effectlog.destinations.responses",
+    "effectlog.destinations.messaging": "effectlog.destinations.catalogue",
+    "effectlog.destinations.payments": "effectlog.destinations.catalogue",
+    "effectlog.keys.seals": "effectlog.keys.identity",
     "effectlog.run": "effectlog.runs.run",
+    "effectlog.runs.create": "effectlog.runs",
+    "effectlog.runs.create.within": "effectlog.runs.within",
+    "effectlog.runs.join": "effectlog.runs.run",
+    "effectlog.store.declarations": "effectlog.store.commands",
+    "effectlog.store.outcomes": "effectlog.store.commands",
+    "effectlog.store.rate_limits": "effectlog.store.commands",
     "effectlog.tasks": "effectlog.decorators.task",
+    "effectlog.testing.conformance.check": "effectlog.testing.conformance",
+    "effectlog.testing.conformance.report": "effectlog.testing.conformance",
     "effectlog.testing.crash_matrix": "effectlog.testing.crash_rounds",
-    "effectlog.within": "effectlog.runs.create.within",
+    "effectlog.testing.destinations.behaviour": "effectlog.testing.destinations.server",
+    "effectlog.testing.destinations.ledger": "effectlog.testing.destinations.server",
+    "effectlog.within": "effectlog.runs.within",
 }
 """Maps each old import path to the modules that now define its names, separated by spaces."""
 

@@ -9,32 +9,27 @@ import weakref
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from effectlog import telemetry
-from effectlog.attempt.others_return import signals_last
+from effectlog.attempt.concurrent_work import signals_last
 from effectlog.codec import Codec, JsonCodec
 from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
-from effectlog.engine.engine import Engine
-from effectlog.engine.runtime import Runtime
-from effectlog.engine.unclosed import Unclosed
+from effectlog.engine.engine import Engine, Runtime, Unclosed
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.keys import seals_of
 from effectlog.runs.api import RunOperations
-from effectlog.runs.create.emit import Emitter, subscriptions_of
-from effectlog.runs.create.enqueue import Enqueuer
-from effectlog.runs.create.run_here import run_here
-from effectlog.runs.create.within import Within
-from effectlog.runs.portal import refuse_in_coroutine
+from effectlog.runs.enqueue import Emitter, Enqueuer, subscriptions_of
+from effectlog.runs.run_here import run_here
 from effectlog.runs.service import RunService
+from effectlog.runs.within import Within
 from effectlog.store import commands as c
+from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp
-from effectlog.store.store_from_url import resolve_store
-from effectlog.sync import SyncRun, SyncRunOperations, SyncWithin, SyncWorker
+from effectlog.sync import SyncRun, SyncRunOperations, SyncWithin, SyncWorker, refuse_in_coroutine
 from effectlog.validation import seconds, whole
-from effectlog.worker.drain import abandon
+from effectlog.worker.execute_attempt import RunningAttempts
 from effectlog.worker.lease_renewal import Owner, checked_lease
-from effectlog.worker.os_signals import let_go
-from effectlog.worker.start_attempts import RunningAttempts
+from effectlog.worker.shutdown import abandon, let_go
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:

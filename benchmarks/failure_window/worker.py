@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from benchmarks.failure_window.forgetful import ForgetfulStore
 from benchmarks.failure_window.scenarios import Form, Point
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect, operation_id
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from effectlog.testing.destinations import send
 
 if TYPE_CHECKING:

@@ -1,9 +1,4 @@
-"""Tracks an attempt's journal, its active calls, and whether it may still start effects.
-
-The attempt's threads and asyncio tasks share this state with the engine's thread. No effect starts once the
-attempt is stopping. The attempt ends only when it loses the run, or when every request has returned and its
-outcome has been submitted to the engine.
-"""
+"""One attempt of one run: its journal, its writes, and whether it may still act."""
 
 from __future__ import annotations
 
@@ -14,18 +9,15 @@ import math
 import threading
 import time
 from datetime import timedelta
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
 from effectlog import user_warnings
-from effectlog.attempt.in_flight import InFlight, retrieve_exception
-from effectlog.attempt.lease_loss import why_lost
-from effectlog.attempt.pauses import PauseAwareTimer
-from effectlog.attempt.resting import Resting
-from effectlog.attempt.stop_reason import StopReason
-from effectlog.attempt.waits import Waits
+from effectlog.attempt.calls import InFlight, Resting, Waits, retrieve_exception
+from effectlog.attempt.lease import PauseAwareTimer, why_lost
 from effectlog.clock import utc
 from effectlog.context import CurrentAttempt
 from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, LeaseLost, RunCancelling
@@ -39,13 +31,49 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from effectlog.decorators.spec import EffectCall, TaskSpec, WaitCall
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
     from effectlog.errors import StoreError
     from effectlog.store.rows import EffectRow, StoredRun
     from effectlog.telemetry import Observer
 
 logger = logging.getLogger("effectlog")
 
+# --- Lists the reasons why an attempt stops accepting new work ----------------------------------------------
+
+
+class StopReason(StrEnum):
+    """The reason why an attempt no longer accepts new work."""
+
+    OVER = "its body is over"
+    LOST = "its lease is lost"
+    CANCELLED = "the run is being cancelled"
+    RELEASING = "the worker gives it back once its requests have returned"
+    RELEASED = "the worker gives it back"
+    TIMED_OUT = "its timeout has passed"
+    WAITING = "it waits"
+    HELD = "an effect waits for a decision"
+    UNABLE = "this process can't go on with it"
+
+    def overrides(self, earlier: StopReason) -> bool:
+        """Whether this reason replaces an earlier reason.
+
+        The first reason normally wins, but a lost lease overrides all others. ``RELEASING`` can also be
+        replaced, because the attempt may stop for another reason while it waits for its requests.
+        """
+        if earlier is StopReason.RELEASING:
+            return self not in (StopReason.RELEASING, StopReason.OVER)
+        return self is StopReason.LOST and earlier is not StopReason.LOST
+
+    @property
+    def interrupts(self) -> bool:
+        """Whether this reason interrupts the body and its requests."""
+        return self in (StopReason.CANCELLED, StopReason.RELEASED, StopReason.TIMED_OUT)
+
+
+# --- Tracks an attempt's journal, its active calls, and whether it may still start effects ------------------
+# The attempt's threads and asyncio tasks share this state with the engine's thread. No effect starts once the
+# attempt is stopping. The attempt ends only when it loses the run, or when every request has returned and its
+# outcome has been submitted to the engine.
 
 AGAIN_AFTER = 1.0
 """Minimum seconds before a run resumes after its body abandoned an effect in doubt."""
@@ -507,3 +535,48 @@ class Attempt:
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())
+
+
+# --- Submits marks without waiting for the commit, ordered before the attempt's later writes ----------------
+# An awaited run's *failure* is recorded only just before the body's next write. A body that has acted on the
+# failure therefore sees it again in every attempt. If the body just let the error propagate, retrying both
+# runs can still succeed. Recording another awaited run's outcome doesn't count as acting on a failure.
+
+
+def post_mark(attempt: Attempt, command: c.Mark) -> None:
+    """Submit a mark to the engine. If the mark can't be recorded, the attempt counts as lost."""
+    if command.kind is not MarkKind.RESULT:
+        record_failures(attempt)
+
+    def recorded(outcomes: list[c.Outcome] | None, error: BaseException | None) -> None:
+        if error is not None:
+            logger.error(
+                "effectlog: a mark of run %s, attempt %s could not be recorded: %s",
+                attempt.run_id,
+                attempt.fence.attempt,
+                error,
+                extra=attempt.extra,
+            )
+            attempt.end(StopReason.LOST, str(error))
+        for outcome in outcomes or ():
+            if not isinstance(outcome, c.MarkStored):
+                stopped_by(attempt, outcome)
+
+    attempt.engine.post(command, until=attempt.lease_until, resolve=recorded, chain=attempt.chain)
+
+
+def record_failures(attempt: Attempt) -> None:
+    """Record the failures of awaited runs, because the body is about to act on them."""
+    attempt.waits.unfit = None
+    if not attempt.waits.failures:
+        return
+    failures, attempt.waits.failures = attempt.waits.failures, []
+    for failure in failures:
+        post_mark(attempt, failure)
+
+
+def stopped_by(attempt: Attempt, outcome: c.Outcome) -> EffectLogControl:
+    """End the attempt after the store refused one of its commands. Return the control signal to raise."""
+    cancelling = isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CANCELLING
+    attempt.end(StopReason.CANCELLED if cancelling else StopReason.LOST)
+    return attempt.signal()

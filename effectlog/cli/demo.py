@@ -6,13 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.failure import Failure
 from effectlog.cli.options import json_option
-from effectlog.cli.output import echo
-from effectlog.runs.json_output import dumps
+from effectlog.cli.output import Failure, echo
+from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
-    from effectlog.demo.timeline import Outcome
+    from effectlog.demo.runner import Outcome
 
 
 @click.command()

@@ -1,33 +1,164 @@
-"""The ``doubts`` command, which lists the effects in doubt across all runs."""
+"""The commands ``doubts``, ``resolve`` and ``ask``, which list and settle effects in doubt."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
 
 import click
+from msgspec import Struct
 
-from effectlog.cli.doubt_details import counted_doubts, doubt_lines, nothing_found, suggested
-from effectlog.cli.loading import load
-from effectlog.cli.open_store import open_to_read, run
+from effectlog.cli.open_log import load, open_log, open_to_read, run
 from effectlog.cli.options import (
     destination_option,
     json_option,
+    json_value,
     module_option,
-    moment,
     pasteable_modules,
     pasteable_store,
+    print_parsed_times,
     requested_before_option,
     store_option,
+    time_option,
 )
-from effectlog.cli.output import echo
-from effectlog.printable import counted, shell_word
-from effectlog.runs.decisions.doubts import count_doubts, doubt_filter
-from effectlog.runs.json_output import dumps
+from effectlog.cli.output import confirm, echo
+from effectlog.decorators.registry import declared_effect
+from effectlog.model import Applied, NotApplied, Policy, RunState
+from effectlog.printable import ago, counted, effect_command, moment, one_line, printable, shell_word, span
+from effectlog.runs.doubts import (
+    DoubtFilter,
+    Kind,
+    compared,
+    count_doubts,
+    doubt_filter,
+    expected,
+    like_earlier,
+    looked_up,
+)
+from effectlog.runs.doubts import ask as look_up_again
+from effectlog.runs.find import run_id_of
+from effectlog.runs.records import dumps
+from effectlog.runs.resolve import decision, effect_of
+from effectlog.runs.run import served_tasks
 from effectlog.validation import MOST
 
 if TYPE_CHECKING:
-    from effectlog.cli.doubt_details import Suggested
-    from effectlog.model import DoubtRecord
+    from collections import Counter
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    from effectlog.log import EffectLog
+    from effectlog.model import DoubtChoice, DoubtRecord
+    from effectlog.runs.doubts import Asked
+
+
+# --- Formats the details of an effect in doubt, with ready-to-paste commands that resolve it ----------------
+
+_OPTIONS = {
+    "not_applied": "--not-applied",
+    "new_operation": "--not-applied --new-operation",
+}
+
+
+def counted_doubts(found: Counter[tuple[str, str]]) -> str:
+    """Format the number of doubts per effect and destination, highest count first."""
+    parts = [
+        f"{count:,} of {one_line(effect)}" + (f" at {one_line(contract)}" if contract else "")
+        for (effect, contract), count in found.most_common()
+    ]
+    return ", ".join(parts)
+
+
+async def nothing_found(log: EffectLog) -> str:
+    """Return the message for an empty search. It lists all other doubts, in case the name was wrong."""
+    others = await count_doubts(log.run_service, DoubtFilter())
+    return f"no doubts match; other doubts: {counted_doubts(others)}" if others else "nothing is in doubt"
+
+
+class Suggested(Struct, frozen=True):
+    """Inputs for suggested commands: their options, and each effect's result type by stored effect name."""
+
+    store: str
+    modules: str
+    answers: Mapping[str, Kind]
+
+    def applied(self, effect: str) -> str:
+        """Return the ``--applied`` option for this effect, with a placeholder for the result."""
+        return f"--applied {shell_word(self.answers[effect].example)}{self.modules}"
+
+
+async def suggested(
+    log: EffectLog, effects: Iterable[tuple[str, str]], store: str, modules: str
+) -> Suggested:
+    """Collect the inputs for suggested commands. ``effects`` holds (task name, effect name) pairs."""
+    answers: dict[str, Kind] = {}
+    for task, effect in effects:
+        if effect not in answers:
+            answers[effect] = await expected(log.run_service, task, effect)
+    return Suggested(store, modules, answers)
+
+
+def doubt_lines(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
+    """Yield the details of the doubt, then the commands that resolve it."""
+    effect = doubt.effect
+    yield f"IN DOUBT  {one_line(effect.key)}"
+    yield f"  effect         {one_line(effect.name)}"
+    yield f"  requests       {counted(effect.requests, 'request')}, and no outcome is known"
+    yield f"  first request  {moment(doubt.first_request)} ({ago(doubt.first_request)})"
+    yield f"  operation id   {effect.operation_id}"
+    yield from _contract_lines(doubt)
+    if effect.error is not None:
+        yield f"  last error     {one_line(f'{effect.error.type}: {effect.error.message}')}"
+    if doubt.look_error is not None:
+        yield f"  last look-up   {one_line(f'{doubt.look_error.type}: {doubt.look_error.message}')}"
+    if effect.resolved_by is not None:
+        by = one_line(effect.resolved_by)
+        yield f"  decided before as not applied, by {by}; that was about an earlier request"
+    for line in (effect.evidence or "").splitlines():
+        yield f"  evidence       {printable(line)}"
+    if doubt.may_be_alive:
+        numbers = ", ".join(map(str, doubt.may_be_alive))
+        yield f"  may be alive   attempt {numbers} was not seen to end: its request may still arrive"
+    yield from _what_next(doubt, commands)
+
+
+def _contract_lines(doubt: DoubtRecord) -> Iterator[str]:
+    if doubt.repeat is None:
+        yield "  contract       none declared"
+        return
+    account = "" if doubt.account is None else f" (account {one_line(doubt.account)})"
+    yield f"  contract       {one_line(doubt.effect.destination)}{account}: a repeat {doubt.repeat}"
+    if doubt.how_to_ask:
+        yield f"  how to check   {one_line(doubt.how_to_ask)}"
+    if doubt.source:
+        yield f"  source         {one_line(doubt.source)}"
+
+
+def _what_next(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
+    if doubt.next_look is not None:
+        when = "" if doubt.state is RunState.RUNNING else f", {ago(doubt.next_look)}"
+        yield f"  next           the next attempt applies the effect's policy ({doubt.policy}){when}"
+        if doubt.policy is not Policy.LOOK_UP:
+            return
+    yield "  Check at the destination, then record the outcome (replace YOU with your name):"
+    for choice in doubt.choices:
+        yield f"  {choice.means}"
+        if choice.answer == "not_applied":
+            yield f"  (safe {_safe(choice)})"
+        seen = f"--if-requests {doubt.effect.requests} --by YOU{commands.store}"
+        option = _OPTIONS.get(choice.answer) or commands.applied(doubt.effect.name)
+        yield f"    {effect_command('resolve', doubt.run_id, doubt.effect.key, f'{option} {seen}')}"
+
+
+def _safe(choice: DoubtChoice) -> str:
+    if not choice.safe:
+        return f"only if you are sure: {choice.because}"
+    if choice.safe_until is None:
+        return f"at any time, as {choice.because}"
+    left = span((choice.safe_until - datetime.now(UTC)).total_seconds())
+    return f"until {moment(choice.safe_until)} (for {left}), as {choice.because}"
+
+
+# --- The ``doubts`` command, which lists the effects in doubt across all runs -------------------------------
 
 
 @click.command()
@@ -54,7 +185,7 @@ def doubts(
     store: str,
 ) -> None:
     """List effects in doubt across all runs, oldest first, with details and commands to resolve them."""
-    until = None if before is None else moment(before, "--before")
+    until = None if before is None else time_option(before, "--before")
     for module in modules:
         load(module)
     option = pasteable_store(ctx, store)
@@ -89,3 +220,145 @@ def doubts(
 def _block(doubt: DoubtRecord, commands: Suggested) -> list[str]:
     first, *others = doubt_lines(doubt, commands)
     return [first, f"  run            {doubt.run_id} of {doubt.task}, {doubt.state}", *others]
+
+
+# --- The ``resolve`` command, which records the outcome of an effect in doubt -------------------------------
+
+
+@click.command()
+@click.argument("run_id", metavar="RUN")
+@click.argument("effect_key", metavar="KEY")
+@click.option(
+    "--applied", metavar="JSON", help="The effect happened, with this result (or @FILE, or - for stdin)."
+)
+@click.option("--not-applied", is_flag=True, help="The effect did not happen, so it may be sent again.")
+@click.option("--new-operation", is_flag=True, help="With --not-applied: send under a new operation id.")
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the decision.")
+@module_option("With --applied: import the effect from MODULE and check the result against its return type.")
+@click.option("--evidence", metavar="TEXT", help="Evidence for the decision; stored with it.")
+@click.option(
+    "--if-requests", type=int, metavar="N", help="Resolve only if the effect still has exactly N requests."
+)
+@json_option
+@store_option
+def resolve(
+    run_id: str,
+    effect_key: str,
+    applied: str | None,
+    not_applied: bool,
+    new_operation: bool,
+    by: str,
+    modules: tuple[str, ...],
+    evidence: str | None,
+    if_requests: int | None,
+    as_json: bool,
+    store: str,
+) -> None:
+    """Resolve an effect in doubt. A held run then resumes automatically.
+
+    With --module, this command converts the --applied value to the effect's return type; otherwise the worker
+    converts it. In a terminal, you must confirm a value that looks unlike the effect's earlier results. If
+    the worker can't convert the value, the effect is in doubt again.
+    """
+    if (applied is None) is not not_applied:
+        raise click.UsageError("say what happened: either --applied JSON or --not-applied")
+    if new_operation and not not_applied:
+        raise click.UsageError("--new-operation requires --not-applied")
+    for module in modules:
+        load(module)
+    answer = NotApplied(new_operation) if applied is None else Applied(_answer(applied))
+
+    async def decide(told: Callable[[str], object]) -> tuple[str, RunState]:
+        async with open_log(store) as log:
+            whole = await run_id_of(log.run_service, run_id)
+            if (
+                modules
+                and applied is not None
+                and (effect := effect_of(await log.run_service.stored(whole), effect_key))
+            ):
+                declared_effect(effect.name)  # Checking the result requires exactly one declaration.
+            decided = decision(
+                await like_earlier(log.run_service, whole, effect_key, answer), by, evidence, if_requests
+            )
+            look = compared(log.run_service, answer, told)
+            await log.run_service.resolve(whole, effect_key, decided, look=look)
+            return whole, (await log.run_service.summary(whole)).row.state
+
+    try:
+        whole, state = run(decide(_refuse))
+    except _UnlikeEarlierError as error:
+        confirm(str(error), "Store it all the same?")
+        whole, state = run(decide(lambda _: None))
+    if as_json:
+        echo(dumps({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}))
+        return
+    told = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
+    if state in (RunState.FAILED, RunState.CANCELLED):
+        told += (
+            ", and resumes after 'effectlog retry "
+            f"{whole}{pasteable_store(click.get_current_context(), store)}'"
+        )
+    echo(told)
+
+
+class _UnlikeEarlierError(Exception):
+    """Raised before anything is stored, if the given result looks unlike the effect's earlier results."""
+
+
+def _refuse(told: str) -> None:
+    raise _UnlikeEarlierError(told)
+
+
+def _answer(typed: str) -> Any:
+    """Parse the ``--applied`` value, refusing a placeholder that was copied from a suggested command."""
+    pasted = "the three dots" if "..." in typed else typed
+    if typed in {kind.example for kind in Kind if kind is not Kind.NOTHING}:
+        raise click.BadParameter(f"put the real result in the place of {pasted}", param_hint="--applied")
+    return json_value(typed, "--applied")
+
+
+# --- The ``ask`` command, which makes workers look up effects in doubt again --------------------------------
+
+
+@click.command()
+@click.argument("module", metavar="MODULE")
+@click.option(
+    "--effect", required=True, metavar="NAME", help="The effect's stored name or its suffix, such as pay."
+)
+@destination_option
+@requested_before_option
+@json_option
+@store_option
+def ask(
+    module: str, effect: str, destination: str | None, before: str | None, as_json: bool, store: str
+) -> None:
+    """Have workers look up effects in doubt again, if they are held or waiting for their next look-up.
+
+    Use this after a provider's outage. MODULE declares the effect and its look-up. Each run is executed again
+    with a fresh look-up budget. This does not use up an attempt or resend recorded effects.
+    """
+    load(module)
+    effects = looked_up(effect)
+    until = None if before is None else time_option(before, "--before")
+    print_parsed_times(as_json=as_json)
+
+    async def request_look_ups() -> tuple[Asked, str]:
+        async with open_log(store) as log:
+            told = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
+            if as_json or (told.skipped and not told.asked):
+                return told, ""
+            if not told.asked:
+                return told, await nothing_found(log)
+            workers = await log.run_service.engine.read(served_tasks(log.run_service))
+            return told, "" if workers else f"no worker is alive: start one with 'effectlog worker {module}'"
+
+    told, more = run(request_look_ups())
+    if as_json:
+        echo(dumps({"effects": told.effects, "asked": told.asked, "skipped": dict(told.skipped)}))
+        return
+    names = ", ".join(map(one_line, told.effects))
+    echo(f"{counted(told.asked, 'doubt')} of {names} will be looked up by the workers")
+    for why, count in told.skipped.items():
+        echo(f"skipped {count:,}: {one_line(why)}")
+    if more:
+        echo(more)

@@ -1,4 +1,4 @@
-"""The ``enqueue`` command, which creates a run of a task."""
+"""The commands ``enqueue``, ``emit`` and ``send``, which create runs and send them signals."""
 
 from __future__ import annotations
 
@@ -6,22 +6,25 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.arguments import call_arguments, json_arguments
-from effectlog.cli.loading import find_task
-from effectlog.cli.open_store import open_log, run
-from effectlog.cli.options import json_option, store_option
+from effectlog.cli.open_log import find_task, open_log, run
+from effectlog.cli.options import call_arguments, json_arguments, json_option, json_value, store_option
 from effectlog.cli.output import echo
-from effectlog.codec.digits import as_floats
+from effectlog.codec.convert import as_floats
 from effectlog.decorators.task import spec_of
 from effectlog.errors import IdempotencyConflict
-from effectlog.printable import shown
-from effectlog.runs.json_output import dumps
-from effectlog.runs.named import check_key
+from effectlog.model import RunState
+from effectlog.printable import awaited, one_line, shown
+from effectlog.runs.find import check_key, check_signal_key, run_id_of
+from effectlog.runs.records import dumps, run_summary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from effectlog.model import Waiting
     from effectlog.runs.run import Run
+
+
+# --- The ``enqueue`` command, which creates a run of a task -------------------------------------------------
 
 
 @click.command()
@@ -66,3 +69,67 @@ async def print_made(runs: Sequence[Run[Any]], key: str | None, *, as_json: bool
             echo(made.id)
     if not all(made.created for made in runs):
         echo(f"effectlog: key {shown(key)} already has a run; nothing was added", err=True)
+
+
+# --- The ``emit`` command, which creates a run for each task that subscribes to an event --------------------
+
+
+@click.command()
+@click.argument("event")
+@click.argument("payload", metavar="PAYLOAD_JSON")
+@click.option("--key", metavar="K", help="Idempotency key. Emitting the same key again creates no new runs.")
+@json_option
+@store_option
+def emit(event: str, payload: str, key: str | None, as_json: bool, store: str) -> None:
+    """Create one run for each task subscribed to EVENT and print the run ids.
+
+    PAYLOAD_JSON may be @FILE, or - for standard input.
+    """
+    value = as_floats(json_value(payload, "PAYLOAD_JSON", finite=False))
+
+    async def make() -> None:
+        async with open_log(store) as log:
+            await check_key(log.run_service, key, [f"event:{event}"])
+            await print_made(
+                await log.emit(event, value, idempotency_key=key), key, as_json=as_json, many=True
+            )
+
+    run(make())
+
+
+# --- The ``send`` command, which sends a signal to a run ----------------------------------------------------
+
+
+@click.command()
+@click.argument("run_id", metavar="RUN")
+@click.argument("key", metavar="KEY")
+@click.argument("value", metavar="JSON")
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the value.")
+@click.option("--evidence", metavar="TEXT", help="Evidence for the value; stored with it.")
+@json_option
+@store_option
+def send(run_id: str, key: str, value: str, by: str, evidence: str | None, as_json: bool, store: str) -> None:
+    """Send the signal KEY to a run. A run waiting for the signal resumes; an early signal is kept for later.
+
+    Sending the same value again is accepted. A different value is refused, unless the run failed because it
+    could not use the first value. JSON may be @FILE, or - for standard input.
+    """
+    sent = json_value(value, "JSON")
+
+    async def deliver() -> tuple[str, RunState, Waiting | None]:
+        async with open_log(store) as log:
+            whole = await run_id_of(log.run_service, run_id)
+            await check_signal_key(log.run_service, whole, key)
+            state = await log.send(whole, key, sent, by=by, evidence=evidence)
+            return whole, state, run_summary(await log.run_service.summary(whole)).waiting
+
+    whole, state, waiting = run(deliver())
+    if as_json:
+        echo(dumps({"run": whole, "signal": key, "state": state}))
+        return
+    if state is RunState.WAITING and waiting is not None:
+        # Show the run's current wait, so that a mistyped key does not go unnoticed.
+        echo(f"{one_line(key)}: stored, but not awaited yet; run {whole} waits for {awaited(waiting)}")
+    else:
+        then = f"; 'effectlog retry {whole}' resumes it" if state is RunState.FAILED else ""
+        echo(f"{one_line(key)}: sent; run {whole} is {state}{then}")

@@ -1,8 +1,11 @@
-"""Options that several commands share: the store, states, durations and filters."""
+"""Options that several commands share, and how their values are parsed."""
 
 from __future__ import annotations
 
-from contextlib import contextmanager
+import inspect
+import sys
+import typing
+from contextlib import contextmanager, nullcontext
 from datetime import UTC, datetime, timedelta
 from functools import wraps
 from typing import TYPE_CHECKING, Any
@@ -11,17 +14,30 @@ import click
 from click.core import ParameterSource
 
 from effectlog.cli.output import echo
-from effectlog.errors import ConfigurationError
-from effectlog.inputs.text import read_id
-from effectlog.inputs.times import age_in, read_duration, read_moment
+from effectlog.codec.convert import convert_written
+from effectlog.decorators.functions import plain
+from effectlog.decorators.task import bound, spec_of
+from effectlog.errors import ConfigurationError, DecodingError
+from effectlog.inputs import (
+    age_in,
+    marked_encoding,
+    open_file,
+    read_duration,
+    read_id,
+    read_json,
+    read_moment,
+)
 from effectlog.model import RunState
 from effectlog.printable import moment as in_utc
-from effectlog.printable import shell_word
+from effectlog.printable import shell_word, shown
+from effectlog.store.from_url import check_store_name, sqlite_path
 from effectlog.store.postgres_url import parse_url
-from effectlog.store.store_from_url import check_store_name, sqlite_path
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
+
+
+# --- Options that several commands share: the store, states, durations and filters --------------------------
 
 STATES = click.Choice([state.value for state in RunState])
 _TIMES = "effectlog.times"
@@ -42,7 +58,7 @@ def duration(text: str, name: str | None) -> timedelta:
         return read_duration(text)
 
 
-def moment(text: str, name: str) -> datetime | timedelta:
+def time_option(text: str, name: str) -> datetime | timedelta:
     """Parse an option's value as an absolute time or as an age, or raise a usage error."""
     with usage_of(name):
         time, remark = read_moment(text, datetime.now(UTC))
@@ -131,7 +147,7 @@ def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
     def with_filters(*args: Any, **options: Any) -> Any:
         filters: Any = {name: options.pop(name) for name in _FILTERS}
         for name in ("since", "until"):
-            filters[name] = None if filters[name] is None else moment(filters[name], f"--{name}")
+            filters[name] = None if filters[name] is None else time_option(filters[name], f"--{name}")
         return command(*args, filters=filters, **options)
 
     for name, (flag, settings) in reversed(_FILTERS.items()):
@@ -171,3 +187,78 @@ def pasteable_store(ctx: click.Context, store: str) -> str:
     # Omit a URL with a password, to keep the password off the screen and out of the shell history.
     secret = sqlite_path(store) is None and parse_url(store).secrets
     return "" if secret else f" --store {shell_word(store)}"
+
+
+# --- Parses effect results and task arguments that are given as JSON on the command line --------------------
+
+
+def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool = True) -> Any:
+    """Parse JSON given inline, as ``@FILE``, or as ``-`` (standard input). Bad input raises a usage error.
+
+    Error messages show ``example`` as valid input. ``finite`` refuses NaN and infinity, as results require.
+    """
+    with usage_of(name):
+        if typed != "-" and not typed.startswith("@"):
+            advice = f"; quote strings, as in '{example}', or use @FILE if your shell alters quotes"
+            return read_json(typed, shown(typed), finite=finite, advice=advice)
+        source = "standard input" if typed == "-" else typed[1:]
+        if not (sys.stdin if typed == "-" else source):
+            raise ConfigurationError("there is nothing to read; name a file, as in @args.json")
+        with nullcontext(sys.stdin.buffer) if typed == "-" else open_file(source) as file:
+            data = file.read()
+        encoding = marked_encoding(data) or "UTF-8"
+        try:
+            text = data.decode(encoding)
+        except UnicodeDecodeError:
+            raise ConfigurationError(f"{source} is not valid {encoding}; save it as UTF-8") from None
+        return read_json(text, source, finite=finite, advice=f"; quote strings, as in {example}")
+
+
+def json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
+    """Parse a task's arguments with ``json_value``, accepting only a JSON array or object."""
+    parsed = json_value(text, name, '["text", 5]', finite=False)
+    if isinstance(parsed, list | dict):
+        return parsed
+    raise click.BadParameter(
+        f"{text!r} is neither an array (positional) nor an object (keyword arguments); write "
+        '\'["text", 5]\' or \'{"order": "text"}\'',
+        param_hint=name,
+    )
+
+
+def call_arguments(task: Any, given: list[Any] | dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the task's args and kwargs, with each JSON value converted to its parameter's annotated type.
+
+    Raises TypeError if the arguments don't match the signature. Raises DecodingError, naming the parameter,
+    if a value can't be converted.
+    """
+    spec = spec_of(task)
+    values = bound(spec, tuple(given), {}) if isinstance(given, list) else bound(spec, (), given)
+    hints = _annotations(task)
+    parameters = spec.signature.parameters
+    for name, value in values.items():
+        values[name] = _converted(spec.name, parameters[name], value, hints.get(name, Any))
+    call = inspect.BoundArguments(spec.signature, values)
+    return call.args, call.kwargs
+
+
+def _annotations(task: Any) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(inspect.unwrap(plain(task.__wrapped__)), include_extras=True)
+    except Exception:  # If an annotation can't be resolved, treat the task as unannotated.
+        return {}
+
+
+def _converted(task: str, parameter: inspect.Parameter, value: Any, declared: Any) -> Any:
+    try:
+        if parameter.kind is inspect.Parameter.VAR_POSITIONAL:
+            return tuple(convert_written(item, declared) for item in value)
+        if parameter.kind is inspect.Parameter.VAR_KEYWORD:
+            return {name: convert_written(item, declared) for name, item in value.items()}
+        return convert_written(value, declared)
+    except DecodingError as error:
+        raise DecodingError(
+            f"argument {parameter.name!r} of task {task}: {error}",
+            path=parameter.name,
+            type_name=error.type_name,
+        ) from error

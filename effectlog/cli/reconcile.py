@@ -8,23 +8,21 @@ from typing import TYPE_CHECKING
 
 import click
 
-from effectlog.cli.doubt_details import nothing_found
-from effectlog.cli.environment import Files, Pairs
-from effectlog.cli.open_store import open_log, run
+from effectlog.cli.doubts import nothing_found
+from effectlog.cli.main import Files, Pairs
+from effectlog.cli.open_log import open_log, run
 from effectlog.cli.options import id_value, json_option, store_option, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
-from effectlog.inputs.amounts import DECIMAL_MARKS
-from effectlog.inputs.text import visible
-from effectlog.inputs.times import DATE_ORDERS, read_time_with_offset
+from effectlog.inputs import DATE_ORDERS, DECIMAL_MARKS, read_time_with_offset, visible
 from effectlog.printable import counted, moment, one_line, shown
-from effectlog.runs.decisions.doubts import doubt_filter
-from effectlog.runs.json_output import dumps
+from effectlog.runs.doubts import doubt_filter
 from effectlog.runs.reconcile.columns import VALUE_TYPES
-from effectlog.runs.reconcile.export_file import cell_text
+from effectlog.runs.reconcile.export import cell_text
 from effectlog.runs.reconcile.plan import Answer, Match, Wanted, Window
 from effectlog.runs.reconcile.reconcile import make_plan, read_journal, record
+from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

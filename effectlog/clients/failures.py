@@ -21,7 +21,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
-from effectlog.clients.earlier_requests import NEVER_CONNECTED, is_a, is_first, name_of
+from effectlog.clients.read_errors import NEVER_CONNECTED, is_a, is_first, name_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -11,9 +11,14 @@ from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
-from effectlog.clients.earlier_requests import is_a
-from effectlog.clients.key_header import key_header
-from effectlog.clients.one_request import Sending, is_token_request, read_while_sent, read_while_sent_async
+from effectlog.clients.one_request import (
+    Sending,
+    is_token_request,
+    key_header,
+    read_while_sent,
+    read_while_sent_async,
+)
+from effectlog.clients.read_errors import is_a
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator

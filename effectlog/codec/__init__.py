@@ -10,8 +10,7 @@ and a stored name can't make it run arbitrary code.
 from __future__ import annotations
 
 from effectlog.codec.classes import register
-from effectlog.codec.convert import convert, return_annotation
-from effectlog.codec.fit import declared, misfit
+from effectlog.codec.convert import convert, declared, misfit, return_annotation
 from effectlog.codec.json_codec import Codec, JsonCodec, encode_as, fingerprint
 
 __all__ = [

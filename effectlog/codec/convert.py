@@ -1,4 +1,4 @@
-"""Converts a value from an operator, a look-up or JSON to a function's declared return type."""
+"""Checks values against type annotations, and converts values that arrive as plain JSON."""
 
 from __future__ import annotations
 
@@ -6,18 +6,157 @@ import inspect
 import sys
 import types
 import typing
+from collections import deque
+from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
+from decimal import Decimal
 from enum import Enum
+from functools import lru_cache
+from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from effectlog.codec.classes import classes_in, is_pydantic
-from effectlog.codec.fit import declared
-from effectlog.codec.refusal import type_name
-from effectlog.errors import DecodingError
+from effectlog.codec.classes import (
+    classes_in,
+    field_names,
+    is_namedtuple,
+    is_pydantic,
+    is_record,
+    item,
+    type_name,
+)
+from effectlog.codec.json_codec import MAX_DEPTH
+from effectlog.errors import DecodingError, EncodingError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
+
+
+# --- Checks a value against a type annotation without converting the value ----------------------------------
+# Only definite mismatches are reported. A value passes if the annotation is unspecific or can't be checked at
+# run time. As in type checkers, an ``int`` is accepted as a ``float``.
+
+_PLAIN = (str, int, float, bool, bytes)
+_TOWER: dict[Any, tuple[type, ...]] = {float: (int, float), complex: (int, float, complex)}
+_OPEN = (Any, object, inspect.Parameter.empty)
+
+
+def misfit(value: object, annotation: Any) -> str | None:
+    """Describe the first type mismatch, such as "a list whose [0] is a str", or return None."""
+    if type(value) is annotation and annotation in _PLAIN:
+        return None
+    try:
+        found = _first(value, annotation)
+    except Exception:  # An annotation can be any object, so inspecting it can raise any error.
+        return None
+    if found is None:
+        return None
+    path, inner = found
+    return f"{_kind(value)} whose {path} is {inner}" if path else inner
+
+
+def _kind(value: object) -> str:
+    name = type_name(type(value))
+    return "None" if value is None else f"{'an' if name[0] in 'aeiou' else 'a'} {name}"
+
+
+def declared(annotation: Any) -> str:
+    """Format an annotation approximately as it appears in source code."""
+    return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)
+
+
+def _first(value: Any, annotation: Any) -> tuple[str, str] | None:
+    """Return the path and actual type of the first part of ``value`` that does not match the annotation."""
+    annotation = _unwrapped(annotation)
+    if isinstance(annotation, str) or any(annotation is open_ for open_ in _OPEN):
+        return None
+    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin in (typing.Union, types.UnionType):
+        arms = [_first(value, part) for part in parts]
+        return None if None in arms else next((arm for arm in arms if arm and arm[0]), arms[0])
+    if origin is typing.Literal:
+        fits = any(type(value) is type(part) and value == part for part in parts)
+    elif hasattr(annotation, "__required_keys__"):
+        fits = isinstance(value, dict) and _required(annotation) <= value.keys()
+    else:
+        fits = _is_instance(value, origin or annotation) and not _has_other_length(value, parts)
+    if not fits:
+        return "", _kind(value)
+    for path, inner, part in _declared_parts(value, annotation, parts):
+        if (found := _first(inner, part)) is not None:
+            return path + found[0], found[1]
+    return None
+
+
+def _unwrapped(annotation: Any) -> Any:
+    """Unwrap ``Annotated``, NewType and ``type X = ...`` aliases."""
+    while True:
+        if annotation is None:
+            return type(None)
+        if typing.get_origin(annotation) is typing.Annotated:
+            annotation = typing.get_args(annotation)[0]
+        elif not isinstance(annotation, type) and hasattr(annotation, "__supertype__"):
+            annotation = annotation.__supertype__
+        elif not isinstance(annotation, type) and hasattr(annotation, "__value__"):
+            annotation = annotation.__value__
+        else:
+            return annotation
+
+
+def _is_instance(value: object, cls: Any) -> bool:
+    try:
+        return isinstance(value, _TOWER.get(cls, cls))
+    except TypeError:  # ``isinstance`` can't check annotations such as a TypeVar or a protocol.
+        return True
+
+
+def _has_other_length(value: Any, parts: tuple[Any, ...]) -> bool:
+    """Whether the value is a tuple whose length differs from its fixed-length annotation."""
+    return type(value) is tuple and bool(parts) and ... not in parts and len(parts) != len(value)
+
+
+def _declared_parts(value: Any, annotation: Any, parts: tuple[Any, ...]) -> Iterator[tuple[str, Any, Any]]:
+    """Yield ``(path, part, type)`` for each part of the value that has a declared type."""
+    cls: Any = type(value)
+    if isinstance(value, dict) and hasattr(annotation, "__required_keys__"):
+        hints = _hints(annotation)
+        yield from ((item(name), value[name], hints[name]) for name in hints if name in value)
+    elif is_namedtuple(cls) or is_record(cls):
+        hints, names = _hints(cls), cls._fields if is_namedtuple(cls) else field_names(cls)
+        yield from ((f".{name}", getattr(value, name), hints[name]) for name in names if name in hints)
+    elif isinstance(value, Mapping) and len(parts) == 2:  # noqa: PLR2004 - key and value types
+        for key, inner in value.items():
+            yield "key", key, parts[0]
+            yield item(key), inner, parts[1]
+    elif cls is tuple and ... not in parts:
+        yield from ((f"[{n}]", *pair) for n, pair in enumerate(zip(value, parts, strict=False)))
+    elif isinstance(value, (Sequence, AbstractSet)) and parts and not _are_all(value, parts[0]):
+        yield from ((f"[{n}]", inner, parts[0]) for n, inner in enumerate(value))
+
+
+def _are_all(value: Any, declared: Any) -> bool:
+    """Whether all items have exactly the declared primitive type. This is a fast path for long lists."""
+    return declared in _PLAIN and set(map(type, value)) <= {declared}
+
+
+@lru_cache(maxsize=1024)
+def _hints(cls: Any, *, extras: bool = False) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(cls, include_extras=extras)
+    except Exception:  # An annotation may use a name that is imported only for type checking.
+        return {}
+
+
+def _required(cls: Any) -> set[str]:
+    """Return a TypedDict's required keys. ``__required_keys__`` misses NotRequired in string annotations."""
+    hints = _hints(cls, extras=True)
+    optional = {name for name, hint in hints.items() if typing.get_origin(hint) is typing.NotRequired}
+    return set(cls.__required_keys__) - optional if hints else set()
+
+
+# --- Converts a value from an operator, a look-up or JSON to a function's declared return type --------------
 
 _UNDECLARED = (Any, inspect.Signature.empty)
 
@@ -106,3 +245,137 @@ def _first_fit(value: object, arms: tuple[Any, ...]) -> Any:
         except Exception as error:
             failures.append(str(error))
     raise ValueError("; ".join(failures))
+
+
+# --- Preserves the digits of user-entered JSON numbers until they become floats or Decimals -----------------
+# The command that stores a number chooses its type, and workers never do. Workers of different builds must
+# replay a stored value identically, because an effect key may contain the value.
+
+
+class _Written(float):
+    """A float that keeps its source text, for numbers such as ``19.90`` whose digits a float would lose."""
+
+    text: str
+
+
+def written(text: str) -> float:
+    """Parse a JSON number into a float that keeps its original digits."""
+    if repr(float(text)) == text:
+        return float(text)
+    number = _Written(text)
+    number.text = text
+    return number
+
+
+def as_floats(value: Any) -> Any:
+    """Replace each digit-preserving float in the value with an ordinary float."""
+    return numbers_like(value, value)
+
+
+def numbers_like(value: Any, model: Any = None) -> Any:
+    """Convert each number in ``value`` to the type (Decimal or float) at the same position in ``model``.
+
+    A number with no counterpart in ``model`` becomes a float, or a Decimal if a float would round it.
+    """
+    return _like(value, model, same=False) if has_digits(value) else value
+
+
+def convert_written(value: Any, annotation: Any) -> Any:
+    """Convert like ``convert``, but preserve the original digits of each number that becomes a Decimal."""
+    converted = convert(as_floats(value), annotation)
+    # The first conversion reveals which numbers are Decimals, even inside unions, aliases and generics.
+    return convert(_like(value, converted, same=True), annotation) if has_digits(value) else converted
+
+
+def has_digits(value: Any) -> bool:
+    """Whether the value contains a float that has kept its original JSON digits."""
+    level = [value]
+    for _ in range(MAX_DEPTH + 1):
+        if any(type(part) is _Written for part in level):
+            return True
+        # Deduplicate by id, because a caller's value may contain itself.
+        nested = {id(part): part for part in level if type(part) in (list, dict)}.values()
+        if not nested:
+            break
+        level = [inner for part in nested for inner in (part.values() if type(part) is dict else part)]
+    return False
+
+
+def _like(value: Any, model: Any, depth: int = MAX_DEPTH, *, same: bool) -> Any:
+    """Match number types to ``model``. ``same`` means that ``model`` was converted from ``value``.
+
+    With ``same``, a number that differs in ``model`` was changed by a validator.
+    """
+    if getattr(model, "__pydantic_root_model__", False):
+        model = model.root
+    if type(value) is _Written:
+        return _number(value, model, same=same)
+    if type(value) is list and depth:
+        items = cycle(
+            model if isinstance(model, list | tuple | set | frozenset | deque) and model else [None]
+        )
+        in_order = same and not isinstance(model, set | frozenset)
+        return [_like(part, next(items), depth - 1, same=in_order) for part in value]
+    if type(value) is dict and depth:
+        members = _members(value, model)
+        return {key: _like(part, members.get(key), depth - 1, same=same) for key, part in value.items()}
+    return value
+
+
+def _number(value: _Written, model: Any, *, same: bool) -> float | Decimal:
+    number = float(value)
+    with suppress(ArithmeticError):  # The exponent may be out of range for a Decimal.
+        exact = Decimal(value.text)
+        if isinstance(model, Decimal) and (not same or float(model) == number):
+            return exact
+        # Some programs print every float with 17 digits.
+        if (
+            model is None
+            and exact.is_finite()
+            and exact not in map(Decimal, (repr(number), f"{number:.17g}"))
+        ):
+            return exact
+    return number
+
+
+def _members(value: dict[str, Any], model: Any) -> Mapping[str, Any]:
+    """Map each key of a JSON object to the corresponding value in ``model``."""
+    if isinstance(model, dict):  # The dict's keys may have been converted too.
+        texts = all(type(key) is str for key in model)
+        return model if texts else dict(zip(value, model.values(), strict=False))
+    if isinstance(model, msgspec.Struct):
+        names = {field.encode_name: field.name for field in msgspec.structs.fields(model)}
+    else:
+        fields = getattr(type(model), "model_fields", {})
+        names = {str(field.validation_alias): name for name, field in fields.items()}
+    return {key: getattr(model, names.get(key, key), None) for key in value}
+
+
+# --- Converts values to untagged JSON, which any program can send -------------------------------------------
+# In this form, a dataclass equals the matching JSON object from a webhook. The receiving task declares the
+# type that it expects, and ``convert`` builds that type.
+
+
+def plain(value: object, what: str) -> Any:
+    """Convert ``value`` to JSON values in deterministic order. An EncodingError is prefixed with ``what``."""
+    try:
+        # Keep an entered number that a float would round as a Decimal. A float field would refuse a string.
+        value, kept = (numbers_like(value), (Decimal,)) if has_digits(value) else (value, None)
+        return msgspec.to_builtins(
+            value, order="deterministic", str_keys=True, enc_hook=_dumped, builtin_types=kept
+        )
+    except (TypeError, ValueError, OverflowError, RecursionError) as error:
+        raise EncodingError(
+            f"{what} can't be sent: {error}; send JSON values, dataclasses or models",
+            path=what,
+            type_name=type_name(type(value)),
+        ) from error
+
+
+def _dumped(value: Any) -> Mapping[str, Any]:
+    """Convert an object that has a pydantic-style ``model_dump`` method to JSON values."""
+    dump = getattr(value, "model_dump", None)
+    if dump is None:
+        raise TypeError(f"a {type_name(type(value))} can't be converted to JSON")
+    dumped: Mapping[str, Any] = dump(mode="json")
+    return dumped

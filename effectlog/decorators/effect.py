@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from effectlog import context
 from effectlog.codec import return_annotation
-from effectlog.context import Request, place
+from effectlog.context import Request, SentByValue, place, started_by
 from effectlog.decorators.approval import approval_of, needs_attempt
-from effectlog.decorators.callables.definition import Definition
-from effectlog.decorators.callables.functions import (
+from effectlog.decorators.functions import (
+    FunctionWrapper,
     annotated,
     is_async,
     plain,
@@ -23,19 +23,14 @@ from effectlog.decorators.callables.functions import (
     refuse_uncallable,
     short_name,
 )
-from effectlog.decorators.callables.wrapping import FunctionWrapper
-from effectlog.decorators.child_processes import SentByValue, started_by
-from effectlog.decorators.foreign_words import OF_EFFECTS, refuse_bare
-from effectlog.decorators.look_up_arguments import LookUpArguments
-from effectlog.decorators.registry import declare
-from effectlog.decorators.retry_horizon import check_effect
-from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec
+from effectlog.decorators.registry import Definition, declare
+from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, LookUpArguments, check_effect
 from effectlog.errors import ConfigurationError, EffectLogWarning
 from effectlog.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
 from effectlog.model import Policy
 from effectlog.retry import Retry
 from effectlog.user_warnings import users_level
-from effectlog.validation import answers, error_types, seconds
+from effectlog.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

@@ -6,23 +6,199 @@ key, so several effects may share a name. Effects are looked up by name only to 
 
 from __future__ import annotations
 
+import functools
 import gc
+import inspect
 import itertools
+import sys
 import threading
+import types
 import weakref
-from typing import TYPE_CHECKING, Protocol
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Protocol
 
-from effectlog.decorators.callables.definition import Known
-from effectlog.decorators.callables.still_referenced import would_outlive
+from effectlog.decorators.functions import plain, qualified_name
 from effectlog.errors import ConfigurationError
 from effectlog.keys import is_same_function
+from effectlog.user_warnings import users_frame
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from effectlog.contract import Destination, Rate
-    from effectlog.decorators.callables.definition import Definition
     from effectlog.decorators.spec import EffectSpec, TaskSpec
+
+
+# --- Tracks where a decorated function was defined and whether it is still referenced -----------------------
+# Two tasks with the same stored name would execute each other's runs, so the second declaration is refused.
+# Redefining the same function is allowed: after a reload, in a rerun notebook cell, or when a running script
+# is also imported as a module.
+
+
+class Definition:
+    """The identity of a decorated function. It lives only as long as the function's wrappers do."""
+
+    __slots__ = ("__weakref__", "code", "is_global", "where")
+
+    def __init__(self, function: Any) -> None:
+        code = getattr(inspect.unwrap(plain(function)), "__code__", None)
+        frame = (
+            users_frame() if code is None else None
+        )  # For a partial or a callable object, use the location of the code that decorated it.
+        self.code: object = code if frame is None else frame.f_code
+        """The code object. All functions created by one ``def`` share it, and a reload creates a new one."""
+        self.where = Place(qualified_name(function), *_position(self.code))
+        self.is_global = "<" not in self.where.name if frame is None else frame.f_code.co_name == "<module>"
+        """Whether a reload replaces the function. False for local functions and lambdas."""
+
+    def replaces(self, other: Definition) -> bool:
+        """Whether this function redefines ``other`` because its source was reloaded, rerun or reimported."""
+        return self.where.is_same(other.where) and self.is_global and self.code is not other.code
+
+
+class Place:
+    """A function's source location, used in messages and to compare definitions."""
+
+    __slots__ = ("file", "line", "name")
+
+    def __init__(self, name: str, file: str, line: int) -> None:
+        self.name = name
+        self.file = file
+        self.line = line
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.file}:{self.line})" if self.file else self.name
+
+    def is_same(self, other: Place) -> bool:
+        return (self.name, self.file) == (other.name, other.file)
+
+    @property
+    def is_outermost(self) -> bool:
+        """Whether the function is defined outside any other function."""
+        return ".<locals>." not in self.name
+
+    def is_beside(self, other: Place) -> bool:
+        """Whether both functions are defined directly in the same enclosing function."""
+        scope, inside, _ = self.name.rpartition(".<locals>.")
+        return bool(inside) and (scope, inside, self.file) == (
+            *other.name.rpartition(".<locals>.")[:2],
+            other.file,
+        )
+
+
+def _position(code: Any) -> tuple[str, int]:
+    """Return the code's file, with symlinks resolved, and its line. Interactive code gives ``("", 0)``.
+
+    A notebook kernel compiles each version of a cell under a different, nonexistent file name.
+    """
+    if not Path(code.co_filename).exists():
+        return "", 0
+    return str(Path(code.co_filename).resolve()), code.co_firstlineno
+
+
+class Known:
+    """The registry's record of a definition: its location and a weak reference to it."""
+
+    __slots__ = ("definition", "where")
+
+    def __init__(self, definition: Definition) -> None:
+        self.definition = weakref.ref(definition)
+        self.where = definition.where
+
+    def may_be_replaced(self, new: Definition) -> bool:
+        """Whether ``new`` is the same function again, or replaces a function that was garbage-collected."""
+        old = self.definition()
+        return self.where.is_same(new.where) and (old is None or old is new or new.replaces(old))
+
+    def conflict(self, stored: str, new: Definition) -> ConfigurationError:
+        if not self.where.is_same(new.where):
+            return ConfigurationError(
+                f"two functions are named {stored!r} as tasks, {self.where} and {new.where}; give one of "
+                "them another name="
+            )
+        return ConfigurationError(
+            f"two functions are named {stored!r} as tasks, both made at {new.where} and both in use, so "
+            "they would execute each other's runs; give each another name=, and use functools.wraps in any "
+            "decorator that returns a wrapper function"
+        )
+
+
+# --- Checks whether anything other than the registry still references a declaration -------------------------
+# The check removes nothing from the registry, so other threads can keep looking up names. If the result is
+# uncertain, the declaration counts as referenced.
+
+_LINKS = (
+    types.FunctionType,
+    types.MethodType,
+    types.CellType,
+    types.GetSetDescriptorType,
+    types.MemberDescriptorType,
+    tuple,
+    dict,
+    staticmethod,
+    classmethod,
+    functools.partial,
+    property,
+)
+"""The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
+
+
+def would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
+    """Whether ``target`` would stay alive if the registry dropped its references to ``registered``.
+
+    As in the garbage collector, a refcount above the references within the graph proves an outside reference.
+    """
+    gc.collect()
+    found = _reachable(registered)
+    held = {key: sys.getrefcount(found[key]) - _OWN_REFERENCES for key in found}
+    for root in registered:
+        held[id(root)] -= 2  # Subtract the references from the registry and from the ``registered`` list.
+    for key in found:
+        for other in gc.get_referents(found[key]):
+            if id(other) in held:
+                held[id(other)] -= 1
+    alive = [key for key, count in held.items() if count > 0]
+    seen = set(alive)
+    while alive:
+        for other in gc.get_referents(found[alive.pop()]):
+            if id(other) in held and id(other) not in seen:
+                seen.add(id(other))
+                alive.append(id(other))
+    sought = id(target())
+    return target() is not None and (sought not in held or sought in seen)
+
+
+def _reachable(roots: list[Any]) -> dict[int, Any]:
+    found: dict[int, Any] = {}
+    shared: set[int] = set()
+    waiting = list(roots)
+    while waiting:
+        one = waiting.pop()
+        if id(one) in found or id(one) in shared:
+            continue
+        found[id(one)] = one
+        if isinstance(one, types.FunctionType):
+            shared |= {id(one.__globals__), id(getattr(one, "__builtins__", None))}
+        waiting += [other for other in gc.get_referents(one) if _is_followed(other)]
+    return found
+
+
+def _is_followed(one: Any) -> bool:
+    kind = type(one)
+    if kind in _LINKS or kind.__module__.startswith(("effectlog.decorators.", "effectlog.keys.")):
+        return True
+    return kind is type and "<locals>" in one.__qualname__
+
+
+def _own_references() -> int:
+    """Return the number of references that the counting itself adds to each object."""
+    alone = {0: object()}
+    return sys.getrefcount(alone[0])
+
+
+_OWN_REFERENCES = _own_references()
+
+# --- Registers the tasks and effects that this process declares ---------------------------------------------
 
 
 class DeclaredEffect(Protocol):

@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError
-from effectlog.inputs.text import visible
+from effectlog.inputs import visible
 from effectlog.store.commands import Schedule
 from effectlog.store.rules.cron import interval, next_tick, zone
 from effectlog.user_warnings import warn_caller

@@ -6,37 +6,51 @@ import inspect
 import pickle
 import typing
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
 from types import MethodType
-from typing import Any, Generic, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
-from effectlog.codec import return_annotation
-from effectlog.decorators.call_options import CallOptions, check_options
-from effectlog.decorators.callables.callable_form import callable_form
-from effectlog.decorators.callables.definition import Definition
-from effectlog.decorators.callables.functions import (
+from effectlog.codec import encode_as, return_annotation
+from effectlog.context import publish_task_status
+from effectlog.decorators.functions import (
+    BoundFunctionWrapper,
+    FunctionWrapper,
     all_names,
     annotated,
+    by_reference,
+    callable_form,
     is_async,
     plain,
     qualified_name,
     refuse_generator,
     refuse_subclass,
     refuse_uncallable,
+    short_name,
 )
-from effectlog.decorators.callables.wrapping import BoundFunctionWrapper, FunctionWrapper, by_reference
-from effectlog.decorators.child_processes import publish_task_status
-from effectlog.decorators.foreign_words import OF_CALLS, OF_TASKS, no_attribute, no_task
-from effectlog.decorators.registry import register
+from effectlog.decorators.registry import Definition, register
 from effectlog.decorators.spec import Annotation, TaskSpec
-from effectlog.decorators.subscribers import check_subscriber
-from effectlog.errors import ConfigurationError
-from effectlog.keys import KeyTemplate, check_name
+from effectlog.errors import ConfigurationError, DecodingError, EncodingError
+from effectlog.keys import KeyTemplate, Seals, check_name, differing, fingerprints
+from effectlog.printable import shown
 from effectlog.retry import Retry
-from effectlog.validation import answers, refuse_options, seconds, texts, whole
+from effectlog.validation import (
+    OF_CALLS,
+    OF_TASKS,
+    answers,
+    hint_for_call,
+    no_attribute,
+    no_task,
+    refuse_options,
+    seconds,
+    texts,
+    whole,
+)
 
-if typing.TYPE_CHECKING:
-    from effectlog.clock import Duration
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from effectlog.codec import Codec
 
 P = ParamSpec("P")
 Q = ParamSpec("Q")
@@ -45,6 +59,180 @@ Call_co = TypeVar("Call_co", covariant=True)
 Owner = TypeVar("Owner")
 Owner_contra = TypeVar("Owner_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
+
+# --- Defines and validates the options for a single call of a task ------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class CallOptions:
+    """The options that ``with_options`` sets for a call."""
+
+    idempotency_key: str | None = None
+    delay: float = 0.0
+    at: datetime | None = None
+    correlation_id: str | None = None
+
+    def __str__(self) -> str:
+        given = [
+            f"{field.name}={shown(value)}"
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        ]
+        return f" with {', '.join(given)}" if given else ""
+
+
+CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
+
+
+def check_options(
+    name: str, key: str | None, correlation_id: str | None, delay: float, at: datetime | None
+) -> None:
+    """Raise ConfigurationError if the idempotency key, correlation id or due time is invalid."""
+    if key is not None:
+        check_name(f"task {name}: an idempotency key", key)
+    if correlation_id is not None:
+        check_name(f"task {name}: a correlation id", correlation_id)
+    if at is not None and not isinstance(at, datetime):
+        raise ConfigurationError(f"task {name}: at={at!r}; give a datetime with a time zone")
+    if at is not None and at.utcoffset() is None:
+        raise ConfigurationError(
+            f"task {name}: at={at.isoformat()} has no time zone; give one, as in "
+            f"datetime.now(UTC) + timedelta(hours=1)"
+        )
+    if at is not None and delay:
+        raise ConfigurationError(f"task {name}: give delay= or at=, not both")
+
+
+# --- Binds and encodes a task's arguments for storage, and decodes them for execution -----------------------
+
+_KINDS = inspect.Parameter
+
+
+def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Map parameter names to the given arguments, without defaults. Raise TypeError if they don't match."""
+    try:
+        return dict(task.signature.bind(*args, **kwargs).arguments)
+    except TypeError as error:
+        name = short_name(task.function)
+        hint = hint_for_call(name, kwargs, task.signature.parameters, CALL_OPTIONS)
+        raise TypeError(f"{name}() {error}{hint}") from None
+
+
+def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec) -> bytes:
+    """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
+    try:
+        return encode_as(codec, dict(arguments), "arguments")
+    except EncodingError:
+        for name, value in arguments.items():
+            _check(task, name, value, codec)
+        raise
+
+
+def _check(task: TaskSpec, name: str, value: Any, codec: Codec) -> None:
+    try:
+        encode_as(codec, value, name)
+    except EncodingError as error:
+        raise EncodingError(
+            f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier (an id, a "
+            "URL) and build the object inside the task",
+            path=f"{name}{getattr(error, 'path', '')}",
+            type_name=type(value).__qualname__,
+        ) from error
+
+
+def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
+    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
+    return fingerprints(arguments, frozenset(), owner=task.name)
+
+
+def differing_parameters(
+    task: TaskSpec, stored: Mapping[str, str], given: Mapping[str, str], run_id: str, seals: Seals
+) -> list[str]:
+    """Return the parameters that differ between a run's stored call and a new call.
+
+    An omitted argument counts as its default. Raises OtherSecretError if the stored fingerprints were made
+    with a secret that this log does not have.
+    """
+    defaults: dict[str, Any] = {}
+    for name, parameter in task.signature.parameters.items():
+        if parameter.kind is _KINDS.VAR_POSITIONAL:
+            defaults[name] = ()
+        elif parameter.kind is _KINDS.VAR_KEYWORD:
+            defaults[name] = {}
+        elif parameter.default is not _KINDS.empty:
+            defaults[name] = parameter.default
+    bare = fingerprints(defaults, frozenset(), owner=task.name)
+    return differing(stored, seals.like(stored, given, run_id), seals.like(stored, bare, run_id))
+
+
+def call_arguments(task: TaskSpec, data: bytes, codec: Codec) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Decode the stored arguments into the ``(args, kwargs)`` for calling the task.
+
+    Raises DecodingError if the arguments can't be rebuilt. Raises TypeError, naming the parameter, if they no
+    longer match the task's signature.
+    """
+    values = codec.decode(data, task.accepts.value)
+    if not isinstance(values, dict):
+        raise DecodingError("the stored arguments are not a mapping of names", path="args", type_name="")
+    _check_fit(task, values)
+    call = inspect.BoundArguments(task.signature, values)
+    return call.args, call.kwargs
+
+
+def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
+    parameters = task.signature.parameters
+    unknown = [name for name in values if name not in parameters]
+    missing = [
+        name
+        for name, parameter in parameters.items()
+        if name not in values
+        and parameter.default is _KINDS.empty
+        and parameter.kind not in (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
+    ]
+    if unknown or missing:
+        parts = [f"has no parameter {name!r} any more" for name in unknown]
+        parts += [f"needs a parameter {name!r} that the run doesn't have" for name in missing]
+        raise TypeError(
+            f"the stored arguments no longer fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
+            "Give new parameters a default, keep old ones, then 'effectlog retry' the run"
+        )
+
+
+# --- Checks that an emitter can create a task's runs from the stored subscription alone ---------------------
+
+
+def check_subscriber(spec: TaskSpec) -> None:
+    """Raise ConfigurationError if an emitter would need information that a subscription can't store."""
+    if not spec.events:
+        return
+    parameter = payload_parameter(spec)
+    key = spec.concurrency_key
+    if key is not None and (spec.concurrency_template is None or key.fields - {parameter}):
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so its concurrency_key= must be a template over "
+            f"its payload {{{parameter}}} alone: the emitting process may not have the task's code"
+        )
+
+
+def payload_parameter(spec: TaskSpec) -> str:
+    """Return the name of the parameter that receives an event's payload, or raise ConfigurationError."""
+    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
+    takers = [p for p in spec.signature.parameters.values() if p.kind not in variadic]
+    required = [p.name for p in takers if p.default is p.empty]
+    names = [p.name for p in takers]
+    if not names or len(required) > 1:
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so it must take the payload as its one required "
+            f"parameter; its signature is {spec.signature}"
+        )
+    return required[0] if required else names[0]
+
+
+# --- Implements ``@durable_task``, which lets any worker execute stored calls of a function -----------------
+
+if typing.TYPE_CHECKING:
+    from effectlog.clock import Duration
+
 _Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
 """The return type of an async task's call, assignable to any coroutine type with the same result.
 

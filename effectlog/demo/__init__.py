@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from effectlog.demo.timeline import Outcome
+    from effectlog.demo.runner import Outcome
 
 
 def run_demo(*, quiet: bool = False) -> list[Outcome]:

@@ -1,4 +1,4 @@
-"""Runs each demo scenario: enqueues a charge, kills its worker, and lets another worker finish."""
+"""Runs the demo's scenarios in real processes, and prints what happened."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import signal
+import sys
 import tempfile
 import time
 import urllib.request
@@ -13,16 +14,287 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from effectlog.demo import report
-from effectlog.demo.processes import PATIENCE, Child, Event, Processes
-from effectlog.demo.scenarios import PARTS, Counts, Part
-from effectlog.demo.timeline import Outcome, timeline
+import click
+
+from effectlog.demo import tasks
+from effectlog.errors import EffectLogError
 from effectlog.log import EffectLog
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable
+    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from datetime import datetime
 
+    from effectlog.decorators.task import Task
+    from effectlog.model import RunRecord
     from effectlog.runs.run import Run
+
+
+# --- The demo's three scenarios and their expected counts ---------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Counts:
+    """The attempts that effectlog recorded, and the requests and effects that the destination recorded."""
+
+    attempts: int
+    requests: int
+    effects: int
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """A demo scenario: the task, the point at which its worker is killed, and the expected counts."""
+
+    order: str
+    title: str
+    task: Task[..., str, Any]
+    path: str
+    killed_after: str
+    """``accepted`` kills before the response arrives. ``completed`` kills once the result is journaled."""
+    promised: Counts
+    moral: str
+
+
+PARTS = (
+    Part(
+        "order-1",
+        "Killed before the answer arrived; no idempotency key",
+        tasks.sell,
+        "/slow",
+        "accepted",
+        Counts(attempts=2, requests=2, effects=2),
+        "charged twice: to the destination, the resend looks like a second order",
+    ),
+    Part(
+        "order-2",
+        "Killed before the answer arrived; the operation id is the idempotency key",
+        tasks.sell_with_key,
+        "/slow",
+        "accepted",
+        Counts(attempts=2, requests=2, effects=1),
+        "charged once: the destination knows the key",
+    ),
+    Part(
+        "order-3",
+        "Killed after the answer was recorded",
+        tasks.sell_and_pack,
+        "",
+        "completed",
+        Counts(attempts=2, requests=1, effects=1),
+        "charged once: the result comes from the journal, nothing is sent",
+    ),
+)
+
+# --- Starts the demo's child processes, collects their events, and always kills them at the end -------------
+
+PATIENCE = 15.0
+"""Timeout for each step of the demo, in seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """An event reported by a child process. ``at`` uses the monotonic clock that all processes share."""
+
+    name: str
+    at: float
+    child: Child
+    facts: dict[str, Any]
+
+
+@dataclass(slots=True, eq=False)
+class Child:
+    process: asyncio.subprocess.Process
+    killed_at: float | None = None
+    last_words: str = ""
+
+    def kill(self) -> None:
+        """Send SIGKILL, so that the process has no chance to record anything."""
+        self.process.kill()
+        self.killed_at = time.monotonic()
+
+
+@dataclass(slots=True, eq=False)
+class Processes:
+    """Starts child processes and collects the events that they report."""
+
+    events: list[Event] = field(default_factory=list)
+    _news: asyncio.Condition = field(default_factory=asyncio.Condition)
+
+    async def told(self, what: str, wanted: Callable[[Event], bool]) -> Event:
+        """Wait for a matching event, or raise EffectLogError on timeout."""
+        try:
+            async with asyncio.timeout(PATIENCE), self._news:
+                while True:
+                    if found := next(filter(wanted, self.events), None):
+                        return found
+                    await self._news.wait()
+        except TimeoutError:
+            raise EffectLogError(f"the demo timed out after {PATIENCE:.0f} s waiting until {what}") from None
+
+    @contextlib.asynccontextmanager
+    async def child(self, *arguments: str) -> AsyncIterator[Child]:
+        """Run ``python -m …`` for the duration of the ``async with`` block."""
+        process = await asyncio.create_subprocess_exec(
+            sys.executable,
+            "-m",
+            *arguments,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+            # Only the demo receives Ctrl-C, and it then kills its child processes.
+            start_new_session=True,
+        )
+        child = Child(process)
+        listeners = [
+            asyncio.create_task(self._read_stdout(child)),
+            asyncio.create_task(self._read_stderr(child)),
+        ]
+        try:
+            yield child
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await asyncio.shield(process.wait())
+            for listener in listeners:
+                listener.cancel()
+
+    async def _read_stdout(self, child: Child) -> None:
+        assert child.process.stdout is not None  # noqa: S101 - it was started with a pipe
+        async for line in child.process.stdout:
+            facts = json.loads(line)
+            await self._add(Event(facts.pop("event"), facts.pop("at"), child, facts))
+
+    async def _read_stderr(self, child: Child) -> None:
+        """Watch standard error for the worker's ready message, and keep the last line for troubleshooting."""
+        assert child.process.stderr is not None  # noqa: S101 - as above
+        async for line in child.process.stderr:
+            child.last_words = line.decode(errors="replace").strip()
+            if " serves " in child.last_words:
+                await self._add(Event("serving", time.monotonic(), child, {}))
+
+    async def _add(self, event: Event) -> None:
+        async with self._news:
+            self.events.append(event)
+            self._news.notify_all()
+
+
+# --- Orders a demo scenario's events by the clock that all processes share ----------------------------------
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Moment:
+    """A timeline entry. ``at`` is the number of seconds since the first request was sent."""
+
+    at: float
+    who: str
+    what: str
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    """The observed counts and timeline of one scenario."""
+
+    part: Part
+    counts: Counts
+    moments: tuple[Moment, ...]
+
+    @property
+    def as_promised(self) -> bool:
+        """Whether the observed counts equal the scenario's expected counts."""
+        return self.counts == self.part.promised
+
+    @property
+    def took_over_in(self) -> float:
+        """Seconds from the SIGKILL to the other worker's claim."""
+        at = {moment.what: moment.at for moment in self.moments}
+        return at[TAKEOVER] - at[SIGKILL]
+
+
+SIGKILL = "is killed: SIGKILL"
+TAKEOVER = "takes over: attempt 2"
+
+
+def timeline(told: list[Event], first: Event, record: RunRecord) -> tuple[Moment, ...]:
+    """Return the events in order, starting at the first request. The worker that sent it is labelled A."""
+    return tuple(sorted(_moments(told, first, record)))
+
+
+def _moments(told: list[Event], first: Event, record: RunRecord) -> Iterator[Moment]:
+    for event in told:
+        who, what = _words(event, first)
+        yield Moment(event.at - first.at, who, what)
+    if first.child.killed_at is not None:
+        yield Moment(first.child.killed_at - first.at, "A", SIGKILL)
+    yield Moment(_shared(record.attempts[-1].started_at) - first.at, "B", TAKEOVER)
+    if record.finished_at is not None:
+        yield Moment(_shared(record.finished_at) - first.at, "B", f"is done: the run {record.state}")
+
+
+def _words(event: Event, first: Event) -> tuple[str, str]:
+    if event.name == "send":
+        return ("A", "sends the charge") if event is first else ("B", "sends the charge again")
+    if event.name == "accepted":
+        return "destination", f"accepts it: effect {event.facts['nth']}"
+    return "destination", "recognises the key: a duplicate, answered as the first"
+
+
+def _shared(wall: datetime) -> float:
+    """Convert a wall-clock time from the store to the monotonic clock that events use."""
+    return wall.timestamp() - (time.time() - time.monotonic())
+
+
+# --- Prints the demo's output, in lines short enough for a README -------------------------------------------
+
+
+def opening(url: str) -> None:
+    """Print the introduction, before any worker is killed."""
+    click.secho("A worker charges a card and dies before it can record the charge.", bold=True)
+    click.echo(f"Destination: {url}, with its own file. Workers A and B: one store, lease 30 s.")
+
+
+def played(number: int, outcome: Outcome) -> None:
+    """Print one scenario's timeline and counts."""
+    click.echo()
+    click.secho(f"{number}. {outcome.part.title}", bold=True)
+    for moment in outcome.moments:
+        click.echo(_line(moment))
+    click.echo(f"   {_counted(outcome)}")
+    click.echo(f"   {outcome.part.moral if outcome.as_promised else _broken(outcome)}")
+
+
+def _line(moment: Moment) -> str:
+    line = f"{moment.at * 1000:8.0f} ms  {moment.who:<11}  {moment.what}"
+    return click.style(line, fg="red") if moment.what == SIGKILL else line
+
+
+def _counted(outcome: Outcome) -> str:
+    counts = outcome.counts
+    return click.style(
+        f"attempts {counts.attempts} · requests {counts.requests} · accepted effects {counts.effects}",
+        bold=True,
+    )
+
+
+def _broken(outcome: Outcome) -> str:
+    promised = outcome.part.promised
+    return click.style(
+        f"NOT AS PROMISED: {promised.attempts} attempts, {promised.requests} requests and "
+        f"{promised.effects} accepted effects were expected",
+        fg="red",
+    )
+
+
+def verdict(outcomes: Sequence[Outcome], seconds: float) -> None:
+    """Print a one-line summary of all scenarios."""
+    kept = sum(outcome.as_promised for outcome in outcomes)
+    slowest = max(outcome.took_over_in for outcome in outcomes) * 1000
+    click.echo()
+    promised = f"{kept} of {len(outcomes)} parts as promised"
+    text = f"{promised}; takeover within {slowest:.0f} ms; {seconds:.1f} s in all"
+    click.secho(text, bold=True, fg="green" if kept == len(outcomes) else "red")
+
+
+# --- Runs each demo scenario: enqueues a charge, kills its worker, and lets another worker finish -----------
 
 _CENTS = 1999
 
@@ -68,13 +340,13 @@ async def play_all(*, quiet: bool) -> list[Outcome]:
     outcomes: list[Outcome] = []
     async with _set_up() as theatre:
         if not quiet:
-            report.opening(theatre.url)
+            opening(theatre.url)
         for number, part in enumerate(PARTS, 1):
             outcomes.append(await _play(part, theatre))
             if not quiet:
-                report.played(number, outcomes[-1])
+                played(number, outcomes[-1])
     if not quiet:
-        report.verdict(outcomes, time.monotonic() - began)
+        verdict(outcomes, time.monotonic() - began)
     return outcomes
 
 

@@ -5,35 +5,34 @@ Each contract is a frozen ``Destination`` with its source and the date it was ch
 """
 
 from effectlog.contract import FOREVER, Destination, Verdict
-from effectlog.destinations.catalogue import ALL, by_name
-from effectlog.destinations.messaging import (
-    MAILGUN,
-    POSTMARK,
-    RESEND,
-    SENDGRID,
-    SES,
-    SLACK,
-    SMTP,
-    SNS_FIFO,
-    SQS_FIFO,
-    TWILIO,
-)
-from effectlog.destinations.payments import (
+from effectlog.destinations.catalogue import (
     ADYEN,
+    ALL,
     BRAINTREE,
     CHECKOUT_COM,
     GOCARDLESS,
+    MAILGUN,
     MOLLIE,
     PAYPAL_ORDERS,
     PAYPAL_PAYMENTS,
     PAYPAL_PAYOUTS,
     PLAID_TRANSFER,
+    POSTMARK,
     RAZORPAY_PAYOUTS,
+    RESEND,
+    SENDGRID,
+    SES,
     SHOPIFY,
+    SLACK,
+    SMTP,
+    SNS_FIFO,
+    SQS_FIFO,
     SQUARE,
     STRIPE,
     STRIPE_V2,
+    TWILIO,
     WISE,
+    by_name,
 )
 from effectlog.destinations.responses import Answer, ByCode, Rule, by_code, read_answer
 

@@ -1,1 +1,1 @@
-from effectlog.runs.create.within import *
+from effectlog.runs.within import *

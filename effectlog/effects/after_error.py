@@ -11,11 +11,11 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.clients.retry_after import retry_delay_of
+from effectlog.clients.read_errors import retry_delay_of
 from effectlog.codec import convert
 from effectlog.contract import Verdict
-from effectlog.effects.doubt import doubt
-from effectlog.effects.doubt.waits_in_doubt import park_for
+from effectlog.effects import doubt_policy
+from effectlog.effects.doubt import park_for
 from effectlog.effects.rate_limits import note_slow_down
 from effectlog.effects.sync_or_async import Sleep
 from effectlog.error_info import declared_failure, describe
@@ -26,7 +26,7 @@ from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from effectlog.context import Request
-    from effectlog.effects.call_state import CallState
+    from effectlog.effects.journal import CallState
     from effectlog.effects.sync_or_async import Operations
 
 logger = logging.getLogger("effectlog")
@@ -154,10 +154,10 @@ def _wait_out(state: CallState, error: BaseException) -> Operations:
     effect = state.effect
     # Responses to earlier attempts count towards the backoff too, one for each request.
     answers = max(state.in_flight, 0 if effect is None else effect.requests - 1)
-    grown = doubt.in_flight_again(answers, destination.in_flight_wait.total_seconds())
+    grown = doubt_policy.in_flight_again(answers, destination.in_flight_wait.total_seconds())
     pause = max(grown, _requested_delay(state, error))
     if effect is not None:
-        pause = min(pause, doubt.horizon_left(effect, destination, state.attempt.engine.store.clock))
+        pause = min(pause, doubt_policy.horizon_left(effect, destination, state.attempt.engine.store.clock))
         state.attempt.resting.open(effect.key, time.monotonic() + pause, rests=True, binds=state.binds)
         park_for(state, effect, pause, describe(error))
     now = time.monotonic()
@@ -187,7 +187,7 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
     contract = state.spec.destination
     if contract is None or contract.after_5xx == "resend" or state.spec.policy is not Policy.RESEND:
         return False
-    from effectlog.clients.server_errors import may_be_5xx  # noqa: PLC0415 - large, and few need it
+    from effectlog.clients.read_errors import may_be_5xx  # noqa: PLC0415 - large, and few need it
 
     return may_be_5xx(error, seen=None if request is None else request.status)
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from effectlog.attempt.stop_reason import StopReason
-from effectlog.effects.doubt.doubt import named
-from effectlog.effects.rest import rest
+from effectlog.attempt.attempt import StopReason
+from effectlog.effects.doubt import rest
+from effectlog.effects.doubt_policy import named
 from effectlog.effects.sync_or_async import Commit
-from effectlog.effects.waits.waits import store_now
+from effectlog.effects.waits import store_now
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.keys import Asked, OtherSecretError, fingerprints
 from effectlog.model import MarkKind
@@ -22,7 +22,7 @@ from effectlog.store.rows import Question
 from effectlog.store.rules.questions import differing, newest, question_of, verdict_of
 
 if TYPE_CHECKING:
-    from effectlog.effects.call_state import CallState
+    from effectlog.effects.journal import CallState
     from effectlog.effects.sync_or_async import Operations
     from effectlog.store.rows import MarkRow
 

@@ -7,35 +7,39 @@ the caller receives it. An effect in doubt is resent only if its declared policy
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.attempt.lease_loss import trusted_until
-from effectlog.attempt.stop_reason import StopReason
-from effectlog.decorators.retry_horizon import check_task
-from effectlog.decorators.spec import EffectCall
+from effectlog.attempt.attempt import StopReason
+from effectlog.attempt.calls import running_loop
+from effectlog.attempt.lease import trusted_until
+from effectlog.decorators.spec import EffectCall, check_task
+from effectlog.effects import doubt_policy, waits
 from effectlog.effects.after_error import after_error
 from effectlog.effects.approvals import ask_first, check_unchanged
-from effectlog.effects.blocked_loop import warn_if_blocking
-from effectlog.effects.call_state import CallState, NeedsDecision
-from effectlog.effects.doubt import doubt
-from effectlog.effects.doubt.look_up import look_up
-from effectlog.effects.doubt.waits_in_doubt import look_ups_requested, recall, reread_effect, wait
-from effectlog.effects.journal import Answer, answer
+from effectlog.effects.doubt import (
+    leave,
+    look_up,
+    look_ups_requested,
+    recall,
+    reread_effect,
+    rest,
+    take_back_unfit,
+    wait,
+)
+from effectlog.effects.journal import Answer, CallState, NeedsDecision, answer, replay
 from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_slot
-from effectlog.effects.replay import replay
-from effectlog.effects.rest import leave, rest
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, run_async, run_blocking
-from effectlog.effects.taken_back import take_back_unfit
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
-from effectlog.effects.waits import waits
 from effectlog.error_info import declared_failure, describe
-from effectlog.errors import StoreError, StoreTrouble
+from effectlog.errors import EffectLogError, StoreError, StoreTrouble
 from effectlog.keys import OtherSecretError, operation_id
 from effectlog.model import ErrorInfo, Policy
 from effectlog.store import commands as c
 from effectlog.store.rows import RequestClock
+from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
@@ -44,6 +48,45 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow
 
 logger = logging.getLogger("effectlog")
+
+# --- Warns, once per effect, when a sync effect in an async task delays the worker's other runs -------------
+
+WARN_AFTER = 0.1
+"""Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
+_warned: set[str] = set()
+
+
+def warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float) -> None:
+    """Warn if a sync effect call blocked the event loop. Retry delays and look-ups count as blocking."""
+    took = time.monotonic() - began
+    # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
+    if (
+        WARN_AFTER <= took < attempt.runtime.lease / 3
+        and effect not in _warned
+        and running_loop() is not None
+    ):
+        _warn(attempt, effect, took, credit)
+
+
+def _warn(attempt: Attempt, effect: str, took: float, credit: float) -> None:
+    others = attempt.others()
+    if attempt.notice_pause is not None:
+        with contextlib.suppress(EffectLogError):
+            attempt.engine.call(attempt.notice_pause()).result()
+    took -= attempt.pause_credit - credit  # Don't blame user code while the process was suspended.
+    if not others or took < WARN_AFTER:
+        return
+    _warned.add(effect)
+    warn(
+        f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
+        f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "
+        "wait: make the effect 'async def' with an async client, or call it by 'await "
+        "asyncio.to_thread(...)', or make the task a plain 'def', which gets a thread of its own",
+        **attempt.extra,
+    )
+
+
+# --- Runs one effect call, from reading the journal to returning the result ---------------------------------
 
 
 def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
@@ -173,14 +216,14 @@ class Call(CallState):
         recall(self, effect)
         settle = self.settle(effect)
         left = self.attempt.settle_left(effect, settle, also_own=False, known=self.sent_since)
-        match doubt.decide(effect, self.spec, self.attempt.engine.store.clock, settle_left=left):
-            case doubt.Resend():
+        match doubt_policy.decide(effect, self.spec, self.attempt.engine.store.clock, settle_left=left):
+            case doubt_policy.Resend():
                 return True
-            case doubt.Wait(seconds):
+            case doubt_policy.Wait(seconds):
                 yield from wait(self, effect, seconds)
-            case doubt.Hold(reason):
+            case doubt_policy.Hold(reason):
                 self.hold(reason)
-            case doubt.LookUp():
+            case doubt_policy.LookUp():
                 yield from look_up(self, effect)
         return False
 
@@ -316,8 +359,8 @@ class Call(CallState):
         self.attempt.check_open(self.spec.name if self.in_time else None)
         check_unchanged(self)
         resending = effect.open_requests > 1
-        if resending and doubt.past_horizon(
-            effect, doubt.contract_of(effect, self.spec), self.attempt.engine.store.clock
+        if resending and doubt_policy.past_horizon(
+            effect, doubt_policy.contract_of(effect, self.spec), self.attempt.engine.store.clock
         ):
             self.hold("the send horizon passed right before the call")
 

@@ -1,18 +1,40 @@
-"""Decides an effect call's next step from its journal record, without I/O."""
+"""Compares an effect call with the journal, replays its result, and records its outcome."""
 
 from __future__ import annotations
 
+import inspect
 from enum import Enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NoReturn
 
-from effectlog.errors import EffectConflict
+import msgspec
+from msgspec import json
+
+from effectlog.codec import convert, declared, misfit
+from effectlog.context import Request
+from effectlog.effects.doubt_policy import contract_of
+from effectlog.error_info import describe
+from effectlog.errors import (
+    ConfigurationError,
+    DecodingError,
+    EffectConflict,
+    EffectHeld,
+    EffectLogError,
+    EncodingError,
+)
 from effectlog.keys import Seals, differing, is_same_function
-from effectlog.model import EffectState
+from effectlog.model import UNREADABLE_HERE, EffectState, ErrorInfo, Policy
+from effectlog.printable import effect_command
+from effectlog.store import commands as c
+from effectlog.store.rules.late_outcomes import is_late_outcome
 
 if TYPE_CHECKING:
+    from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import EffectCall
-    from effectlog.store.rows import EffectRow
+    from effectlog.errors import EffectLogControl
+    from effectlog.store.rows import EffectRow, Question
 
+
+# --- Decides an effect call's next step from its journal record, without I/O --------------------------------
 
 _UNKEYED = Seals()
 
@@ -77,3 +99,249 @@ def check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
             effect_key=call.key,
             parameters=names,
         )
+
+
+# --- Returns a completed effect's recorded result, or explains why the result can't be used -----------------
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
+"""Seconds before a run can be claimed again after this process failed to read one of its results."""
+
+
+def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
+    """Return the effect's recorded result as the declared return type, without sending a request."""
+    if effect.result is None:
+        raise unstorable(attempt.run_id, call.key, effect.result_error or "")
+    try:
+        value = attempt.runtime.codec.decode(effect.result, call.spec.returns.value)
+    except DecodingError as error:
+        if error.damaged:
+            raise _unreadable(attempt, call, error) from error
+        raise _given_back(
+            attempt,
+            f"{error}; the type occurs in the recorded result of effect {call.key!r}, so only a process "
+            "that knows it can resume the run",
+        ) from error
+    return _as_declared(attempt, call, effect, value)
+
+
+def unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
+    """Return the error for a result that couldn't be stored. The first call and every replay raise it."""
+    command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
+    return EncodingError(
+        f"effect {key!r} of run {run_id} was completed, but its result could not be stored: {problem}. It is "
+        f"not sent again; supply the value with '{command}'",
+        path=getattr(cause, "path", "result"),
+        type_name=getattr(cause, "type_name", ""),
+        effect_key=key,
+    )
+
+
+def _given_back(attempt: Attempt, reason: str) -> EffectLogControl:
+    """Release the run without using up an attempt: another process may be able to read the result."""
+    attempt.unreadable_here = True
+    attempt.refuse(reason, back_in=_pause(attempt))
+    return attempt.signal()
+
+
+def _pause(attempt: Attempt) -> float:
+    """Return a delay that doubles with each consecutive failed read, since only a deploy can fix it."""
+    return float(min(_FIRST_PAUSE * 2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), _LONGEST_PAUSE))
+
+
+def _unreadable(attempt: Attempt, call: EffectCall, error: DecodingError) -> DecodingError:
+    return DecodingError(
+        f"the recorded result of effect {call.key!r} of run {attempt.run_id} is damaged in the store, and "
+        f"the effect is not sent again: {error}",
+        path=error.path,
+        type_name=error.type_name,
+        damaged=True,
+    )
+
+
+def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any) -> Any:
+    """Return the value if it matches the effect's current return type. Otherwise release the run.
+
+    A value supplied by resolving the effect is converted first: its author may not have had the code.
+    """
+    returns = call.spec.returns.value
+    if effect.resolved_by is None:
+        # If the value didn't match the type when it was recorded, the caller accepted it then. Accept it now.
+        found = None if effect.result_error is not None else misfit(value, returns)
+        if found is None:
+            return value
+        raise _given_back(
+            attempt,
+            f"the recorded result of effect {call.key!r} is {found}, and {call.spec.name} is now declared "
+            f"to return {declared(returns)}; the effect is not sent again. Deploy a declaration that takes "
+            "in both types, or the earlier declaration, and the run will resume",
+        )
+    if is_late_outcome(effect.resolved_by):
+        return value
+    try:
+        return as_answered(value, returns)
+    except DecodingError as error:
+        raise _given_back(
+            attempt,
+            f"effect {call.key!r} was resolved by {effect.resolved_by} with a value that {call.spec.name} "
+            f"is not declared to return: {error}. Deploy a declaration that accepts it to resume the run",
+        ) from error
+
+
+def as_answered(value: Any, returns: Any) -> Any:
+    """Convert a person's answer to the effect's return type, or raise DecodingError.
+
+    A string is accepted for a number, because every cell of an exported table is a string.
+    """
+    try:
+        return convert(value, returns)
+    except DecodingError:
+        number = _number(value) if isinstance(value, str) else None
+        if number is None:
+            raise
+        return convert(number, returns)
+
+
+def _number(text: str) -> int | float | None:
+    try:
+        return json.decode(text, type=int | float)
+    except msgspec.DecodeError:
+        return None
+
+
+# --- Holds the state of one effect call and records its outcome ---------------------------------------------
+# The caller receives the same value that a replay would return. Every return of the function is recorded.
+
+
+class NeedsDecision(EffectHeld):
+    """The call needs a decision by a person or a program. ``Call.run`` catches this and waits."""
+
+
+class CallState:
+    """The state of one effect call. An attempt has at most one active call per effect key."""
+
+    def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
+        self.attempt = attempt
+        self.in_time = in_time
+        """Whether the call was made before the attempt began to stop."""
+        self.call = call
+        self.spec = call.spec
+        self.tries = 0
+        self.exists = False
+        """Whether the destination has reported that it already has the operation."""
+        self.in_flight = 0
+        self.waiting_since: float | None = None
+        self.asked = 0
+        # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
+        self.sent_since: float | None = None
+        """The time by which all of the effect's requests had been sent."""
+        self.asked_since: float | None = None
+        self.unknown_since: float | None = None
+        """When the look-up first returned ``Unknown``."""
+        self.dead_since: float | None = None
+        """When all earlier owners that might have been sending a request were found dead."""
+        self.look_up_error: ErrorInfo | None = None
+        """The error raised by the last look-up, if any."""
+        self.question: Question | None = None
+        """The question that a person must approve before this call is sent."""
+        self.unapproved = False
+        """Whether the store requires an approval, even if the running code declares none."""
+        self.lane: int | None = None
+        """The lane of the rate limit's queue in which this call waited for its slot."""
+        self.stale = 0
+        """How many rate limit slots this call was granted but could not use in time."""
+
+    @property
+    def extra(self) -> dict[str, Any]:
+        """The ``extra`` fields for log records about this call."""
+        return self.attempt.extra | {"effect_key": self.call.key}
+
+    @property
+    def effect(self) -> EffectRow | None:
+        return self.attempt.journal.get(self.call.key)
+
+    @property
+    def binds(self) -> bool:
+        """Whether the caller is barred from running a fallback while this effect is in doubt.
+
+        The resend policy allows a fallback, because that policy already accepts a second request.
+        """
+        return self.spec.policy is not Policy.RESEND
+
+    def hold(self, reason: str) -> NoReturn:
+        """Hold the effect for a decision by raising NeedsDecision."""
+        raise NeedsDecision(reason, effect_key=self.call.key)
+
+    def settle(self, effect: EffectRow, otherwise: float = 0.0) -> float:
+        """Return the seconds a request may take to appear at the destination (no contract: ``otherwise``)."""
+        contract = contract_of(effect, self.spec)
+        declared = contract.settle.total_seconds() if contract else otherwise
+        return min(declared, self.attempt.runtime.longest_settle)
+
+    def request_scope(self, effect: EffectRow) -> Request:
+        """Return the request context that the effect's function and its look-up can read."""
+        return Request(
+            self.attempt,
+            self.call.key,
+            self.spec.destination,
+            effect.first_request,
+            effect.operation_id,
+            spec=self.spec,
+        )
+
+    def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
+        info = error if isinstance(error, ErrorInfo) else describe(error)
+        self.attempt.record(c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more))
+
+    def complete(self, value: Any) -> Any:
+        """Record the function's result. Return a decoded copy, the same value that a replay would return."""
+        if inspect.isawaitable(value):
+            self._refuse_awaitable(value)
+        try:
+            data, copy, not_as_declared = self.stored_form(value)
+        except BaseException as error:
+            # The request has completed. It must not be repeated, even though its result can't be stored.
+            told = describe(error)
+            problem = told.message if isinstance(error, EffectLogError) else f"{told.type}: {told.message}"
+            self._succeed(None, problem)
+            if not isinstance(error, Exception):
+                raise
+            raise unstorable(self.attempt.run_id, self.call.key, problem, error) from error
+        self._succeed(data, not_as_declared)
+        return copy
+
+    def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:
+        """Return the encoded result, its decoded copy, and any mismatch with the declared return type.
+
+        The mismatch is stored, so that a replay can detect whether the declared type has changed since.
+        """
+        runtime, returns = self.attempt.runtime, self.spec.returns.value
+        data = runtime.stored(value, "the result takes", path="result")
+        copy = runtime.codec.decode(data, returns)
+        return data, copy, misfit(copy, returns)
+
+    def _succeed(self, data: bytes | None, problem: str | None) -> None:
+        self.attempt.record(
+            c.FinishEffect(
+                self.attempt.fence,
+                self.call.key,
+                c.RequestOutcome.COMPLETED,
+                result=data,
+                result_error=problem,
+            )
+        )
+
+    def _refuse_awaitable(self, value: Any) -> None:
+        error = awaitable_error(self.spec.name, value)
+        # The coroutine never ran, but the function that made it did.
+        self.finish(c.RequestOutcome.UNKNOWN, error)
+        raise error
+
+
+def awaitable_error(name: str, value: Any) -> ConfigurationError:
+    """Return the error for a sync function that returned an awaitable. Close it if it is a coroutine."""
+    if inspect.iscoroutine(value):
+        value.close()
+    return ConfigurationError(
+        f"effect {name} is a sync function and returned an awaitable, which can't be a result; "
+        f"declare it with 'async def' and await inside"
+    )

@@ -10,15 +10,15 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog.attempt.concurrent_work import Parking
-from effectlog.clients.retry_after import slow_down_delay_of
+from effectlog.clients.read_errors import slow_down_delay_of
+from effectlog.effects.parking import blocked, park
 from effectlog.effects.sync_or_async import Commit, Sleep
-from effectlog.effects.waits.parking import blocked, park
-from effectlog.effects.waits.waits import PARK_AFTER, store_now
+from effectlog.effects.waits import PARK_AFTER, store_now
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from effectlog.effects.call_state import CallState
+    from effectlog.effects.journal import CallState
     from effectlog.effects.sync_or_async import Operations
 
 _SINCE = time.time()

@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from msgspec import Struct
 
-from effectlog.attempt import others_return
-from effectlog.attempt.in_flight import InFlight, retrieve_exception, running_loop
-from effectlog.attempt.marks import record_failures
-from effectlog.attempt.owned_request import CallerLeft, result_of, shielded_from_anyio
+from effectlog.attempt import concurrent_work
+from effectlog.attempt.attempt import record_failures
+from effectlog.attempt.calls import InFlight, retrieve_exception, running_loop
+from effectlog.attempt.concurrent_work import CallerLeft, result_of, shielded_from_anyio
 from effectlog.context import Request, place
 from effectlog.errors import EffectConflict, EffectLogControl, EffectLogError
 from effectlog.store import commands as c
@@ -62,7 +62,7 @@ def run_blocking(attempt: Attempt, operations: Operations) -> Any:
     except StopIteration as end:
         return end.value
     except EffectLogControl:
-        others_return.wait_blocking(attempt)
+        concurrent_work.wait_blocking(attempt)
         raise
     except RuntimeError as error:
         raised = _stop_of_users(error)
@@ -108,7 +108,7 @@ async def run_async(attempt: Attempt, operations: Operations, begun: Operation |
     except EffectLogControl:
         if (task := asyncio.current_task()) is not None:
             task.add_done_callback(retrieve_exception)  # The body may have stopped awaiting this task.
-        await others_return.wait(attempt)
+        await concurrent_work.wait(attempt)
         raise
 
 

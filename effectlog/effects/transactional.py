@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
 from effectlog.effects.after_error import after_error
-from effectlog.effects.call_state import awaitable_error
+from effectlog.effects.journal import awaitable_error
 from effectlog.effects.sync_or_async import Commit
 from effectlog.error_info import describe
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
@@ -23,7 +23,7 @@ from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
 
 if TYPE_CHECKING:
     from effectlog.decorators.spec import EffectSpec
-    from effectlog.effects.call_state import CallState
+    from effectlog.effects.journal import CallState
     from effectlog.effects.sync_or_async import Invoke, Operations
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow

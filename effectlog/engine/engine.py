@@ -12,35 +12,176 @@ import atexit
 import concurrent.futures
 import contextlib
 import logging
+import math
 import os
+import selectors
+import socket
+import sys
 import threading
 import time
+import warnings
 import weakref
+from concurrent.futures import Future, InvalidStateError
+from dataclasses import dataclass, field
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog import telemetry
-from effectlog.engine.batches import Batches
-from effectlog.engine.changes import Changes
-from effectlog.engine.end_watch import EndWatch
-from effectlog.engine.fast_path import FastPath
-from effectlog.engine.green_threads import refuse_green_threads
-from effectlog.engine.own_transactions import OwnTransactions
-from effectlog.engine.pending_futures import PendingFutures
-from effectlog.engine.queue import ENGINE_THREAD, STUCK, Submission, SubmissionQueue, fail, into
-from effectlog.engine.store_reads import Calls
+from effectlog.codec import encode_as
+from effectlog.engine.batches import (
+    ENGINE_THREAD,
+    STUCK,
+    Batches,
+    FastPath,
+    Submission,
+    SubmissionQueue,
+    fail,
+    into,
+)
+from effectlog.engine.run_ends import Changes, EndWatch
+from effectlog.engine.store_outage import OwnTransactions
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
 from effectlog.store.protocol import Concurrent, threaded
-from effectlog.user_warnings import guard_logger
+from effectlog.user_warnings import guard_logger, users_line
+from effectlog.validation import checked_size
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
+    from contextlib import AbstractContextManager
+    from weakref import WeakSet
 
+    from effectlog.codec import Codec
+    from effectlog.context import Request
+    from effectlog.engine.store_outage import Outage
+    from effectlog.keys import Seals
     from effectlog.store.commands import Chain, Command, Outcome, Renew
     from effectlog.store.protocol import Store
     from effectlog.store.rows import RunEnd
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
+
+# --- Detects gevent and eventlet patches that replace threads or their blocking primitives ------------------
+# With green threads, any blocking call delays the heartbeat, and a thread that waits for another can hang
+# forever. effectlog can't keep its guarantees then. Patched sockets are safe if threads don't share them.
+
+_NEEDED = ("threading", "thread", "queue", "selectors")
+"""Modules that must not be patched. ``thread`` is eventlet's name for ``threading``."""
+
+
+def refuse_green_threads() -> None:
+    """Raise ConfigurationError if gevent or eventlet has patched threads or their blocking primitives."""
+    gevent: Any = sys.modules.get("gevent.monkey")
+    eventlet: Any = sys.modules.get("eventlet.patcher")
+    for name, is_patched in (
+        ("gevent", getattr(gevent, "is_module_patched", None)),
+        ("eventlet", getattr(eventlet, "is_monkey_patched", None)),
+    ):
+        if is_patched is None:
+            continue
+        patched = [module for module in _NEEDED if is_patched(module)]
+        if is_patched("select") and _polls():
+            patched.append("select")
+        if patched:
+            raise ConfigurationError(
+                f"{name} has patched this process's {', '.join(patched)}, and effectlog needs the real ones "
+                "for its heartbeat and its store: open the log in a process without monkey patching "
+                "(gunicorn: a worker class such as gthread)"
+            )
+
+
+def _polls() -> bool:
+    """Whether event loops wait with ``select.poll``.
+
+    ``selectors`` falls back to ``poll`` if gevent patched ``select`` before ``selectors`` was imported.
+    """
+    return selectors.DefaultSelector is getattr(selectors, "PollSelector", None)
+
+
+def own_socket(made_elsewhere: socket.socket) -> socket.socket:
+    """Rewrap a socket for the calling thread. Under gevent, a socket works only in its own thread."""
+    return socket.socket(fileno=made_elsewhere.detach())
+
+
+# --- Tracks futures that must fail if their event loop dies before completing them --------------------------
+# A thread that waits on a future doesn't check whether the loop is still alive. After ``fail`` is called,
+# every pending future fails, including futures that are added later.
+
+
+class PendingFutures:
+    """The futures that one event loop has not completed yet."""
+
+    def __init__(self) -> None:
+        self._futures: set[Future[Any]] = set()
+        self._error: Callable[[], BaseException] | None = None
+
+    def add(self, future: Future[T]) -> Future[T]:
+        self._futures.add(future)
+        future.add_done_callback(self._futures.discard)
+        if self._error is not None:  # Check after adding, so that a concurrent ``fail`` can't be missed.
+            self._answer(future)
+        return future
+
+    def fail(self, error: Callable[[], BaseException]) -> None:
+        """Fail all pending futures, because the event loop has ended."""
+        self._error = error
+        for future in list(self._futures):
+            self._answer(future)
+
+    def _answer(self, future: Future[Any]) -> None:
+        assert self._error is not None  # noqa: S101 - set by ``fail``
+        with contextlib.suppress(InvalidStateError):  # The future has completed meanwhile.
+            future.set_exception(self._error())
+
+
+# --- Runs callers' coroutines, such as store reads, on the engine's loop ------------------------------------
+# Every call gets a result or an error. ``end`` stops all running calls, which then raise StoreClosed.
+
+
+class Calls:
+    """The calls made while the store is open. Their store errors are added to ``errors``."""
+
+    def __init__(
+        self, closed: Callable[[], StoreClosed], errors: WeakSet[StoreError], outage: Outage
+    ) -> None:
+        self._closed = closed
+        self._errors = errors
+        self._outage = outage
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._ended = False
+
+    async def answered(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Return the coroutine's result, or raise StoreClosed on shutdown. Must run as a separate task."""
+        task = asyncio.current_task()
+        assert task is not None  # noqa: S101 - see the docstring
+        self._tasks.add(task)
+        telemetry.leave_out_statements()  # The task inherits its caller's context, not the thread's.
+        began = time.monotonic()
+        try:
+            return await coroutine
+        except StoreError as error:
+            self._errors.add(error)
+            self._outage.failed("read", error, began)
+            raise
+        except asyncio.CancelledError:
+            if self._ended:
+                raise self._closed() from None
+            raise
+        finally:
+            self._tasks.discard(task)
+
+    async def end(self) -> None:
+        """Cancel all calls, including calls that were submitted but have not started yet."""
+        for _ in range(2):
+            await asyncio.sleep(0)  # Let calls that were submitted before the close start running.
+        self._ended = True
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+
+# --- Runs the background event loop that owns the store and mediates all access to it -----------------------
+
 _BACKOFF = (0.02, 1.0)
 
 
@@ -413,3 +554,88 @@ class Engine:
             self._watched = not self._inbox.idle
         if self._watched and self._loop is not None:
             self._loop.call_later(STUCK, self._watch_store)
+
+
+# --- Bundles a log's engine and settings for the code that creates or executes its runs ---------------------
+
+
+class Use:
+    """A token referenced by every user of a log: the log itself, its workers and its run handles."""
+
+    __slots__ = ("__weakref__",)
+
+
+@dataclass(frozen=True, slots=True)
+class Runtime:
+    """A log's engine and settings, passed down from ``EffectLog`` as one value. Times are in seconds."""
+
+    engine: Engine
+    codec: Codec
+    seals: Seals
+    """Seals argument fingerprints for storage and comparison."""
+    max_value_bytes: int
+    lease: float
+    heartbeat: float
+    log: Callable[[], Any] = lambda: None
+    """Returns the ``EffectLog`` for ``current_log()``, or None if there is none or it was collected."""
+    around_request: Callable[[Request], AbstractContextManager[object]] | None = None
+    """A test hook: a context manager entered around each call of an effect's function. None in production."""
+    longest_settle: float = math.inf
+    """A cap on settle times, so that tests with a simulated destination need not wait."""
+    patience: float = 1.0
+    """Scales the time after which waiting calls treat their attempt as stalled. Tests lower it."""
+
+    use: Use = field(default_factory=Use, compare=False)
+    """Once this token is garbage-collected, no code can close the log any more."""
+
+    @property
+    def store(self) -> Store:
+        return self.engine.store
+
+    def stored(self, value: Any, what: str, *, path: str) -> bytes:
+        """Encode a value. Raises EncodingError if it can't be stored, or takes more than ``max_value_bytes``.
+
+        ``what`` begins the message, as in ``"the result takes"``; ``path`` names the value.
+        """
+        return checked_size(
+            encode_as(self.codec, value, path), self.max_value_bytes, what, path=path, value=value
+        )
+
+
+# --- Stops the engine of a log that was never closed, and warns at the line that created the log ------------
+
+
+class Unclosed:
+    """Watches one log from open to close. Captures the line that created the log, for the warning."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._made_at = users_line()
+        self._engine = engine
+        self._watching: weakref.finalize[..., Any] | None = None
+
+    def watch(self, use: Use) -> None:
+        """Watch the log until ``over`` is called, or until no worker, handle or log references ``use``."""
+        self._watching = weakref.finalize(use, _forget, self._engine, *self._made_at)
+        self._watching.atexit = False  # At exit, the engine's own handler closes it cleanly.
+        self._engine.forgotten = partial(_warn, self._engine.store.name, *self._made_at)
+
+    def over(self) -> None:
+        """Stop watching, because the log is being closed."""
+        if self._watching is not None:
+            self._watching.detach()
+
+
+def _forget(engine: Engine, file: str, line: int) -> None:
+    """Shut down a log that has become unreachable without being closed."""
+    telemetry.unwatch(engine.store)
+    engine.forget()
+    if not engine.inherited:
+        _warn(engine.store.name, file, line)
+
+
+def _warn(store: str, file: str, line: int) -> None:
+    message = (
+        f"the log on {store} was never closed: use 'with EffectLog(...)' or 'async with', or close it. "
+        "Every acknowledged write is stored, but a run in progress is treated as crashed"
+    )
+    warnings.warn_explicit(message, ResourceWarning, file, line)

@@ -7,10 +7,20 @@ operation id are the same in every process and for every hash seed.
 
 from __future__ import annotations
 
-from effectlog.keys.binder import Binder, signature_of
-from effectlog.keys.identity import differing, fingerprints, is_same_function, new_run_id, operation_id
+from effectlog.keys.identity import (
+    Binder,
+    OtherSecretError,
+    Seals,
+    differing,
+    fingerprints,
+    is_same_function,
+    new_run_id,
+    operation_id,
+    seals_of,
+    shown,
+    signature_of,
+)
 from effectlog.keys.question_text import Asked, QuestionText
-from effectlog.keys.seals import OtherSecretError, Seals, seals_of, shown
 from effectlog.keys.template import MAX_KEY_LENGTH, KeyTemplate
 from effectlog.validation import check_name
 

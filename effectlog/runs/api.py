@@ -10,21 +10,17 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError
 from effectlog.model import RunState
-from effectlog.runs.aftermath import aftermath_among
-from effectlog.runs.decisions.answers import answer_command
-from effectlog.runs.decisions.doubts import doubt_filter, doubt_record, doubts
-from effectlog.runs.decisions.expected_answers import compared
-from effectlog.runs.decisions.resolve import decision
-from effectlog.runs.filters import bulk_filter, known_state, run_filter
-from effectlog.runs.listed_runs import listed_runs
-from effectlog.runs.named import run_id_by_key, unknown_task
-from effectlog.runs.page_cursor import decode_cursor
+from effectlog.runs.doubts import compared, doubt_filter, doubt_record, doubts
+from effectlog.runs.find import bulk_filter, known_state, listed_runs, run_filter, run_id_by_key, unknown_task
+from effectlog.runs.questions import answer_command
 from effectlog.runs.rate_limits import list_limits
 from effectlog.runs.records import run_summary
+from effectlog.runs.resolve import decision
 from effectlog.runs.run import Run
 from effectlog.runs.schedules import list_schedules, set_paused, stored_name
+from effectlog.runs.tree import aftermath_among
 from effectlog.user_warnings import warn_caller
-from effectlog.validation import check_name, seconds, whole
+from effectlog.validation import check_name, decode_cursor, seconds, whole
 from effectlog.worker.maintenance import ENDED
 
 if TYPE_CHECKING:
@@ -44,7 +40,7 @@ if TYPE_CHECKING:
         RunSummary,
         ScheduleRecord,
     )
-    from effectlog.runs.filters import RunFilters
+    from effectlog.runs.find import RunFilters
     from effectlog.runs.service import RunService
 
 R = TypeVar("R")

@@ -1,9 +1,16 @@
-"""Convert stored rows to public records, without failing on undecodable values."""
+"""Converts stored rows to the records and the JSON that people and programs read."""
 
 from __future__ import annotations
 
+import base64
+import dataclasses
 import json
+import math
+import re
+from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 from effectlog.clock import utc
@@ -20,14 +27,18 @@ from effectlog.model import (
     RunSummary,
     Waiting,
 )
-from effectlog.runs.decisions.questions import KINDS as QUESTION_KINDS
-from effectlog.runs.decisions.questions import question_records
+from effectlog.runs.questions import KINDS as QUESTION_KINDS
+from effectlog.runs.questions import question_records
 from effectlog.store.rules.late_outcomes import executing_now
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from effectlog.codec import Codec
     from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 
+
+# --- Convert stored rows to public records, without failing on undecodable values ---------------------------
 
 _OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
 """Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
@@ -162,3 +173,117 @@ def _value(data: bytes | None, codec: Codec) -> Any:
         return codec.decode(data)
     except DecodingError as error:
         return Unreadable(str(error), data.decode("utf-8", "replace"))
+
+
+# --- Convert records and their values to JSON for ``--json`` output -----------------------------------------
+# Conversion never fails: unsupported values become readable strings. The output is never decoded again.
+
+
+def dumps(value: Any) -> str:
+    """Return the value as indented ASCII JSON, with control characters escaped."""
+    return json.dumps(jsonable(value), indent=2).replace("\x7f", "\\u007f")
+
+
+def dumps_each(values: Iterable[Any]) -> Iterator[str]:
+    """Yield the output of ``dumps(list(values))`` incrementally, one value at a time."""
+    before = "[\n"
+    for value in values:
+        yield before + "  " + dumps(value).replace("\n", "\n  ")
+        before = ",\n"
+    yield "[]" if before == "[\n" else "\n]"
+
+
+def jsonable(value: Any) -> Any:
+    """Convert a value to JSON types. Records become objects, and aware datetimes become ISO 8601 in UTC."""
+    match value:
+        case None | bool():
+            return value
+        case Enum():
+            return jsonable(value.value)
+        case str():
+            return str(value)
+        case int():
+            return _whole(value)
+        case float():
+            return value if math.isfinite(value) else str(value)
+        case datetime() | date() | time():
+            return _moment(value)
+        case bytes() | bytearray():
+            return "base64:" + base64.b64encode(value).decode()
+        case Unreadable():
+            return _stored(value)
+    return _container(value)
+
+
+def _container(value: Any) -> Any:
+    if isinstance(value, RunRecord) and isinstance(unreadable := value.args.get("unreadable"), Unreadable):
+        value = dataclasses.replace(value, args=_mapping(jsonable(unreadable)))
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: jsonable(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if isinstance(value, Mapping):
+        return {_key(key): jsonable(item) for key, item in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [jsonable(item) for item in value]
+    return str(value)
+
+
+def _mapping(args: Any) -> dict[str, Any]:
+    return args if isinstance(args, dict) else {"unreadable": args}
+
+
+def _stored(value: Unreadable) -> Any:
+    """Return the stored fields of a value whose class this process can't load."""
+    try:
+        return _untagged(json.loads(value.stored))
+    except (ValueError, TypeError, RecursionError):  # The built-in codec did not write this value.
+        return {"unreadable": value.reason, "stored": value.stored}
+
+
+def _untagged(stored: Any) -> Any:
+    match stored:
+        case {"!": "dict" | "counter" | "ordereddict" | "defaultdict", "v": list(pairs)}:
+            return {_key(_untagged(key)): _untagged(item) for key, item in pairs}
+        case {"!": _, "v": dict(fields), "x": dict(others)}:
+            return _untagged(fields | others)
+        case {"!": _, "v": value}:
+            return _untagged(value)
+        case dict():
+            return {key: _untagged(item) for key, item in stored.items()}
+        case list():
+            return [_untagged(item) for item in stored]
+    return stored
+
+
+def _whole(value: int) -> int | str:
+    try:
+        return int(str(value))
+    except ValueError:  # Python refuses to write thousands of digits in decimal.
+        return hex(value)
+
+
+def _moment(value: datetime | date | time) -> str:
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
+    return value.isoformat()
+
+
+def _key(key: Any) -> str:
+    plain = jsonable(key)
+    return plain if isinstance(plain, str) else json.dumps(plain)
+
+
+# --- Group errors whose messages differ only in numbers and ids ---------------------------------------------
+
+_WORD_WITH_DIGIT = re.compile(r"(?<![\w.-])[\w.-]*?\d[\w.-]*")
+_LONGEST = 2000
+"""Number of leading characters of an error message that are compared."""
+
+
+def longest_word(folded_message: str) -> str:
+    """Return the longest word without a ``#`` placeholder, for use as a search term; empty if none."""
+    return max((word for word in folded_message.split() if "#" not in word), key=len, default="")
+
+
+def folded(message: str) -> str:
+    """Replace each word that contains a digit, such as an order id, amount or address, with ``#``."""
+    return " ".join(_WORD_WITH_DIGIT.sub("#", message[:_LONGEST]).split())

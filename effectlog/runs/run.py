@@ -1,31 +1,41 @@
-"""Provide ``Run``, the handle for a stored run that any process may be executing."""
+"""``Run``, the handle of one stored run, and ``join``, which waits for several."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
+import time
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from effectlog.attempt.calls import running_loop
 from effectlog.codec import declared, misfit
 from effectlog.context import attempt_or_none
 from effectlog.decorators.spec import EndsCall
 from effectlog.decorators.waits import attempt_to_wait_in
 from effectlog.error_info import type_name
-from effectlog.errors import ConfigurationError, DecodingError, RunCancelled, RunFailed, RunHeld
+from effectlog.errors import (
+    ConfigurationError,
+    DecodingError,
+    EffectLogError,
+    RunCancelled,
+    RunFailed,
+    RunHeld,
+)
 from effectlog.model import RunRecord, RunState
 from effectlog.printable import effect_command
-from effectlog.runs.aftermath import aftermath_of
-from effectlog.runs.named import RUN_ID
+from effectlog.runs.find import RUN_ID
 from effectlog.runs.send import not_found
-from effectlog.runs.tree import cancel_tree
-from effectlog.runs.unserved import warn_if_unserved
+from effectlog.runs.tree import aftermath_of, cancel_tree
+from effectlog.store.from_url import store_flag
 from effectlog.store.rules.runs import doubts_that_hold
-from effectlog.store.store_flag import store_flag
-from effectlog.user_warnings import users_line, warn_caller
+from effectlog.user_warnings import users_line, warn, warn_caller
 from effectlog.validation import timeout_seconds
+from effectlog.worker.maintenance import SILENT_AFTER
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator, Sequence
 
     from effectlog.clock import Duration
     from effectlog.decorators.spec import Annotation
@@ -34,7 +44,94 @@ if TYPE_CHECKING:
     from effectlog.store.rows import RunEnd, StoredRun
 
 R_co = TypeVar("R_co", covariant=True)
+R = TypeVar("R")
 
+# --- Warn once when a caller waits for a run that no live worker can execute --------------------------------
+
+AFTER = 5.0
+"""Seconds to wait for a due run before checking whether a live worker has registered its task."""
+
+_BETWEEN = 0.02
+"""Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
+
+_line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
+
+
+@contextlib.contextmanager
+def waiting_at(line: tuple[str, int]) -> Iterator[None]:
+    """Attribute "no live worker" warnings in this context to the given line of user code."""
+    token = _line.set(line)
+    try:
+        yield
+    finally:
+        _line.reset(token)
+
+
+@contextlib.contextmanager
+def warn_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
+    """If the block lasts ``AFTER`` seconds, check for a live worker, and warn at ``line`` if none exists."""
+    looking: list[asyncio.Task[None]] = []
+    line = _line.get() or line
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+    has_turn = False
+
+    def take_turn() -> None:
+        nonlocal timer, has_turn
+        has_turn = True
+        turn = max(log.next_look, time.monotonic())
+        log.next_look = turn + _BETWEEN
+        timer = loop.call_later(turn - time.monotonic(), look)
+
+    def look() -> None:
+        looking.append(loop.create_task(_look(log, run_id, line)))
+
+    timer = loop.call_later(AFTER, take_turn)
+    try:
+        yield
+    finally:
+        timer.cancel()
+        if has_turn and not looking:
+            log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
+        for task in looking:
+            task.cancel()
+
+
+async def _look(log: RunService, run_id: str, line: tuple[str, int]) -> None:
+    with contextlib.suppress(EffectLogError):  # The waiting caller sees store errors itself.
+        row = (await log.summary(run_id)).row
+        while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
+            await asyncio.sleep(due_in + AFTER)
+            row = (await log.summary(run_id)).row
+        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
+            return
+        names = await log.engine.read(served_tasks(log))
+        if row.task in names:
+            return
+        log.warned_unserved.add(row.task)
+        others = f"; the live workers know {', '.join(sorted(names))}" if names else ""
+        warn(
+            f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
+            "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
+            "'async with log.worker()'), or execute it here with log.run(...)",
+            line,
+            run_id=run_id,
+            task=row.task,
+        )
+
+
+async def served_tasks(log: RunService) -> frozenset[str]:
+    """Return the tasks that live workers have registered. Call this on the engine's loop."""
+    store = log.engine.store
+    rows = await store.workers()
+    dead = await store.liveness.dead(frozenset(row.owner for row in rows))
+    oldest = store.clock.wall() - SILENT_AFTER
+    return frozenset(
+        task for row in rows if row.owner not in dead and row.beat_at >= oldest for task in row.tasks
+    )
+
+
+# --- Provide ``Run``, the handle for a stored run that any process may be executing -------------------------
 
 _ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
 """Matches the start of a RunFailed or RunCancelled message."""
@@ -215,3 +312,53 @@ class Run(Generic[R_co]):
         if (since := await aftermath_of(self._log, [self.id], done=True)) is not None:
             warn_caller(since, {})
         await self._log.retry(self.id, force=force)
+
+
+# --- Wait for several runs at once, inside or outside an attempt --------------------------------------------
+
+
+async def join(runs: Iterable[Run[R]]) -> list[R]:
+    """Wait until all the runs have ended, and return their results in the order given.
+
+    Inside an attempt, the calling run is parked once and occupies no worker. Its task body is executed again
+    after the last run has ended. Raises the same errors as ``Run.result``, but only after all runs have
+    ended. If several runs failed, the error of the first one in ``runs`` is raised.
+    """
+    wanted = all_of(Run, runs, "join")
+    attempt = attempt_or_none()
+    if attempt is None:
+        return first_error_or_all(
+            await asyncio.gather(*(run.result() for run in wanted), return_exceptions=True)
+        )
+    return _results(wanted, await attempt.call_effect(ends_call("join()", wanted, is_async=True)))
+
+
+def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None) -> list[R]:
+    """Synchronous ``join`` for use inside an attempt. Raises ConfigurationError on a running event loop."""
+    if running_loop() is not None:
+        raise ConfigurationError(f"{what} would block a running event loop; await the async version instead")
+    attempt = attempt_or_none()
+    assert attempt is not None  # noqa: S101 - callers check this
+    return _results(runs, attempt.call_effect(ends_call(what, runs, is_async=False, timeout=timeout)))
+
+
+def _results(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:
+    return [run._outcome(end) for run, end in zip(runs, ends, strict=True)]  # noqa: SLF001 - same package
+
+
+def all_of(kind: type[R], runs: Iterable[object], name: str) -> list[R]:
+    """Return the runs as a list. Raises ConfigurationError if an item is not a ``kind``."""
+    found = list(runs)
+    wrong = [run for run in found if not isinstance(run, kind)]
+    if wrong:
+        raise ConfigurationError(f"{name} takes runs, as enqueue returns them, not {wrong[0]!r}")
+    return found  # type: ignore[return-value]  # checked above
+
+
+def first_error_or_all(found: Iterable[Any]) -> list[Any]:
+    """Raise the first exception among the items, or return the items if there is none."""
+    results = list(found)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.codec.plain import plain
+from effectlog.codec.convert import plain
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound, SignalConflict
 from effectlog.keys import MAX_KEY_LENGTH
 from effectlog.model import MarkKind
@@ -12,7 +12,7 @@ from effectlog.store import commands as c
 from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
     from effectlog.model import RunState
 
 

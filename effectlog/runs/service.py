@@ -10,14 +10,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from effectlog import telemetry
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import StopReason
 from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, RunNotFound
 from effectlog.model import RunRecord, RunState
-from effectlog.runs.decisions.answers import state_after_answer
-from effectlog.runs.decisions.questions import question_records
-from effectlog.runs.decisions.resolve import check_settled, effect_of, named_effect, settle_command
-from effectlog.runs.error_groups import folded, longest_word
-from effectlog.runs.records import run_record
+from effectlog.runs.questions import question_records, state_after_answer
+from effectlog.runs.records import folded, longest_word, run_record
+from effectlog.runs.resolve import check_settled, effect_of, named_effect, settle_command
 from effectlog.runs.send import not_found, signal_command, state_after
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsQuestions, ListsWholeRuns
@@ -30,9 +28,9 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
     from datetime import timedelta
 
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
     from effectlog.model import QuestionRecord
-    from effectlog.runs.decisions.resolve import Decision
+    from effectlog.runs.resolve import Decision
     from effectlog.store.protocol import RunFilter
     from effectlog.store.rows import EffectRow, Place, RunRow, StoredRun, StoredSummary
 

@@ -9,19 +9,76 @@ from __future__ import annotations
 
 import contextlib
 import uuid
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
 
 from effectlog.errors import EffectLogError, StoreRefused
 from effectlog.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.dry_run import SupportsDryRun
 from effectlog.store.protocol import RemembersProof
 from effectlog.store.rows import NewRun, RequestClock
 
 if TYPE_CHECKING:
-    from effectlog.store.dry_run import DryRunTarget
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from effectlog.clock import Clock
+    from effectlog.store.commands import Command, Outcome
     from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunRow
+    from effectlog.store.rows import RunRow, StoredRun
+
+T = TypeVar("T")
+
+# --- Applies commands in a transaction that is rolled back, for the store check at open ---------------------
+# No other connection ever sees a dry run's writes, even if the process is killed partway through.
+
+
+class DryRunTarget(Protocol):
+    """The subset of ``Store`` that a dry run needs."""
+
+    @property
+    def clock(self) -> Clock: ...
+
+    async def apply(self, commands: Sequence[Command]) -> list[Outcome]:
+        """Apply commands like ``Store.apply``, but without committing them."""
+        ...
+
+    async def get(self, run_id: str) -> StoredRun | None: ...
+
+
+@runtime_checkable
+class SupportsDryRun(Protocol):
+    """A store that can apply commands and then roll them back."""
+
+    async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
+        """Run ``use`` on this store in one transaction, then roll the transaction back."""
+        ...
+
+
+class DryRunStore:
+    """A ``DryRunTarget`` built from an apply function and a load function."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        apply: Callable[[Sequence[Command]], Awaitable[list[Outcome]]],
+        load: Callable[[Sequence[str]], Awaitable[list[StoredRun]]],
+    ) -> None:
+        self._clock = clock
+        self._apply = apply
+        self._load = load
+
+    @property
+    def clock(self) -> Clock:
+        return self._clock
+
+    async def apply(self, commands: Sequence[Command]) -> list[Outcome]:
+        return await self._apply(commands)
+
+    async def get(self, run_id: str) -> StoredRun | None:
+        found = await self._load([run_id])
+        return found[0] if found else None
+
+
+# --- Checks at open, on a scratch run, that a store enforces run ownership ----------------------------------
 
 _MARK = "probe 1"
 _BUILT_IN = ("effectlog.store.sqlite.store", "effectlog.store.postgres.store")

@@ -162,22 +162,31 @@ messages and hold reasons are recorded without redaction.
 
 from __future__ import annotations
 
-from effectlog.telemetry.hooks import (
-    committed,
-    deciding,
-    leave_out_statements,
-    lost,
-    observe,
-    producing,
-    scrape,
-    serves,
-    taken_over,
-    traces,
-)
-from effectlog.telemetry.ids import current_ids, trace_id_of
-from effectlog.telemetry.observer import SILENT, Counts, Observer
+import sys
+from typing import TYPE_CHECKING
+
+from effectlog.telemetry import settings
 from effectlog.telemetry.open_stores import unwatch, watch
-from effectlog.telemetry.settings import configure
+from effectlog.telemetry.settings import (
+    SILENT,
+    Counts,
+    Decider,
+    Observer,
+    Producer,
+    configure,
+    current_ids,
+    harmless,
+    trace_id_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog.context import RunningAttempt
+    from effectlog.store import commands as c
+    from effectlog.store.rows import RunRow, StoredRun
+    from effectlog.telemetry.settings import Decision, ObservedAttempt
+
 
 __all__ = [
     "SILENT",
@@ -199,3 +208,112 @@ __all__ = [
     "unwatch",
     "watch",
 ]
+
+# --- Provides telemetry hooks that import the recording code only if telemetry is enabled -------------------
+# Invariant: no hook ever propagates an exception to the effectlog code that calls it.
+
+
+@harmless(SILENT)
+def observe(attempt: ObservedAttempt) -> Observer:
+    """Start observing an attempt. Call this in the attempt's own asyncio task, whose context ends with it."""
+    if settings.tracer_provider() is None and not settings.counts():
+        return SILENT
+    from effectlog.telemetry.spans import Recorder  # noqa: PLC0415 - imports OpenTelemetry
+
+    return Recorder(attempt)
+
+
+def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer:
+    """Return a context manager that traces an enqueue or emit. ``attempt`` is the calling attempt."""
+    inherited = None if attempt is None else attempt.run.trace
+    return _producer(operation, name, store, attempt) or Producer(inherited)
+
+
+@harmless(None)
+def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer | None:
+    if settings.tracer_provider() is None and "opentelemetry.trace" not in sys.modules:
+        return None
+    from effectlog.telemetry.spans import producer  # noqa: PLC0415 - imports OpenTelemetry
+
+    return producer(operation, name, store, attempt)
+
+
+def deciding(command: Decision, run: StoredRun | None = None) -> Decider:
+    """Return a context manager that traces a decision's commit. ``run`` is the affected run, if loaded."""
+    return _decider(command, run) or Decider()
+
+
+@harmless(None)
+def _decider(command: Decision, run: StoredRun | None) -> Decider | None:
+    if not traces():
+        return None
+    from effectlog.telemetry.spans import decider  # noqa: PLC0415 - imports OpenTelemetry
+
+    return decider(command, run)
+
+
+@harmless(False)
+def traces() -> bool:
+    """Whether a tracer provider is set."""
+    return settings.tracer_provider() is not None
+
+
+@harmless(None)
+def leave_out_statements() -> None:
+    """Stop instrumentation libraries from tracing the database statements of this thread or asyncio task.
+
+    A worker polls its store constantly, and each statement would otherwise start a separate trace.
+    """
+    if "opentelemetry.context" in sys.modules:
+        from opentelemetry import context  # noqa: PLC0415
+
+        context.attach(
+            context.set_value("suppress_instrumentation", value=True)
+        )  # Never detached: the setting ends with the current context.
+
+
+@harmless(None)
+def lost(run: StoredRun, attempt: int, store: str, *, dead: bool, released: bool) -> None:
+    """Write the span of another owner's attempt, which this process has ended in a takeover."""
+    from effectlog.telemetry.spans import write_lost_attempt  # noqa: PLC0415 - imports OpenTelemetry
+
+    write_lost_attempt(run, attempt, store, dead=dead, released=released)
+
+
+@harmless(None)
+def committed(store: str, commands: int, seconds: float) -> None:
+    """Record the duration and the number of commands of a committed transaction."""
+    if settings.counts():
+        from effectlog.telemetry.meters import batch  # noqa: PLC0415 - imports OpenTelemetry
+
+        batch(store, commands, seconds)
+
+
+@harmless(None)
+def taken_over(run: RunRow, reason: str, command: c.EndAttempt, moved: c.RunMoved) -> None:
+    """Record metrics for an attempt that was ended because its owner is gone."""
+    if settings.counts():
+        from effectlog.telemetry.meters import takeover  # noqa: PLC0415 - imports OpenTelemetry
+
+        takeover(run, reason, command, moved)
+
+
+@harmless(None)
+def serves(tasks: tuple[str, ...]) -> None:
+    """Initialise to 0 the counters of the tasks that a worker in this process executes."""
+    if settings.counts():
+        from effectlog.telemetry.meters import begin_at_zero  # noqa: PLC0415 - imports OpenTelemetry
+
+        begin_at_zero(tasks)
+
+
+def scrape(store: str, ready: Callable[[], bool] | None = None) -> Counts | None:
+    """Start Prometheus metrics, including this store's gauges. Return None without ``prometheus_client``.
+
+    ``ready`` returns whether the worker can accept new work.
+    """
+    try:
+        from effectlog.telemetry.prometheus import Scraped  # noqa: PLC0415 - an extra
+    except ImportError:
+        return None
+    return Scraped(store, ready)

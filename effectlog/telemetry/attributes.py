@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from effectlog.decorators.spec import EffectCall
     from effectlog.store.rows import AttemptRow, EffectRow, StoredRun
-    from effectlog.telemetry.observer import ObservedAttempt
+    from effectlog.telemetry.settings import ObservedAttempt
 
 Attributes: TypeAlias = "dict[str, str | int | bool]"
 

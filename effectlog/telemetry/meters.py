@@ -3,22 +3,106 @@
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, TypeAlias, cast
 
-from effectlog.decorators.registry import declared_effects
-from effectlog.model import AttemptOutcome, RunState
+from opentelemetry.metrics import Observation
+
+from effectlog.decorators.registry import declared_effects, registered
+from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.telemetry import attributes as names
-from effectlog.telemetry import gauges
+from effectlog.telemetry.open_stores import watched
 from effectlog.telemetry.settings import NAME, SCHEMA, meter_provider, settings, version
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable
+    from collections.abc import Callable, Hashable, Iterable, Iterator
 
-    from opentelemetry.metrics import Counter, Histogram, MeterProvider
+    from opentelemetry.metrics import CallbackOptions, Counter, Histogram, MeterProvider
 
     from effectlog.store import commands as c
     from effectlog.store.rows import RunRow
-    from effectlog.telemetry.observer import Counts
+    from effectlog.telemetry.open_stores import OpenStore
+    from effectlog.telemetry.settings import Counts
+
+
+# --- Reads gauge values from the open stores, on the collecting metric reader's thread ----------------------
+
+if TYPE_CHECKING:
+    Values: TypeAlias = Iterator[tuple[float, dict[str, str]]]
+    Gauge: TypeAlias = Callable[[OpenStore, float], Values]
+    """A function that yields a gauge's values and attributes. It may reuse a read ``fresh`` seconds old."""
+
+STATES = ("pending", "running", "waiting", "held")
+WAITS = (MarkKind.TIMER, MarkKind.SIGNAL, MarkKind.RESULT, MarkKind.RATE, MarkKind.DOUBT)
+FRESH = 1.0
+"""Seconds for which a store read is cached, so that the gauges of one collection share the read."""
+
+
+def runs_by_state(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of runs in each non-terminal state."""
+    if (found := store.backlog(fresh)) is not None:
+        yield from ((found.states.get(state, 0), {"run.state": state}) for state in STATES)
+
+
+def waiting_by_kind(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of parked runs for each kind of wait."""
+    if (found := store.parked(fresh)) is not None:
+        yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in WAITS)
+
+
+def oldest_due(store: OpenStore, fresh: float) -> Values:
+    """Yield, per task, the seconds that its oldest due run or tick has waited for a worker (0 if none)."""
+    if (found := store.backlog(fresh)) is not None:
+        yield from _by_task(found.due)
+
+
+def dead_letters(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of failed runs per task, across all workers."""
+    if (found := store.backlog(fresh)) is not None:
+        yield from _by_task(found.dead_letters)
+
+
+def _by_task(found: dict[str, float] | dict[str, int]) -> Values:
+    """Yield a value per task. Declared tasks default to 0, so that their first increase is visible."""
+    yield from ((value, {"task": task}) for task, value in (dict.fromkeys(registered(), 0) | found).items())
+
+
+def undecided_doubts(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of effects in doubt that no attempt will resolve automatically."""
+    if (found := store.backlog(fresh)) is not None and found.doubts is not None:
+        yield found.doubts, {}
+
+
+def oldest_doubt(store: OpenStore, fresh: float) -> Values:
+    """Yield the seconds since the oldest effect in doubt was started, or 0 if no effect is in doubt."""
+    if (found := store.backlog(fresh)) is not None:
+        yield found.oldest_doubt, {}
+
+
+def open_questions(store: OpenStore, fresh: float) -> Values:
+    """Yield the number of approval questions that a person can answer now."""
+    if (found := store.questions(fresh)) is not None:
+        yield found.count, {}
+
+
+def oldest_question(store: OpenStore, fresh: float) -> Values:
+    """Yield the age of the oldest open question in seconds, or 0 if no question is open."""
+    if (found := store.questions(fresh)) is not None:
+        yield found.oldest, {}
+
+
+def observer(gauge: Gauge) -> Callable[[CallbackOptions], Iterable[Observation]]:
+    """Return an OpenTelemetry callback that reads the gauge for every open store."""
+
+    def observe(_: CallbackOptions) -> Iterable[Observation]:
+        for store in watched():
+            for value, attributes in gauge(store, FRESH):
+                named = {f"effectlog.{name}": text for name, text in attributes.items()}
+                yield Observation(value, {"effectlog.store": store.name, **named})
+
+    return observe
+
+
+# --- Defines the metric instruments and records the metrics that arise outside attempts ---------------------
 
 COUNTERS = {
     "effectlog.attempts": ("{attempt}", "Attempts whose end was recorded"),
@@ -48,18 +132,18 @@ HISTOGRAMS = {
     ),
 }
 GAUGES = {
-    "effectlog.runs": ("{run}", "Runs that have not ended, by state", gauges.runs_by_state),
-    "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", gauges.waiting_by_kind),
-    "effectlog.runs.failed": ("{run}", "Dead letters in the store", gauges.dead_letters),
-    "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", gauges.oldest_due),
+    "effectlog.runs": ("{run}", "Runs that have not ended, by state", runs_by_state),
+    "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", waiting_by_kind),
+    "effectlog.runs.failed": ("{run}", "Dead letters in the store", dead_letters),
+    "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", oldest_due),
     "effectlog.doubts.undecided": (
         "{effect}",
         "Effects in doubt that only a person can resolve",
-        gauges.undecided_doubts,
+        undecided_doubts,
     ),
-    "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", gauges.oldest_doubt),
-    "effectlog.questions.open": ("{question}", "Questions that a person can answer", gauges.open_questions),
-    "effectlog.question.oldest_age": ("s", "Age of the oldest open question", gauges.oldest_question),
+    "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", oldest_doubt),
+    "effectlog.questions.open": ("{question}", "Questions that a person can answer", open_questions),
+    "effectlog.question.oldest_age": ("s", "Age of the oldest open question", oldest_question),
 }
 _PROCESSING = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
 """The histogram buckets that the semantic conventions specify for ``messaging.process.duration``."""
@@ -82,7 +166,7 @@ class Meters:
             for name, (unit, text, bounds) in HISTOGRAMS.items()
         }
         for name, (unit, text, gauge) in GAUGES.items():
-            meter.create_observable_gauge(name, [gauges.observer(gauge)], unit, text)
+            meter.create_observable_gauge(name, [observer(gauge)], unit, text)
         self._processing = meter.create_histogram(
             "messaging.process.duration",
             "s",

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import CancelledError, Future
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -14,7 +15,6 @@ from msgspec.structs import replace
 from effectlog.errors import EffectLogError
 from effectlog.store.protocol import Backlog, CountsDeadLetters, ListsQuestions, TellsBacklog
 from effectlog.store.rules.questions import is_open
-from effectlog.telemetry.shared_read import SharedRead
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -23,6 +23,59 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow
 
 T = TypeVar("T")
+
+# --- Shares one read between threads, so that a slow or unavailable store is queried only once --------------
+
+RETRY = 1.0
+"""Seconds before a failed read is retried, unless the caller requires a more recent result."""
+
+
+class SharedRead(Generic[T]):
+    """A cached, repeatable read with at most one query in progress."""
+
+    def __init__(self, read: Callable[[], Future[T]]) -> None:
+        self._read = read
+        self._latest: Future[T] | None = None
+        self._lock = threading.Lock()
+        self.began_at = 0.0
+        self.answered_at: float | None = None
+        """When the last read succeeded, by ``time.monotonic``."""
+        self.took = 0.0
+        """The duration of the last successful read, in seconds."""
+
+    def latest(self, fresh: float = 0.0) -> Future[T]:
+        """Return the latest read if it is running or under ``fresh`` seconds old; else start a new read."""
+        with self._lock:
+            latest = self._latest
+            if latest is None or (latest.done() and self._age() >= self._keeps(latest, fresh)):
+                self.began_at = time.monotonic()
+                latest = self._latest = _begun(self._read)
+                latest.add_done_callback(self._note)
+            return latest
+
+    def _age(self) -> float:
+        return time.monotonic() - self.began_at
+
+    def _keeps(self, latest: Future[T], fresh: float) -> float:
+        return min(fresh, RETRY) if latest.cancelled() or latest.exception() else fresh
+
+    def _note(self, read: Future[T]) -> None:
+        if not read.cancelled() and read.exception() is None:
+            self.answered_at = time.monotonic()
+            self.took = self.answered_at - self.began_at
+
+
+def _begun(read: Callable[[], Future[T]]) -> Future[T]:
+    try:
+        return read()
+    except EffectLogError as error:  # The log is closed.
+        refused: Future[T] = Future()
+        refused.set_exception(error)
+        return refused
+
+
+# --- Tracks the stores that are open in this process and reads their backlog for the gauges -----------------
+
 Call: TypeAlias = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
 """A function that schedules a coroutine on the engine's event loop."""
 

@@ -1,21 +1,207 @@
-"""Holds the telemetry settings and finds providers without importing OpenTelemetry needlessly."""
+"""Telemetry's settings, and the interfaces that do nothing while no provider is configured."""
 
 from __future__ import annotations
 
+import contextlib
+import functools
+import json
+import logging
 import os
+import re
 import sys
 from dataclasses import dataclass
 from functools import cache
 from importlib import metadata
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
 from effectlog import user_warnings
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from contextlib import AbstractContextManager
+
     from opentelemetry.metrics import MeterProvider
     from opentelemetry.trace import TracerProvider
 
-    from effectlog.telemetry.observer import Counts
+    from effectlog.context import CurrentAttempt
+    from effectlog.decorators.spec import EffectCall, TaskSpec
+    from effectlog.store import commands as c
+    from effectlog.store.rows import EffectRow, MarkRow, StoredRun
+
+P = ParamSpec("P")
+R = TypeVar("R")
+D = TypeVar("D")
+logger = logging.getLogger("effectlog")
+
+# --- Defines the telemetry interfaces, with no-op implementations for when telemetry is off -----------------
+
+NOTHING: AbstractContextManager[None] = contextlib.nullcontext()
+
+
+Decision: TypeAlias = "c.SettleEffect | c.AnswerQuestion | c.Mark"
+"""The commands with which a person or program resolves an effect, answers a question or sends a signal."""
+
+
+class ObservedAttempt(Protocol):
+    """The parts of an attempt that telemetry uses."""
+
+    run: StoredRun
+    task: TaskSpec
+    fence: c.Fence
+    view: CurrentAttempt
+    journal: dict[str, EffectRow]
+    reason: str
+    """The reason why the attempt no longer accepts new work."""
+
+    @property
+    def run_id(self) -> str: ...
+
+    @property
+    def store_name(self) -> str: ...
+
+    @property
+    def lost(self) -> bool:
+        """Whether the attempt has lost its lease."""
+        ...
+
+    @property
+    def released(self) -> bool:
+        """Whether the worker is releasing the attempt's run."""
+        ...
+
+    def keep_trace(self, trace: str) -> None:
+        """Store the span's context with the attempt."""
+        ...
+
+
+class Counts(Protocol):
+    """The metrics of this process, exposed for scraping."""
+
+    def count(self, name: str, **attributes: str) -> None:
+        """Increment a counter by one."""
+
+    def begin(self, name: str, **attributes: str) -> None:
+        """Initialise a counter to 0."""
+
+    def measure(self, name: str, value: float, **attributes: str) -> None:
+        """Record one value in a histogram."""
+
+    def text(self, accept: str) -> tuple[str, bytes]:
+        """Return the content type and body of a scrape response."""
+        ...
+
+    def end(self) -> None:
+        """Stop collecting and exposing metrics."""
+
+
+class Observer:
+    """Receives the events of one attempt. This base class ignores them."""
+
+    __slots__ = ()
+
+    trace: str | None = None
+    """The attempt's serialised span context, which is stored with the runs that the attempt creates."""
+
+    def request(self, call: EffectCall, effect: EffectRow) -> AbstractContextManager[None]:
+        """Return a context manager that wraps one call of the effect function."""
+        del call, effect
+        return NOTHING
+
+    def outcome(self, command: c.FinishEffect) -> None:
+        """Report that a request's outcome was submitted to the engine."""
+
+    def replayed(self, effect: EffectRow) -> None:
+        """Report that an effect call was replayed from the journal."""
+
+    def resent(self, effect: EffectRow) -> None:
+        """Report that an effect in doubt is about to be resent."""
+
+    def looked_up(self, effect: EffectRow, answer: object) -> None:
+        """Report that an effect in doubt was looked up at its destination."""
+
+    def held(self, key: str, reason: str) -> None:
+        """Report that an effect is waiting for a decision."""
+
+    def received(self, signal: MarkRow) -> None:
+        """Report that the task body received a signal."""
+
+    def ended(self, command: c.EndAttempt, outcome: c.Outcome) -> None:
+        """Report that the attempt's end was recorded."""
+
+    def over(self) -> None:
+        """Report that this process has stopped executing the attempt, even if its end wasn't recorded."""
+
+
+class Traced:
+    """A context manager around an operation that later attempts link to. The base class records no span."""
+
+    __slots__ = ("trace",)
+
+    def __init__(self, trace: str | None = None) -> None:
+        self.trace = trace
+        """The operation's serialised span context."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        pass
+
+
+class Producer(Traced):
+    """Traces one enqueue or emit. Its ``trace`` is stored for the process that claims the new runs."""
+
+    __slots__ = ()
+
+    def made(self, run_ids: Sequence[str], *, created: bool) -> None:
+        """Report the runs that the enqueue or emit returned. ``created`` is true if any run is new."""
+
+
+class Decider(Traced):
+    """Traces one decision about a run. Its ``traceparent`` is stored for the run's next attempt."""
+
+    __slots__ = ()
+
+
+SILENT = Observer()
+
+# --- Keeps telemetry errors, such as a failing span processor, out of runs and logs them once ---------------
+
+_logged: set[tuple[str, type[Exception]]] = set()
+
+
+def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
+    """Decorate a function to return ``instead`` if it raises. Each error type is logged once."""
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R | D]:
+        @functools.wraps(function)
+        def guarded(*args: P.args, **kwargs: P.kwargs) -> R | D:
+            try:
+                return function(*args, **kwargs)
+            except Exception as error:
+                _log_once(function.__qualname__, error)
+                return instead
+
+        return guarded
+
+    return decorate
+
+
+def _log_once(where: str, error: Exception) -> None:
+    about = (where, type(error))
+    if about in _logged:
+        return
+    _logged.add(about)
+    logger.warning(
+        "effectlog: telemetry failed in %s; no run is affected, and this error is logged only once: %s: %s",
+        where,
+        type(error).__qualname__,
+        error,
+        exc_info=error,
+    )
+
+
+# --- Holds the telemetry settings and finds providers without importing OpenTelemetry needlessly ------------
 
 NAME = "effectlog"
 """The instrumentation scope."""
@@ -122,3 +308,35 @@ def loaded(module: str) -> Any:
         return None
     __import__(module)  # Blocks if another thread is still importing the module.
     return sys.modules[module]
+
+
+# --- Provides the trace and span ids that identify a run's spans in a tracing backend -----------------------
+# Stored contexts are parsed as text, so that a process without OpenTelemetry can also display the ids.
+
+_TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
+
+
+@harmless(None)
+def current_ids() -> tuple[str, str] | None:
+    """Return the current span's trace id and span id in hex, or None if no span is current."""
+    api = loaded("opentelemetry.trace")
+    context = None if api is None else api.get_current_span().get_span_context()
+    if context is None or not context.is_valid:
+        return None
+    return f"{context.trace_id:032x}", f"{context.span_id:016x}"
+
+
+def trace_id_of(run: StoredRun) -> str | None:
+    """Return the hex id of the trace that contains the run's attempts, or None if the run wasn't traced."""
+    stored = (run.trace, *(attempt.trace for attempt in run.attempts))
+    return next(filter(None, map(_trace_id, stored)), None)
+
+
+def _trace_id(text: str | None) -> str | None:
+    try:
+        found = json.loads(text or "{}")
+    except ValueError:
+        return None
+    span = found.get("traceparent") if isinstance(found, dict) else None
+    context = _TRACEPARENT.fullmatch(span) if isinstance(span, str) else None
+    return None if context is None else context[1]

@@ -15,31 +15,216 @@ import multiprocessing
 import signal
 import tempfile
 import threading
+import uuid
 import warnings
 from collections import Counter
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
-from effectlog.attempt.in_flight import running_loop
+from effectlog.attempt.calls import running_loop
 from effectlog.decorators.task import spec_of
-from effectlog.errors import ConfigurationError, EffectLogError, EffectLogWarning
+from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectLogWarning, RunHeld
 from effectlog.log import EffectLog
 from effectlog.model import EffectState, RunState
-from effectlog.testing.crash_calls import DESTINATION_DOWN, LOST_ANSWER, Calls, WatchedLog, recording_sends
-from effectlog.testing.crash_places import places
+from effectlog.store.from_url import resolve_store, sqlite_path
+from effectlog.store.rules.parking import FOREVER
+from effectlog.store.sqlite.database_file import let_time_pass
+from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
-from effectlog.testing.crash_report import WITHOUT_FAULT, CrashReport, CrashResult, judge, other_runs
-from effectlog.testing.surroundings import Surroundings
+from effectlog.testing.crash_report import (
+    DESTINATION_DOWN,
+    LOST_ANSWER,
+    WITHOUT_FAULT,
+    Calls,
+    CrashReport,
+    CrashResult,
+    WatchedLog,
+    judge,
+    other_runs,
+    recording_sends,
+)
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 
     from effectlog.decorators.spec import EffectSpec
     from effectlog.decorators.task import Task
     from effectlog.model import RunRecord
-    from effectlog.testing.crash_places import Place
+    from effectlog.store.protocol import Store
+    from effectlog.store.rows import StoredSummary
 
+
+# --- Provides a SQLite file or a PostgreSQL schema for each round of a crash matrix -------------------------
+
+
+class Place(Protocol):
+    """The picklable location of one round's store, which several owners open in turn."""
+
+    @property
+    def address(self) -> str:
+        """The path or URL that is passed to ``setup``."""
+        ...
+
+    def store(self) -> Any:
+        """Return a new store object for the next owner."""
+        ...
+
+    async def presume_dead(self, store: Any) -> None:
+        """Make a paused owner look dead to other owners. Runs on the paused owner's engine loop."""
+        ...
+
+    async def let_time_pass(self, seconds: float) -> None:
+        """Shift stored times so that every owner sees ``seconds`` as having passed."""
+        ...
+
+    async def remove(self) -> None:
+        """Delete the round's data."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """One round's SQLite file, in the crash matrix's temporary directory."""
+
+    address: str
+
+    def store(self) -> Store:
+        return SqliteStore(self.address)
+
+    async def presume_dead(self, store: Any) -> None:
+        store.liveness.abandon()
+
+    async def let_time_pass(self, seconds: float) -> None:
+        await asyncio.to_thread(let_time_pass, self.address, seconds)
+
+    async def remove(self) -> None:
+        """Do nothing: the whole directory is deleted when the crash matrix ends."""
+
+
+def places(folder: Path, store: str | None) -> Callable[[], Place]:
+    """Return a factory that creates a new store location for each round.
+
+    Raises ConfigurationError unless ``store`` is None or the URL of a PostgreSQL database.
+    """
+    if store is None:
+        return lambda: File(str(folder / f"{uuid.uuid4().hex}.db"))
+    if sqlite_path(store) is not None:
+        raise ConfigurationError(
+            "crash_matrix(store=) must be the URL of a PostgreSQL test database; omit it for SQLite, where "
+            "each round has a new file whose path is passed to setup="
+        )
+    resolve_store(store)  # Raises if the PostgreSQL extra is not installed.
+    from effectlog.testing.crash_schemas import Schema  # noqa: PLC0415 - which needs it
+
+    return lambda: Schema(store, f"matrix_{uuid.uuid4().hex}")
+
+
+# --- Supplies the time, signals, approvals and child results that a run under test waits for ----------------
+
+LONGEST_DELAY = 5.0
+"""The longest start or retry delay to wait out, in seconds. A run delayed longer is reported as waiting."""
+_POLL_INTERVAL = 0.01
+"""Interval for polling the run's state, in seconds."""
+_IN_PLACE = 1.0
+"""Seconds after which a running task is sent all signals, in case it is waiting without being parked."""
+SENDER = "a test"
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """Supplies the external inputs of one round. Picklable, so that a child process can use it."""
+
+    place: Place
+    signals: Mapping[str, Any]
+
+    async def execute(self, log: WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
+        """Execute a task that has an idempotency key, until its run ends or needs an unavailable input.
+
+        The caller reads the outcome from the run's record.
+        """
+        running = asyncio.ensure_future(run_approved(log, task, *args, **kwargs))
+        try:
+            while not (await asyncio.wait({running}, timeout=_POLL_INTERVAL))[0]:
+                # The read fails if the run doesn't exist yet or its simulated process has died.
+                with contextlib.suppress(EffectLogError):
+                    run = await log.find_run(task, task.options.idempotency_key or "")
+                    if not await self._provide(log, run.id):
+                        break
+        finally:
+            running.cancel()
+        with contextlib.suppress(EffectLogError, asyncio.CancelledError):
+            await running
+
+    async def _provide(self, log: WatchedLog, run_id: str) -> bool:
+        """Supply any input that the run is waiting for. Return False if that input is unavailable."""
+        run = await log.run_service.summary(run_id)
+        due_in = run.row.due_in(log.run_service.engine.store.clock.wall())
+        match run.row.state:
+            case RunState.WAITING:
+                return await self._end_wait(log, run, due_in)
+            case RunState.PENDING:
+                return due_in <= LONGEST_DELAY
+            case RunState.RUNNING if run.running_since is not None:
+                if datetime.now(UTC).timestamp() - run.running_since > _IN_PLACE:
+                    for key in self.signals:
+                        await self._send(log, run_id, key)
+        return True
+
+    async def _end_wait(self, log: WatchedLog, run: StoredSummary, due_in: float) -> bool:
+        waiting = run.row.waiting
+        if run.awaited:
+            return await self._execute_awaited(log, run.awaited)
+        if waiting is not None and waiting.key in self.signals:
+            await self._send(log, run.row.id, waiting.key)
+        elif run.row.due_at >= FOREVER:
+            return False
+        elif due_in > 0:
+            await self.place.let_time_pass(due_in)
+        return True
+
+    async def _send(self, log: EffectLog, run_id: str, key: str) -> None:
+        with contextlib.suppress(ActionRefused):  # The run has succeeded in the meantime.
+            await log.send(run_id, key, self.signals[key], by=SENDER)
+
+    async def _execute_awaited(self, log: WatchedLog, run_ids: Sequence[str]) -> bool:
+        runs = [await log.run_service.summary(run_id) for run_id in run_ids]
+        async with log.worker_for({run.row.task for run in runs}):
+            while runs:
+                for run in runs:
+                    held = run.row.state is RunState.HELD and not await approve(log, run.row.id)
+                    if held or not await self._provide(log, run.row.id):
+                        return False
+                await asyncio.sleep(_POLL_INTERVAL)
+                again = [await log.run_service.summary(run.row.id) for run in runs]
+                runs = [run for run in again if not run.row.state.ended]
+        return True
+
+
+async def run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
+    """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
+    while True:
+        try:
+            return await log.run(task, *args, **kwargs)
+        except RunHeld as held:
+            if not await approve(log, held.run_id):
+                raise
+
+
+async def approve(log: EffectLog, run_id: str) -> bool:
+    """Approve all of a run's open questions. Return False if the run is held for another reason."""
+    record = await (await log.get_run(run_id)).record()
+    asked = [question for question in record.questions if question.open]
+    for question in asked:
+        with contextlib.suppress(ActionRefused):  # The question is already answered, or the run has ended.
+            await log.approve(run_id, question.effect_key, by=SENDER, question=question.id)
+    return bool(asked) or record.state is not RunState.HELD
+
+
+# --- Crashes a task at every boundary, lets another owner take over, and counts the effects -----------------
+
+if TYPE_CHECKING:
     Ended: TypeAlias = tuple[RunRecord, Counter[str]]
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from effectlog.context import place
+from effectlog.store.postgres.schema import drop_schema, let_time_pass
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.postgres.throw_away import drop_schema, let_time_pass
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -1,23 +1,39 @@
-"""Authorizes every page view and action through the application's callback."""
+"""Checks a request to the web page: its visitor, its origin and its form."""
 
 from __future__ import annotations
 
+import asyncio
+import json
 from enum import StrEnum
+from functools import partial
+from hashlib import blake2b
 from inspect import isawaitable
-from typing import TYPE_CHECKING, TypeAlias
+from math import isfinite
+from typing import TYPE_CHECKING, Any, TypeAlias
+from urllib.parse import parse_qsl
 
+from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
+from starlette.responses import PlainTextResponse
 
-from effectlog.errors import RunNotFound
+from effectlog.errors import ConfigurationError, RunNotFound
+from effectlog.inputs import read_json
+from effectlog.printable import printable
+from effectlog.runs.doubts import Kind
 from effectlog.runs.send import not_found
+from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
 
     from starlette.requests import Request
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
     from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredRun
+
+
+# --- Authorizes every page view and action through the application's callback -------------------------------
 
 
 class Action(StrEnum):
@@ -91,3 +107,124 @@ class Visitor:
 def _refusal(action: Action, name: str) -> HTTPException:
     what = f" {name}" if name else ""
     return HTTPException(403, f"You may not {action.value}{what} here.")
+
+
+# --- Adds security headers to every response and refuses cross-origin form posts ----------------------------
+
+_HEADERS = {
+    "Content-Security-Policy": (
+        "default-src 'none'; style-src 'self'; script-src 'self'; form-action 'self'; frame-ancestors 'none'; "
+        "base-uri 'none'"
+    ),
+    # With 'no-referrer', browsers would post forms without an origin, and ``Guard`` would refuse them.
+    "Referrer-Policy": "same-origin",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "no-store",
+}
+
+
+class Guard:
+    """Security middleware. It keeps no state and no secret, so several processes can serve the web page."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self._app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Refuse cross-origin posts, and add the security headers to every response."""
+        if scope["type"] != "http":
+            await self._app(scope, receive, send)
+            return
+
+        async def send_guarded(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message).update(_HEADERS)
+            await send(message)
+
+        app = self._app
+        if scope["method"] not in ("GET", "HEAD") and (why := _cross_origin_error(Headers(scope=scope))):
+            app = PlainTextResponse(why, 403)
+        await app(scope, receive, send_guarded)
+
+
+def _cross_origin_error(headers: Headers) -> str:
+    """Return the error message for a cross-origin post, or an empty string for a same-origin post.
+
+    Browsers send Sec-Fetch-Site over HTTPS and to localhost. Over plain HTTP they send only Origin.
+    """
+    site, origin, host = headers.get("sec-fetch-site"), headers.get("origin", ""), headers.get("host", "-")
+    if site == "same-origin" or (site is None and origin.partition("://")[2] == host):
+        return ""
+    refused = "This form was not sent by a page of effectlog. Nothing was done."
+    if site is not None or origin in ("", "null"):
+        return refused
+    return (
+        f"{refused}\n\nIt came from {printable(origin)}, but the Host header is {printable(host)}. If both "
+        "refer to this site, your proxy is replacing that header. Configure the proxy to forward it. For "
+        "nginx, use\n\n    proxy_set_header Host $http_host;\n"
+    )
+
+
+# --- Parses posted forms; callers must authorize the visitor before reading a form --------------------------
+
+WITH_A_VALUE = 4 * 1024 * 1024
+"""Maximum bytes in a form with a result. Fits a percent-encoded value of the default maximum size."""
+_LARGEST = 64 * 1024
+_MOST_FIELDS = 20
+
+
+async def fields(request: Request, *, largest: int = _LARGEST) -> dict[str, str]:
+    """Return the fields of a posted form. Raise HTTPException 413 if the form is too large."""
+    body = bytearray()
+    async for chunk in request.stream():
+        body += chunk
+        if len(body) > largest:
+            raise HTTPException(413, "The submitted form is too large. Nothing was done.")
+    parse = partial(parse_qsl, keep_blank_values=True, max_num_fields=_MOST_FIELDS)
+    try:
+        # Parse in a thread: a 4 MB value takes a second, which would block the application's other requests.
+        found = dict(await asyncio.to_thread(parse, body.decode("utf-8", "replace")))
+    except ValueError:
+        raise HTTPException(413, "The submitted form has too many fields. Nothing was done.") from None
+    if not all(map(is_storable, found.values())):
+        raise HTTPException(422, "This form has a NUL character, which can't be stored. Nothing was done.")
+    return found
+
+
+def number(form: Mapping[str, str], name: str, otherwise: float | None = None) -> float:
+    """Return the number in a hidden form field. Raise HTTPException 422 if it is missing or invalid."""
+    try:
+        found = float(form[name]) if name in form or otherwise is None else otherwise
+        if isfinite(found):
+            return found
+    except (KeyError, ValueError):
+        pass
+    raise HTTPException(
+        422, f"The field {name!r} of this form is missing or damaged. Nothing was done. Reload the form."
+    )
+
+
+def digest(*texts: str) -> str:
+    """Return a hash for forms and links to use instead of stored text, whose line endings browsers alter."""
+    return blake2b(json.dumps(texts).encode(), digest_size=16).hexdigest()
+
+
+def agreed(form: Mapping[str, str], text: str) -> bool:
+    """Whether the confirmation box for this text was ticked. Older builds post the text, not its hash."""
+    return form.get("sure") in (digest(text), text)
+
+
+class FormError(ValueError):
+    """Invalid user input. The form is shown again with the error message and the entered values."""
+
+
+def json_value(text: str) -> Any:
+    """Parse the JSON value that the user entered, or raise FormError."""
+    if not text.strip():
+        raise FormError("Enter the effect's result, or null if it returned nothing. The run will use it.")
+    try:
+        value = read_json(text, "The result", finite=True, advice='. A text needs quotes, as in "ch_123"')
+    except ConfigurationError as error:
+        raise FormError(f"{error}.") from error
+    if value == json.loads(Kind.TEXT.example):
+        raise FormError("Enter the real result in the place of the three dots.")
+    return value

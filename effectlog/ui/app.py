@@ -11,18 +11,8 @@ from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
 from effectlog.errors import EffectLogError, RunNotFound
-from effectlog.ui.guard import Guard
-from effectlog.ui.pages import (
-    approvals,
-    decisions,
-    doubts,
-    needs_you,
-    one_run,
-    run_acts,
-    runs,
-    schedules,
-    workers,
-)
+from effectlog.ui import decisions, one_run, overview, runs
+from effectlog.ui.access import Guard
 from effectlog.ui.render import page
 
 if TYPE_CHECKING:
@@ -33,21 +23,21 @@ if TYPE_CHECKING:
     from effectlog.ui.access import Authorize
 
 _ROUTES = [
-    Route("/", needs_you.needs_you, name="needs you"),
+    Route("/", overview.needs_you, name="needs you"),
     Route("/runs", runs.runs),
-    Route("/doubts", doubts.doubts),
-    Route("/workers", workers.workers),
-    Route("/limits", workers.limits),
-    Route("/schedules", schedules.schedules),
-    Route("/schedules/pause/{task:path}", schedules.pause, methods=["GET", "POST"]),
-    Route("/schedules/resume/{task:path}", schedules.resume, methods=["GET", "POST"]),
-    Route("/retry", run_acts.many, methods=["GET", "POST"]),
-    Route("/cancel", run_acts.many, methods=["GET", "POST"]),
+    Route("/doubts", decisions.doubts),
+    Route("/workers", overview.workers),
+    Route("/limits", overview.limits),
+    Route("/schedules", overview.schedules),
+    Route("/schedules/pause/{task:path}", overview.pause, methods=["GET", "POST"]),
+    Route("/schedules/resume/{task:path}", overview.resume, methods=["GET", "POST"]),
+    Route("/retry", runs.many, methods=["GET", "POST"]),
+    Route("/cancel", runs.many, methods=["GET", "POST"]),
     Route("/runs/{run_id}", one_run.one_run),
-    Route("/runs/{run_id}/retry", run_acts.retry, methods=["GET", "POST"]),
-    Route("/runs/{run_id}/cancel", run_acts.cancel, methods=["GET", "POST"]),
+    Route("/runs/{run_id}/retry", runs.retry, methods=["GET", "POST"]),
+    Route("/runs/{run_id}/cancel", runs.cancel, methods=["GET", "POST"]),
     Route("/runs/{run_id}/resolve", decisions.resolve, methods=["GET", "POST"]),
-    Route("/runs/{run_id}/questions/{question_id}", approvals.answer, methods=["GET", "POST"]),
+    Route("/runs/{run_id}/questions/{question_id}", decisions.answer, methods=["GET", "POST"]),
     Mount("/static", StaticFiles(packages=[("effectlog.ui", "static")])),
 ]
 

@@ -12,7 +12,7 @@ from starlette.responses import HTMLResponse
 
 from effectlog.keys import operation_id
 from effectlog.printable import ago, awaited, counted, error_text, moment, pace, printable, span
-from effectlog.runs.json_output import jsonable
+from effectlog.runs.records import jsonable
 
 if TYPE_CHECKING:
     from starlette.requests import Request

@@ -17,17 +17,17 @@ from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import TellsNextExpiry
+from effectlog.worker.execute_attempt import task_limits
 from effectlog.worker.parents import wake_parents
-from effectlog.worker.start_attempts import task_limits
 from effectlog.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from effectlog.decorators.spec import TaskSpec
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
+    from effectlog.worker.execute_attempt import RunningAttempts
     from effectlog.worker.schedule_ticker import Ticker
-    from effectlog.worker.start_attempts import RunningAttempts
     from effectlog.worker.takeover import Abandoned
 
 logger = logging.getLogger("effectlog")

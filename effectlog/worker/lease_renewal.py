@@ -17,9 +17,8 @@ import uuid
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from effectlog.attempt.lease_loss import trusted_until
-from effectlog.attempt.pauses import INTERVAL, PauseDetector
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import StopReason
+from effectlog.attempt.lease import INTERVAL, PauseDetector, trusted_until
 from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.printable import counted
@@ -29,7 +28,7 @@ from effectlog.validation import seconds
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
     from effectlog.clock import Duration
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
 
 logger = logging.getLogger("effectlog")
 

@@ -5,17 +5,19 @@ The decision uses the attempt's own state too, because user code may swallow or 
 
 from __future__ import annotations
 
+import gc
 import inspect
 import logging
 import time
+import traceback
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
 from msgspec import Struct
 
-from effectlog.attempt.stop_reason import StopReason
-from effectlog.clients.retry_after import retry_delay_of, slow_down_delay_of
-from effectlog.error_info import MESSAGE_LIMIT, describe, storable
+from effectlog.attempt.attempt import StopReason
+from effectlog.clients.read_errors import retry_delay_of, slow_down_delay_of
+from effectlog.error_info import MESSAGE_LIMIT, describe, storable, without_our_frames
 from effectlog.errors import (
     ConfigurationError,
     DecodingError,
@@ -42,21 +44,119 @@ from effectlog.model import (
     Policy,
     RunState,
 )
+from effectlog.printable import sent_by_retry
 from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
+from effectlog.store.rules.runs import doubts_that_hold
 from effectlog.user_warnings import warn
-from effectlog.worker.own_transaction import lock_ends_with_body, shut_out_by
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator, Sequence
+    from types import TracebackType
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.codec import Codec
     from effectlog.decorators.spec import TaskSpec
-    from effectlog.store.rows import StoredRun
-
+    from effectlog.retry import Retry
+    from effectlog.store.rows import EffectRow, StoredRun
 
 logger = logging.getLogger("effectlog")
+
+# --- Detects that an attempt was locked out of the store by its own body's open transaction -----------------
+# The check runs after the body has ended, which also ends the body's transaction. If the store is writable
+# again, the body held the lock. If the store is still locked, other code holds the lock.
+
+
+def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
+    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
+    return attempt.shut_out or next(filter(_is_shut_out, left), None)
+
+
+def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
+    return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
+
+
+def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
+    """Free any connection that the body left open. Return whether the store is writable again."""
+    for error in errors:
+        traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
+    transactions = attempt.engine.own_transactions
+    if transactions.still_open():
+        gc.collect()
+    if not transactions.still_open():
+        return True
+    attempt.engine.shut_out_next()
+    return False
+
+
+# --- Decides whether a run has crashed too often without making progress ------------------------------------
+# A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
+# record that no later attempt has to write again:
+# - An effect that completed or failed permanently. A request that only started is not progress. Nor is an
+#   effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
+#   whose keys change with each attempt would repeat the same request forever.
+# - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
+#   progress, and neither are the marks written for each look-up or question.
+
+_OWN_MARKS = (MarkKind.TIMER, MarkKind.OVER, MarkKind.FACT, MarkKind.RESULT)
+
+
+def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
+    """Whether the run's earlier attempts have reached the task's crash limit.
+
+    The takeover can't always check this, because that worker may not know the task or its limit.
+    """
+    row = claimed.row
+    return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
+        crashes_without_progress(claimed, row.attempt - 1)
+    )
+
+
+def crashes_without_progress(run: StoredRun, last: int) -> int:
+    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
+
+    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
+    """
+    got_on = max(_attempts_with_progress(run), default=0)
+    return sum(
+        got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
+        for attempt in run.attempts
+    )
+
+
+def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
+    first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
+    for effect in run.effects:
+        if effect.settled_for_good:
+            operation = effect.name, frozenset(effect.fingerprints.items())
+            number = _settled_in(run, effect)
+            first[operation] = min(number, first.get(operation, number))
+    yield from first.values()
+    for mark in run.marks:
+        if mark.kind in _OWN_MARKS:
+            yield _under_way_at(run, mark.at)
+
+
+def _settled_in(run: StoredRun, effect: EffectRow) -> int:
+    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
+    if effect.resolved_by is None or effect.finished_at is None:
+        return effect.attempt
+    return max(effect.attempt, _under_way_at(run, effect.finished_at))
+
+
+def _under_way_at(run: StoredRun, moment: float) -> int:
+    """Return the number of the attempt that was running at this time, or 0 if none was.
+
+    If the clock was set back and several match, the first wins, so old records don't count as new progress.
+    """
+    for attempt in run.attempts:
+        if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):
+            return attempt.number
+    return 0
+
+
+# --- Decides how an attempt ended, and builds the command that records the end ------------------------------
 
 MAX_DEPTH = 100
 """The maximum length of a chain of runs in which each run creates the next."""
@@ -383,3 +483,147 @@ def report_unclaimed(attempt: Attempt) -> None:
         attempt.task.function,
         **attempt.extra,
     )
+
+
+# --- Logs one line for each unsuccessful attempt, after its end is recorded ---------------------------------
+# The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
+# the first try, for a dead letter, and whenever the error type is new for the run.
+
+_ENDLESS = 1_000_000
+"""A ``max_attempts`` this high is effectively unlimited, so log lines omit it."""
+
+
+def report_end(
+    attempt: Attempt, command: c.EndAttempt, moved: c.RunMoved, error: BaseException | None
+) -> None:
+    """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
+    if not moved.changed:
+        return  # Another process already ended the attempt and logged it.
+    if moved.state is RunState.HELD:
+        _report_held(attempt, command, error)
+    elif moved.state is RunState.FAILED:
+        _report_dead_letter(attempt, command, error)
+    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
+        logger.info(
+            "effectlog: %s was answered while the run was being held, so the run resumes at once",
+            _named(attempt),
+            extra=attempt.extra,
+        )
+    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.RELEASED and command.error:
+        logger.warning(  # Nothing is wrong with the task.
+            "effectlog: %s was released, and the run is tried again in %.1f s%s",
+            _named(attempt),
+            command.delay,
+            _why(attempt, command),
+            extra=_about_error(attempt, command),
+        )
+    elif moved.state is RunState.PENDING and command.outcome is not AttemptOutcome.WAITED and command.error:
+        logger.warning(
+            "effectlog: %s failed (%s), and the run is tried again in %.1f s%s",
+            _named(attempt),
+            _try(attempt, command),
+            command.delay,
+            _why(attempt, command),
+            exc_info=_raised(error) if _is_new_error(attempt, command) else None,
+            extra=_about_error(attempt, command),
+        )
+
+
+def _report_dead_letter(attempt: Attempt, command: c.EndAttempt, error: BaseException | None) -> None:
+    logger.error(
+        "effectlog: %s failed (%s), and the run is a dead letter; %s%s%s",
+        _named(attempt),
+        _try(attempt, command),
+        retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name),
+        _first_look_at(command.on_dead),
+        _why(attempt, command, ". The cause"),
+        exc_info=_raised(error),
+        extra=_about_error(attempt, command),
+    )
+
+
+def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str) -> str:
+    """Return advice with the command that retries a dead letter and the requests that it would send."""
+    store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
+    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}"
+
+
+def _report_held(attempt: Attempt, command: c.EndAttempt, error: BaseException | None) -> None:
+    logger.warning(
+        # Omit the reasons for the hold, because they may contain a destination's response.
+        "effectlog: %s %s",
+        _named(attempt),
+        _held_message(attempt, command),
+        exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
+        extra=attempt.extra,
+    )
+
+
+def _named(attempt: Attempt) -> str:
+    key = attempt.run.idempotency_key
+    order = "" if key is None else f" for {key!r}"
+    return f"attempt {attempt.fence.attempt} of run {attempt.run_id} ({attempt.task.name}){order}"
+
+
+def _try(attempt: Attempt, command: c.EndAttempt) -> str:
+    """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
+    made, retry = attempt.run.row.errors + 1, attempt.task.retry
+    if command.error is not None and command.error.type == WORKER_LOST:
+        return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
+    told = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
+    in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
+    return f"{told}, and another would fail the same" if in_vain else told
+
+
+def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
+    """Whether this is the first try, or the error type is new for this run."""
+    before = {earlier.error.type for earlier in attempt.run.attempts if earlier.error is not None}
+    return attempt.run.row.errors == 0 or command.error is None or command.error.type not in before
+
+
+def _raised(
+    error: BaseException | None,
+) -> tuple[type[BaseException], BaseException, TracebackType | None] | None:
+    return None if error is None else (type(error), error, without_our_frames(error))
+
+
+def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:
+    if command.error is None:
+        return ""
+    failed = _failed_effect(attempt, command)
+    where = "" if failed is None else f"effect {failed!r} raised "
+    return f"{before}: {where}{command.error.type}: {command.error.message}"
+
+
+def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
+    """Return the key of the effect whose error ended the attempt."""
+    ended_with, mine = command.error, attempt.fence.attempt
+    for effect in attempt.journal.values():
+        error = effect.error if effect.attempt == mine else None
+        if error is not None and ended_with is not None and error.message == ended_with.message:
+            return effect.key
+    return None
+
+
+def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
+    failed = _failed_effect(attempt, command)
+    return attempt.extra if failed is None else {**attempt.extra, "effect_key": failed}
+
+
+def _first_look_at(on_dead: NewRun | None) -> str:
+    """Point to the ``on_dead`` run, which may undo effects that a retry would treat as completed."""
+    return "" if on_dead is None else f"; see first what run {on_dead.id} of {on_dead.task} does about it"
+
+
+def _held_message(attempt: Attempt, command: c.EndAttempt) -> str:
+    """Describe the decision that the run needs, and the command that shows the details."""
+    show, asked = f"'effectlog show {attempt.run_id}{store_flag(attempt.store_name)}'", command.asks
+    asks = (
+        f"asks whether effect {', '.join(map(repr, asked))} may be sent, and the run waits for the answer; {show} "
+        "prints the question, and the commands that approve and reject it"
+    )
+    doubts = command.holds or doubts_that_hold(attempt.journal.values(), asked=bool(asked))
+    if not doubts:
+        return asks
+    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} shows why"
+    return f"{held}. It also {asks}" if asked else held

@@ -11,15 +11,13 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from effectlog import telemetry, user_warnings
-from effectlog.engine.queue import is_busy
+from effectlog.engine.batches import is_busy
 from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog.store import commands as c
-from effectlog.worker.attempt_log import retry_advice
-from effectlog.worker.crashes import crashes_without_progress
 from effectlog.worker.lease_renewal import why_lapsed
-from effectlog.worker.outcome import dead_letter_run
+from effectlog.worker.outcome import crashes_without_progress, dead_letter_run, retry_advice
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence

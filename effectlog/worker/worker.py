@@ -21,14 +21,12 @@ from effectlog.store import commands as c
 from effectlog.user_warnings import users_line, warn_if_silenced
 from effectlog.validation import seconds, timeout_seconds
 from effectlog.worker.claim_loop import ClaimLoop
-from effectlog.worker.drain import Drain, on_loop
-from effectlog.worker.health_door import Health, HealthEndpoint
+from effectlog.worker.execute_attempt import RunningAttempts
+from effectlog.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.worker.lease_renewal import Owner
-from effectlog.worker.loop_watch import LoopWatch
-from effectlog.worker.maintenance import Upkeep
-from effectlog.worker.os_signals import Signals
+from effectlog.worker.maintenance import LoopWatch, Upkeep
 from effectlog.worker.schedule_ticker import Ticker
-from effectlog.worker.start_attempts import RunningAttempts
+from effectlog.worker.shutdown import Drain, Signals, on_loop
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
@@ -36,7 +34,7 @@ if TYPE_CHECKING:
 
     from effectlog.clock import Duration
     from effectlog.decorators.spec import TaskSpec
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
     from effectlog.worker.schedule_ticker import MakeRun
 
 logger = logging.getLogger("effectlog")

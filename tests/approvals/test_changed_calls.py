@@ -27,7 +27,7 @@ from effectlog import (
     effect,
 )
 from effectlog.decorators.registry import _tasks
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from effectlog import (
     effect,
 )
 from effectlog.store import commands as c
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 from effectlog.testing.destinations import CountingDestination
 

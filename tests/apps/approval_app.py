@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, cast
 
 from effectlog import EffectLog, durable_task, effect, operation_id
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import kill_this_process, stopping
 from effectlog.testing.destinations import send
 

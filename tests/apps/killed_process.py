@@ -11,8 +11,8 @@ from support.callers import AWAITED
 from support.orders import is_postgres, set_hook, ship, task_for
 
 from effectlog import EffectLog
-from effectlog.store.postgres.transactions.effect_transaction import OpenTransaction as PostgresTransaction
-from effectlog.store.sqlite.transactions import OpenTransaction as SqliteTransaction
+from effectlog.store.postgres.caller_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
 
 
 def die(*_: Any) -> None:

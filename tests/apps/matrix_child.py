@@ -12,8 +12,8 @@ import matrix_tasks
 
 from effectlog import EffectLog
 from effectlog.store import commands as c
+from effectlog.store.from_url import resolve_store
 from effectlog.store.sqlite import store as sqlite
-from effectlog.store.store_from_url import resolve_store
 
 
 class Stop:

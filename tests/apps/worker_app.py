@@ -19,7 +19,7 @@ from effectlog import EffectLog, Retry, Run, current_attempt, durable_task, effe
 from effectlog.store import commands
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import destinations
-from effectlog.worker import drain, maintenance
+from effectlog.worker import maintenance, shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -265,7 +265,7 @@ TASKS = {
 async def work(db: str, options: dict[str, Any], pipe: Connection) -> None:
     names = options.pop("tasks", None)
     lease = options.pop("lease", 30.0)
-    drain.MARK_AFTER = options.pop("mark_after", drain.MARK_AFTER)
+    shutdown.MARK_AFTER = options.pop("mark_after", shutdown.MARK_AFTER)
     tasks = None if names is None else [TASKS[name] for name in names]
     async with EffectLog(db, lease=lease) as log:
         await log.worker(tasks=tasks, **options).serve(ready=lambda: pipe.send("ready"))

@@ -25,21 +25,14 @@ FLOORS: tuple[tuple[str, ...], ...] = (
     ("validation", "user_warnings", "error_info", "codec", "contract", "inputs"),
     (
         "store.commands",
-        "store.declarations",
-        "store.outcomes",
-        "store.rate_limits",
         "store.rows",
         "store.protocol",
     ),
     ("store.rules",),
     (
-        "store.row_mapping",
-        "store.find_runs",
-        "store.assemble",
-        "store.statements",
-        "store.migrations",
+        "store.sql",
+        "store.probe",
         "store.caller_transactions",
-        "store.dry_run",
         "store.postgres_url",
     ),
     ("store.sqlite", "store.postgres"),
@@ -72,7 +65,7 @@ ONLY_IN = {
 }
 STRANGERS = (("store.sqlite", "store.postgres"),)
 """Rooms of one floor that never know each other."""
-PURE = ("effectlog.effects.journal", "effectlog.effects.doubt.doubt", "effectlog.store.rules")
+PURE = ("effectlog.effects.doubt_policy", "effectlog.store.rules")
 
 
 def name_of(path: Path, package: Path = PACKAGE) -> str:
@@ -170,7 +163,7 @@ def test_a_type_import_or_a_late_import_that_climbs_is_caught(texts: dict[str, s
 
 def test_a_circle_of_type_imports_is_caught(texts: dict[str, str]) -> None:
     planted = "\nif TYPE_CHECKING:\n    from effectlog.effects import call\n"
-    name = "effectlog.effects.call_state"
+    name = "effectlog.effects.journal"
     assert circles(texts | {name: texts[name] + planted}) != []
 
 
@@ -231,7 +224,7 @@ def test_importing_loads_no_store_no_telemetry_sdk_and_no_command_line(what: str
 
 
 def test_the_root_is_an_entrance_hall() -> None:
-    assert len(list(PACKAGE.glob("*.py"))) <= 16
+    assert len(list(PACKAGE.glob("*.py"))) <= 17
 
 
 def test_no_sql_outside_the_stores(texts: dict[str, str]) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import effectlog.store
-from effectlog.store.statements import statements
+from effectlog.store.sql.statements import statements
 
 STORE = Path(effectlog.store.__file__).parent
 DIALECTS = sorted(folder.name for folder in STORE.iterdir() if (folder / "statements.sql").exists())

@@ -10,7 +10,7 @@ import pytest
 
 from effectlog import EffectLog, Run, Worker
 from effectlog.log import SyncLog
-from effectlog.runs.create.within import Within
+from effectlog.runs.within import Within
 from effectlog.sync import SyncRun, SyncWithin, SyncWorker
 
 TWINS = {EffectLog: SyncLog, Run: SyncRun, Worker: SyncWorker, Within: SyncWithin}

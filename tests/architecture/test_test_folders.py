@@ -26,6 +26,7 @@ BESIDE = {
     "exploration": "every order of events in the rules, as a program",
     "faults": "trouble with stores, clocks, forks and closing",
     "fuzz": "damaged rows and hostile arguments",
+    "inputs": "text that people type or save",
     "limits": "what keeps requests to what their destination takes",
     "postgres": "what only a server can do to a store",
     "property": "random histories against a model",

@@ -16,7 +16,7 @@ import pytest
 import shop_app
 
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
-from effectlog.effects import replay
+from effectlog.effects import journal
 from effectlog.model import UNREADABLE_HERE
 from effectlog.worker import outcome as stop_reason
 
@@ -148,7 +148,7 @@ async def ships() -> str:
 @pytest.mark.slow
 @pytest.mark.paced
 async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labels, monkeypatch):
-    monkeypatch.setattr(replay, "_FIRST_PAUSE", 0.1)
+    monkeypatch.setattr(journal, "_FIRST_PAUSE", 0.1)
     monkeypatch.setattr(stop_reason, "GIVE_BACK_DELAY", 0.0)
     _made.append(labels.Label("A-1"))
     async with EffectLog(stored.store) as log:

@@ -17,7 +17,7 @@ from support.outage import Outage
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog, RunHeld, durable_task, signal
-from effectlog.cli.options import moment
+from effectlog.cli.options import time_option
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -263,7 +263,7 @@ def test_variables_may_come_from_a_file_saved_on_windows(terminal, monkeypatch):
 
 def test_a_duration_stays_one_so_that_a_watched_list_moves_on():
     with click.Context(click.Command("runs")):
-        assert [moment(text, "--since") for text in ("5m", "0s")] == [timedelta(minutes=5), timedelta(0)]
+        assert [time_option(text, "--since") for text in ("5m", "0s")] == [timedelta(minutes=5), timedelta(0)]
 
 
 def test_a_text_longer_than_any_key_is_not_searched_in_every_spelling(terminal):

@@ -14,8 +14,7 @@ import pytest
 import shop_app
 
 from effectlog import AttemptRecord, EffectRecord, ErrorInfo, RunRecord
-from effectlog.runs.json_output import dumps, dumps_each, jsonable
-from effectlog.runs.records import Unreadable
+from effectlog.runs.records import Unreadable, dumps, dumps_each, jsonable
 
 
 def names(record: type) -> list[str]:

@@ -15,8 +15,7 @@ import shop_app
 from click.testing import CliRunner
 
 from effectlog import RunHeld
-from effectlog.cli.environment import variable
-from effectlog.cli.main import COMMANDS, command_line
+from effectlog.cli.main import COMMANDS, command_line, variable
 
 
 def found(name: str) -> click.Command:

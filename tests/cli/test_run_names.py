@@ -10,7 +10,7 @@ import pytest
 import shop_app
 
 from effectlog import RunHeld, durable_task, effect
-from effectlog.cli import tables
+from effectlog.cli import output
 
 pytestmark = pytest.mark.usefixtures("people")
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("people")
 @pytest.fixture
 def people(monkeypatch):
     """Output that is a terminal's."""
-    monkeypatch.setattr(tables, "is_terminal", lambda: True)
+    monkeypatch.setattr(output, "is_terminal", lambda: True)
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import shop_app
 
-from effectlog.cli import tables
-from effectlog.cli.tables import Column, table
+from effectlog.cli import output
+from effectlog.cli.output import Column, table
 from effectlog.model import ErrorInfo
 from effectlog.printable import ago, error_text, one_line, printable, size, span
 
@@ -24,7 +24,7 @@ COLUMNS = (
 
 @pytest.fixture(autouse=True)
 def terminal_of_people(monkeypatch):
-    monkeypatch.setattr(tables, "is_terminal", lambda: True)
+    monkeypatch.setattr(output, "is_terminal", lambda: True)
 
 
 def test_what_is_too_wide_is_cut_where_it_may_be(monkeypatch):
@@ -66,7 +66,7 @@ def test_nothing_is_cut_for_a_program_or_a_file(monkeypatch, capsys):
     monkeypatch.undo()  # Pytest's own output is no terminal.
     monkeypatch.setenv("COLUMNS", "60")
     run_id, task, note = "01930000-0000-7000-8000-000012345678", "t" * 90, "n" * 5_000
-    text = table(COLUMNS, [(tables.short_id(run_id), task, 7, note), ("y", "task", 8, "")])
+    text = table(COLUMNS, [(output.short_id(run_id), task, 7, note), ("y", "task", 8, "")])
     assert "…" not in text
     assert text.splitlines()[1].split() == [run_id, task, "7", note]
     assert max(map(len, text.splitlines()[::2])) < 200, "a long cell must not move the columns of all others"

@@ -13,7 +13,7 @@ import aiosqlite
 import pytest
 
 from effectlog import EffectLog, durable_task
-from effectlog.cli.logs import JsonLines
+from effectlog.cli.worker import JsonLines
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -10,7 +10,7 @@ import requests
 from support import peers
 
 from effectlog.clients.failures import CARD_DECLINED_STRIPE
-from effectlog.clients.server_errors import may_be_5xx
+from effectlog.clients.read_errors import may_be_5xx
 from effectlog.contract import Verdict
 from effectlog.destinations import CHECKOUT_COM, GOCARDLESS, RESEND, SES, STRIPE
 

@@ -11,8 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from effectlog.codec import JsonCodec
-from effectlog.codec.decode import _BUILDERS
-from effectlog.codec.encode import TAG
+from effectlog.codec.json_codec import _BUILDERS, TAG
 from effectlog.errors import DecodingError
 
 codec = JsonCodec()

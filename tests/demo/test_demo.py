@@ -12,9 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from effectlog.demo.report import verdict
-from effectlog.demo.scenarios import PARTS, Counts
-from effectlog.demo.timeline import SIGKILL, TAKEOVER, Moment, Outcome
+from effectlog.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
 
 
 def start(folder: Path) -> subprocess.Popen[str]:

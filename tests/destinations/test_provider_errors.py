@@ -11,7 +11,7 @@ import httpx
 import pytest
 import requests
 
-from effectlog.clients.server_errors import may_be_5xx
+from effectlog.clients.read_errors import may_be_5xx
 from effectlog.contract import Destination, Verdict
 from effectlog.destinations import (
     ADYEN,

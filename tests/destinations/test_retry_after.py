@@ -13,7 +13,7 @@ import requests
 from support import peers
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
-from effectlog.clients.retry_after import retry_delay_of
+from effectlog.clients.read_errors import retry_delay_of
 from effectlog.model import AttemptOutcome
 
 if TYPE_CHECKING:

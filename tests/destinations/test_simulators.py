@@ -14,8 +14,7 @@ import pytest
 
 from effectlog.contract import Verdict
 from effectlog.testing.destinations import KINDS, AnswerError, CountingDestination, Fault, send
-from effectlog.testing.destinations.ledger import Ledger
-from effectlog.testing.destinations.receiver import Receiver, Reply
+from effectlog.testing.destinations.server import Ledger, Receiver, Reply
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -8,8 +8,7 @@ from datetime import timedelta
 import pytest
 
 from effectlog.clock import utc
-from effectlog.doctor.facts import Health, PendingFacts, WorkerFacts
-from effectlog.doctor.findings import problems
+from effectlog.doctor.examination import Health, PendingFacts, WorkerFacts, problems
 
 NOW = 1_800_000_000.0
 

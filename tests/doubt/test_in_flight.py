@@ -12,7 +12,7 @@ import pytest
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
 from effectlog.context import attempt_or_none
 from effectlog.effects import after_error
-from effectlog.effects.doubt.doubt import in_flight_again
+from effectlog.effects.doubt_policy import in_flight_again
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
 
 url = ""

@@ -14,8 +14,8 @@ import pytest
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.rows import FIRST_PLACE
+from effectlog.store.sql.statements import statements
 from effectlog.store.sqlite.store import SqliteStore
-from effectlog.store.statements import statements
 
 if TYPE_CHECKING:
     from pathlib import Path

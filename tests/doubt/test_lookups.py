@@ -150,7 +150,7 @@ async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(log: E
 async def test_an_exception_is_no_answer(
     log: EffectLog, until: Any, trouble: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog.effects.doubt.look_up.LONGEST_OUTAGE", 0.6)
+    monkeypatch.setattr("effectlog.effects.doubt.LONGEST_OUTAGE", 0.6)
     story.answers = [trouble]
     async with log.worker():
         run = await log.enqueue(looks_up, "prompt")
@@ -171,7 +171,7 @@ async def test_an_exception_is_overcome_by_a_later_answer(log: EffectLog) -> Non
 async def test_one_that_never_answers_is_held_after_the_longest_outage(
     log: EffectLog, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog.effects.doubt.look_up.LONGEST_OUTAGE", 0.5)
+    monkeypatch.setattr("effectlog.effects.doubt.LONGEST_OUTAGE", 0.5)
     async with log.worker():
         run = await log.enqueue(looks_up, "hanging")
         await until(run, "held")
@@ -314,7 +314,7 @@ async def test_a_paused_owner_that_sends_while_the_run_is_parked_has_as_long_to_
     log: EffectLog, path: str, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It wakes up between two attempts and sends, and its client gives up: nobody executes it any more."""
-    monkeypatch.setattr("effectlog.effects.doubt.waits_in_doubt.PARK_AFTER", 0.05)
+    monkeypatch.setattr("effectlog.effects.doubt.PARK_AFTER", 0.05)
     await liveness_beside(path).hold(GHOST)
     sent: list[float] = []
 

@@ -9,8 +9,7 @@ import pytest
 from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, Retry, Unknown, durable_task, effect
-from effectlog.runs.decisions.ask import ask
-from effectlog.runs.decisions.doubts import DoubtFilter
+from effectlog.runs.doubts import DoubtFilter, ask
 
 answer: list[Any] = []
 asked: list[int] = []

@@ -11,7 +11,7 @@ from support.earlier import let_pass
 from support.terminal import Done, Terminal
 
 from effectlog import Applied, EffectLog, Retry, durable_task, effect
-from effectlog.runs.decisions.doubts import DoubtFilter
+from effectlog.runs.doubts import DoubtFilter
 from effectlog.runs.reconcile.plan import Wanted
 from effectlog.runs.reconcile.reconcile import Recorded, make_plan, read_journal, record
 

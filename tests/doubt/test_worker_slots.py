@@ -31,7 +31,7 @@ class BusyError(Exception):
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """What parks after a second in production parks at once here."""
-    monkeypatch.setattr("effectlog.effects.doubt.waits_in_doubt.PARK_AFTER", 0.05)
+    monkeypatch.setattr("effectlog.effects.doubt.PARK_AFTER", 0.05)
     for story in (answers, asked, sent):
         story.clear()
 
@@ -119,7 +119,7 @@ async def test_a_provider_that_is_down_uses_no_budget_up(
     each_store: str, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last error is shown meanwhile; it ends only after the longest outage."""
-    monkeypatch.setattr("effectlog.effects.doubt.look_up.LONGEST_OUTAGE", 2.5)
+    monkeypatch.setattr("effectlog.effects.doubt.LONGEST_OUTAGE", 2.5)
     answers[:] = [OSError("the bank is down")]
     async with EffectLog(each_store, check_store=False) as log, log.worker():
         run = await log.enqueue(pay, "brief")
@@ -156,7 +156,7 @@ async def test_an_answer_while_it_is_being_parked_is_not_slept_over(
     """Decided between the last look and the commit that parks it: it goes on at once."""
     answers[:] = [Unknown(retry_after=3600)]
     async with EffectLog(path, check_store=False) as log:
-        from effectlog.effects.doubt import waits_in_doubt
+        from effectlog.effects import doubt as waits_in_doubt
 
         park = waits_in_doubt.park
 

@@ -30,7 +30,7 @@ from effectlog import (
     effect,
 )
 from effectlog.decorators.registry import _tasks
-from effectlog.effects import replay
+from effectlog.effects import journal
 from effectlog.model import UNREADABLE_HERE
 from effectlog.worker import outcome
 
@@ -53,7 +53,7 @@ got: list[Any] = []
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(replay, "_FIRST_PAUSE", 0.02)
+    monkeypatch.setattr(journal, "_FIRST_PAUSE", 0.02)
     monkeypatch.setattr(outcome, "GIVE_BACK_DELAY", 0.0)
     requests.clear()
     got.clear()

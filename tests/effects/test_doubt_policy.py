@@ -12,7 +12,7 @@ import pytest
 
 from effectlog import Destination, effect
 from effectlog.decorators.registry import declared_effect
-from effectlog.effects.doubt.doubt import (
+from effectlog.effects.doubt_policy import (
     Decision,
     Hold,
     LookUp,

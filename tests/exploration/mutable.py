@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from effectlog.attempt import attempt as marks_module
 from effectlog.attempt import concurrent_work as beside_module
-from effectlog.attempt import marks as marks_module
 from effectlog.attempt.attempt import Attempt
 from effectlog.effects import approvals as ask_module
 from effectlog.effects import call as call_module
+from effectlog.effects import doubt as doubt_waits_module
+from effectlog.effects import doubt as look_up_module
+from effectlog.effects import doubt as rest_module
+from effectlog.effects import doubt_policy as doubt_module
 from effectlog.effects import journal as journal_module
+from effectlog.effects import parking as parking_module
 from effectlog.effects import rate_limits as rate_limits_module
-from effectlog.effects import rest as rest_module
-from effectlog.effects.doubt import doubt as doubt_module
-from effectlog.effects.doubt import look_up as look_up_module
-from effectlog.effects.doubt import waits_in_doubt as doubt_waits_module
-from effectlog.effects.waits import parking as parking_module
-from effectlog.effects.waits import waits as waits_module
+from effectlog.effects import waits as waits_module
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import late_outcomes as evidence_rules

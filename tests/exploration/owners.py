@@ -49,10 +49,9 @@ from effectlog import (
     signal,
 )
 from effectlog.attempt import attempt as attempt_module
+from effectlog.attempt import calls as resting_module
 from effectlog.attempt import concurrent_work as concurrent_work_module
-from effectlog.attempt import resting as resting_module
-from effectlog.attempt.attempt import Attempt
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import Attempt, StopReason
 from effectlog.codec import JsonCodec
 from effectlog.context import place
 from effectlog.decorators.registry import declared_effect
@@ -62,21 +61,20 @@ from effectlog.destinations import responses as _responses  # noqa: F401 - else 
 from effectlog.effects import after_error as after_error_module
 from effectlog.effects import approvals as approvals_module
 from effectlog.effects import call as call_module
+from effectlog.effects import doubt as look_up_module
+from effectlog.effects import doubt as waits_in_doubt_module
+from effectlog.effects import doubt_policy as doubt_module
 from effectlog.effects import rate_limits as rate_limits_module
+from effectlog.effects import waits as waits_module
 from effectlog.effects.call import perform
-from effectlog.effects.doubt import doubt as doubt_module
-from effectlog.effects.doubt import look_up as look_up_module
-from effectlog.effects.doubt import waits_in_doubt as waits_in_doubt_module
 from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, ReadRun, _is_inquiry
-from effectlog.effects.waits import waits as waits_module
-from effectlog.engine.runtime import Runtime
+from effectlog.engine.engine import Runtime
 from effectlog.errors import StoreError
 from effectlog.keys import Seals, fingerprints
 from effectlog.model import RunState
 from effectlog.store.rows import EffectRow, RunRow, StoredRun
 from effectlog.worker import outcome as outcome_module
-from effectlog.worker.crashes import has_crashed_too_often
-from effectlog.worker.outcome import BodyResult, crashed_too_often, end_of, is_control
+from effectlog.worker.outcome import BodyResult, crashed_too_often, end_of, has_crashed_too_often, is_control
 from effectlog.worker.takeover import expire
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ from exploration.safety import was_refused
 from exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, READY, VANISHED
 from msgspec.structs import replace
 
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import StopReason
 from effectlog.model import AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun

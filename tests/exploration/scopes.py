@@ -6,7 +6,7 @@ from __future__ import annotations
 from exploration.owners import Case
 from exploration.world import FORGOTTEN, PAUSED, Scope
 
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import StopReason
 
 WITHIN = Case("hold", body=("within", "charge"))
 PARKED = Case("hold", body=("charge", "sleep"))

@@ -19,8 +19,8 @@ from exploration.scopes import PLAYED
 from exploration.search import Search
 
 from effectlog.store import commands as c
+from effectlog.store.postgres.commits import Transactions
 from effectlog.store.postgres.store import PostgresStore
-from effectlog.store.postgres.transactions.commits import Transactions
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
 

@@ -15,7 +15,7 @@ from exploration.owners import AS_BEFORE, OTHERWISE, SETTLE, SIGNAL, Case, Momen
 from exploration.request_promises import told_again
 from exploration.safety import check_edge, open_question
 
-from effectlog.attempt.stop_reason import StopReason
+from effectlog.attempt.attempt import StopReason
 from effectlog.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.questions import id_of, question_of, verdict_of

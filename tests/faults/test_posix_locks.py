@@ -21,7 +21,7 @@ from support import APPS
 from support.forked import outcome
 
 from effectlog import ConfigurationError, EffectLog, StoreError, StoreRefused, durable_task
-from effectlog.store.sqlite.file.file_guard import HAS_OFD_LOCKS
+from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS
 
 if TYPE_CHECKING:
     from collections.abc import Callable

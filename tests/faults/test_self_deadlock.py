@@ -19,8 +19,8 @@ import pytest
 from support.callers import BLOCKING, from_sqlite3
 
 from effectlog import EffectLog, Retry, current_attempt, current_log, durable_task, effect
-from effectlog.engine import own_transactions
-from effectlog.store.sqlite.file import file_guard
+from effectlog.engine import store_outage
+from effectlog.store.sqlite import file_guard
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -49,7 +49,7 @@ async def apay(name: str) -> str:
 
 @pytest.fixture(autouse=True)
 def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setattr(own_transactions, "LONGEST", FEW)
+    monkeypatch.setattr(store_outage, "LONGEST", FEW)
     sent.clear()
     waiting.clear()
     path = str(tmp_path / "shop.db")
@@ -183,7 +183,7 @@ async def test_who_merely_waits_beside_it_uses_up_no_attempt(path: str) -> None:
         took = time.monotonic() - began
         outcomes = {a.outcome for run in beside for a in (await run.record()).attempts}
     assert outcomes <= {"released", "succeeded"}
-    assert took < own_transactions.LONGEST + 5
+    assert took < store_outage.LONGEST + 5
     assert len(sent) == len(set(sent)) == 21
 
 

@@ -19,7 +19,7 @@ from effectlog import EffectLog, JsonCodec, RunState, durable_task, effect
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
-from effectlog.store.sqlite.errors import translated
+from effectlog.store.sqlite.connection import translated
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
@@ -145,7 +145,7 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
 
 
 def test_a_process_that_was_late_itself_does_not_blame_the_store() -> None:
-    from effectlog.engine.runtime import Runtime
+    from effectlog.engine.engine import Runtime
     from effectlog.keys import Seals
     from effectlog.worker.lease_renewal import Owner
 

@@ -15,8 +15,7 @@ import pytest
 from support.outage import CENTS, DAY, RETURNED, Outage
 
 from effectlog.keys import operation_id
-from effectlog.runs.reconcile.export import Export
-from effectlog.runs.reconcile.export_file import LARGEST
+from effectlog.runs.reconcile.export import LARGEST, Export
 
 HEADER = "id;reference;amount;status\n"
 BOTH = {2: "tr_2", 4: "tr_4"}

@@ -12,10 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from effectlog import ConfigurationError
-from effectlog.codec.digits import convert_written
-from effectlog.inputs.amounts import amounts
-from effectlog.inputs.json_text import read_json
-from effectlog.inputs.times import dates, read_duration, read_moment
+from effectlog.codec.convert import convert_written
+from effectlog.inputs import amounts, dates, read_duration, read_json, read_moment
 
 NOW = datetime(2026, 11, 2, 12, 10, tzinfo=UTC)
 

@@ -10,7 +10,7 @@ from support.postgres_commands import create, do, new_run
 
 from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
-from effectlog.store.postgres import dry_run
+from effectlog.store.postgres import store as dry_run
 from effectlog.store.probe import prove
 from effectlog.store.protocol import RunFilter
 from effectlog.testing.conformance import GUARANTEES, check_store
@@ -18,8 +18,8 @@ from effectlog.testing.conformance import GUARANTEES, check_store
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from effectlog.store.dry_run import Stage
     from effectlog.store.postgres.store import PostgresStore
+    from effectlog.store.probe import Stage
     from effectlog.store.rows import StoredRun
 
 

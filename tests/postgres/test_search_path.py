@@ -20,17 +20,16 @@ import shop
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
-from effectlog.store.migrations import early_migrations, migrations
-from effectlog.store.postgres.connection import which_database as postgres_database_check
+from effectlog.store.postgres import caller_transactions as postgres_effects
+from effectlog.store.postgres import caller_transactions as postgres_within
+from effectlog.store.postgres import connection as postgres_database_check
 from effectlog.store.postgres.schema import statements_for
-from effectlog.store.postgres.transactions import caller_transaction as postgres_within
-from effectlog.store.postgres.transactions import effect_transaction as postgres_effects
-from effectlog.store.statements import statements
+from effectlog.store.sql.statements import early_migrations, migrations, statements
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-    from effectlog.store.migrations import Migration
+    from effectlog.store.sql.statements import Migration
 
 GRAMMAR = {
     "all", "and", "any", "array", "as", "between", "bigint", "by", "cast", "check", "coalesce", "conflict", "exists", "extract",

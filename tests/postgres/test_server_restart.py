@@ -15,10 +15,10 @@ from support.postgres_commands import create, do, finish, new_run, psql, running
 from support.postgres_server import Server
 
 from effectlog import EffectLog, durable_task, effect
-from effectlog.cli.doctor import examine
-from effectlog.doctor.workers import workers_of
+from effectlog.cli.status import examine
+from effectlog.doctor.examination import workers_of
 from effectlog.store import commands as c
-from effectlog.store.postgres.connection import session as postgres_session
+from effectlog.store.postgres import liveness as postgres_session
 from effectlog.store.postgres.store import PostgresStore
 
 if TYPE_CHECKING:

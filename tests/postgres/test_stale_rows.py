@@ -16,7 +16,7 @@ from effectlog.store import commands as c
 from effectlog.store.postgres.optimistic_commit import KnownRuns
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.rows import Question
-from effectlog.store.statements import columns_in, statements
+from effectlog.store.sql.statements import columns_in, statements
 from effectlog.testing.conformance import check_store
 
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from support.postgres_commands import do, psql, running, start
 from support.stopping import stopping
 
 from effectlog import EffectLog, StoreError
-from effectlog.store.postgres.transactions.stalled import KEEPS_A_RUN
+from effectlog.store.postgres.commits import KEEPS_A_RUN
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from effectlog.store.postgres.connection.pool import Connection
+    from effectlog.store.postgres.connection import Connection
     from effectlog.store.postgres.store import PostgresStore
 
 LEASE = 1.5

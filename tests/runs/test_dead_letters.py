@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task
-from effectlog.runs.error_groups import folded
+from effectlog.runs.records import folded
 from effectlog.store.protocol import RunFilter, SumsUpRuns
 
 if TYPE_CHECKING:

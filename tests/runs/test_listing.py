@@ -24,8 +24,8 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.runs import listed_runs
-from effectlog.runs.json_output import dumps, jsonable
+from effectlog.runs import find
+from effectlog.runs.records import dumps, jsonable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -87,7 +87,7 @@ def reads(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> list[str]:
 @pytest.fixture
 def small_portions(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
     """As if the runs were large: two of them fill a portion."""
-    monkeypatch.setattr(listed_runs, "PORTION", 10_000)
+    monkeypatch.setattr(find, "PORTION", 10_000)
 
 
 async def whole(log: EffectLog, run: RunSummary) -> RunRecord:
@@ -206,7 +206,7 @@ async def test_a_list_outlives_its_log_as_far_as_it_was_read(log: EffectLog) -> 
     own = isinstance(log.run_service.engine.store, DictStore)
     runs = [] if own else await log.list_runs()
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(listed_runs, "PORTION", 10)
+        patched.setattr(find, "PORTION", 10)
         large = await log.list_runs()
     await log.close()
     assert [run.args["text"] for run in runs][:2] == ["later", "c"][: len(runs)]

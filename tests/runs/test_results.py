@@ -13,7 +13,7 @@ import pytest
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
-from effectlog.engine import end_watch
+from effectlog.engine import run_ends
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
     from pathlib import Path
 
-    from effectlog.engine.waiters import Waiters
+    from effectlog.engine.run_ends import Waiters
     from effectlog.store.protocol import Store
     from effectlog.store.rows import RunEnd
 
@@ -240,8 +240,8 @@ async def test_looks_at_many_that_wait_leave_time_for_others(
         asyncio.create_task((await log.enqueue(number, 2)).result()),
     ]
     await waiting[0]
-    monkeypatch.setattr(end_watch, "_CREDIT", 0.0)
-    monkeypatch.setattr(end_watch, "_SHARE", 1e-9)
+    monkeypatch.setattr(run_ends, "_CREDIT", 0.0)
+    monkeypatch.setattr(run_ends, "_SHARE", 1e-9)
     for _ in range(3):
         store.looks.clear()
         log._engine.call(_tell(log)).result()

@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from effectlog.store.store_flag import store_flag
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store, store_flag
 
 if TYPE_CHECKING:
     from pathlib import Path

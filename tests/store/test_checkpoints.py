@@ -16,7 +16,7 @@ from support.child_processes import STORE, children
 
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
-from effectlog.store.sqlite.file.database_file import reset_bug
+from effectlog.store.sqlite.database_file import reset_bug
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
-from effectlog.store import row_mapping
 from effectlog.store.rows import EffectRow, RequestClock, RunRow, WaitRow
-from effectlog.store.statements import columns_in
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.statements import columns_in
 
 DIALECTS = ("sqlite", "postgres")
 ERROR = {"error_type": "E", "error_message": "why", "error_traceback": "where"}

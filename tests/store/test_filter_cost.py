@@ -13,12 +13,11 @@ import asyncpg
 import pytest
 
 from effectlog.model import RunState
-from effectlog.store.find_runs import find_runs
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import RunFilter
+from effectlog.store.sql.statements import find_runs, statements
 from effectlog.store.sqlite.store import SqliteStore
-from effectlog.store.statements import statements
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

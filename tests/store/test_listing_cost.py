@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from effectlog import EffectLog, Retry, durable_task, effect
 from effectlog.cli.main import command_line
-from effectlog.runs import listed_runs
+from effectlog.runs import find
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -104,7 +104,7 @@ def test_lists_and_bulk_actions_hold_no_value(store_url: str) -> None:
 def test_a_look_at_large_values_holds_a_part_of_the_list(
     store_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(listed_runs, "PORTION", 3 * SIZE)  # Any run of these is read alone.
+    monkeypatch.setattr(find, "PORTION", 3 * SIZE)  # Any run of these is read alone.
 
     def as_json() -> None:
         with Path(os.devnull).open("w") as nowhere, redirect_stdout(nowhere):

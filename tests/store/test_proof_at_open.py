@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from effectlog.store.dry_run import Stage
+    from effectlog.store.probe import Stage
 
 
 class Counting(SqliteStore):

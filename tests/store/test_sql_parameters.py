@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from effectlog.store.sql.statements import statements
+from effectlog.store.sqlite.database_file import let_time_pass
 from effectlog.store.sqlite.store import SqliteStore
-from effectlog.store.sqlite.throw_away import let_time_pass
-from effectlog.store.statements import statements
 from effectlog.testing.clock import MovableClock
 from effectlog.testing.conformance import check_store
 

@@ -11,8 +11,8 @@ import pytest
 
 from effectlog.errors import StoreRefused
 from effectlog.store import commands as c
-from effectlog.store import migrations
 from effectlog.store.rows import NewRun
+from effectlog.store.sql import statements
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ def applied(path: Path) -> list[int]:
 def test_migrations_are_in_order_and_none_is_overlooked(dialect: str) -> None:
     folder = resources.files("effectlog.store") / dialect / "migrations"
     files = sorted(file.name for file in folder.iterdir() if file.is_file())
-    known = migrations.migrations(dialect)
+    known = statements.migrations(dialect)
     assert [name for _, name, _ in known] == files, (
         "a file name that is not NNNN_verb_noun.sql is never applied"
     )
@@ -61,13 +61,13 @@ async def test_opening_again_applies_nothing(tmp_path: Path) -> None:
     store = SqliteStore(path)
     await store.open()
     await store.close()
-    assert applied(path) == before == [number for number, _, _ in migrations.migrations("sqlite")]
+    assert applied(path) == before == [number for number, _, _ in statements.migrations("sqlite")]
 
 
 def with_another(monkeypatch: pytest.MonkeyPatch, script: str) -> None:
-    known = migrations.migrations("sqlite")
-    after = (*known, migrations.Migration(-199, "0099_try_this.sql", script))
-    monkeypatch.setattr(migrations, "migrations", lambda dialect: after)
+    known = statements.migrations("sqlite")
+    after = (*known, statements.Migration(-199, "0099_try_this.sql", script))
+    monkeypatch.setattr(statements, "migrations", lambda dialect: after)
 
 
 async def test_a_new_migration_keeps_old_data_and_asks_for_a_new_check(

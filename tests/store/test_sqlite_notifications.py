@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog.store.sqlite.file import change_watch, inotify
+from effectlog.store.sqlite import connection as change_watch
+from effectlog.store.sqlite import connection as inotify
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog.errors import StoreRefused
-from effectlog.store.sqlite.file import database_file, mount
+from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ def mount_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, folder: Path, k
         f"40 22 0:35 / {mounted} rw,relatime shared:2 - {kind} server:/export rw\n",
         encoding="utf-8",
     )
-    monkeypatch.setattr(mount, "MOUNT_TABLE", table)
+    monkeypatch.setattr(database_file, "MOUNT_TABLE", table)
 
 
 @pytest.mark.parametrize("name", ["a share", "büro", "next\x85line"])
@@ -100,7 +100,7 @@ async def test_a_local_disk_is_refused_for_its_unusual_driver(
 async def test_without_a_mount_table_the_place_is_trusted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mount, "MOUNT_TABLE", tmp_path / "none")
+    monkeypatch.setattr(database_file, "MOUNT_TABLE", tmp_path / "none")
     await make(tmp_path / "effectlog.db")
     assert (tmp_path / "effectlog.db").exists()
 

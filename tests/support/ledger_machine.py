@@ -21,9 +21,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from effectlog.model import AttemptOutcome, EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
-from effectlog.store.sqlite.apply import apply_batch, load_runs
-from effectlog.store.sqlite.file import database_file
-from effectlog.store.sqlite.running_runs import RunningRuns
+from effectlog.store.sqlite import database_file
+from effectlog.store.sqlite.transaction import RunningRuns, apply_batch, load_runs
 from effectlog.testing.clock import MovableClock
 
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, Sp
 from opentelemetry.trace import INVALID_SPAN_CONTEXT, NonRecordingSpan, NoOpTracer, NoOpTracerProvider
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, telemetry
-from effectlog.telemetry import guard
+from effectlog.telemetry import settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -110,7 +110,7 @@ async def result_traced_by(store: str, provider: ApiTracerProvider) -> int:
 async def test_a_tracer_that_raises(
     store: str, where: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(guard, "_logged", set())
+    monkeypatch.setattr(settings, "_logged", set())
     assert await result_traced_by(store, Broken(where)) == 3
     told = [r for r in caplog.records if "telemetry failed" in r.getMessage()]
     assert told

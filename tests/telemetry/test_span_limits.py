@@ -10,7 +10,7 @@ from support.telemetry_seen import attributes, events
 from effectlog import EffectLog, Retry, durable_task, effect, sleep, telemetry
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
-from effectlog.telemetry import history
+from effectlog.telemetry import spans
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen
@@ -40,7 +40,7 @@ async def test_replays_are_a_number_and_a_few_events(store: str, seen: Seen) -> 
     first, second = seen.named("attempt long.task")
     assert attributes(first, "replays") == [0]
     assert attributes(second, "replays") == [MANY]
-    assert events(second) == ["replayed"] * history.FEW
+    assert events(second) == ["replayed"] * spans.FEW
     assert seen.total("effectlog.replays") == MANY
 
 
@@ -52,7 +52,7 @@ def test_a_run_that_woke_thousands_of_times_links_to_the_last_and_the_lost() -> 
 
     attempts = [attempt(number) for number in range(1, 9622)]
     run = StoredRun(RunRow("run", "task", RunState.RUNNING, 0.0), b"", 0.0, attempts=attempts)
-    linked = [link.context.span_id for link in history.links_of(run, attempts)]
+    linked = [link.context.span_id for link in spans.links_of(run, attempts)]
     assert linked == [*range(1000, 9001, 1000), 9621]
 
 

@@ -21,7 +21,7 @@ from effectlog import (
     operation_id,
 )
 from effectlog.testing import crash_matrix, run_matrix
-from effectlog.testing.crash_places import places
+from effectlog.testing.crash_rounds import places
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -25,8 +25,8 @@ from effectlog import (
 )
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.transactions.effect_transaction import OpenTransaction as PostgresTransaction
-from effectlog.store.sqlite.transactions import OpenTransaction as SqliteTransaction
+from effectlog.store.postgres.caller_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

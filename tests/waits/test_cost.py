@@ -17,8 +17,8 @@ from effectlog import EffectLog, MarkKind, Run, durable_task, effect, signal, sl
 from effectlog.attempt.attempt import Attempt
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
+from effectlog.store.from_url import resolve_store
 from effectlog.store.rows import NewRun
-from effectlog.store.store_from_url import resolve_store
 
 if TYPE_CHECKING:
     from effectlog.store.protocol import Store

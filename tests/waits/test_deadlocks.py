@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from effectlog import EffectLog, Retry, RunFailed, RunState, current_log, durable_task
 from effectlog.cli.main import command_line
 from effectlog.doctor.examination import examine
-from effectlog.effects.waits import children
+from effectlog.effects import children
 from effectlog.worker import execute_attempt
 
 if TYPE_CHECKING:

@@ -21,10 +21,10 @@ from wait_app import delivered, follow_up, store_at
 from effectlog import EffectLog, MarkKind
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres import throw_away as postgres_throw_away
-from effectlog.store.sqlite import throw_away as sqlite_throw_away
-from effectlog.store.store_from_url import resolve_store
-from effectlog.testing.conformance.scratch import Bench
+from effectlog.store.from_url import resolve_store
+from effectlog.store.postgres import schema as postgres_throw_away
+from effectlog.store.sqlite import database_file as sqlite_throw_away
+from effectlog.testing.conformance.bench import Bench
 from effectlog.testing.crash_points import Boundary
 
 if TYPE_CHECKING:

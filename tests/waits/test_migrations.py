@@ -12,8 +12,8 @@ import pytest
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, RunState, StoreRefused, current_log, durable_task
-from effectlog.store.migrations import migrations
 from effectlog.store.postgres import PostgresStore
+from effectlog.store.sql.statements import migrations
 from effectlog.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ async def test_a_sqlite_store_keeps_its_rows_and_gives_out_no_number_twice(
 ) -> None:
     path = tmp_path / "runs.db"
     with monkeypatch.context() as earlier:
-        earlier.setattr("effectlog.store.migrations.migrations", _before)
+        earlier.setattr("effectlog.store.sql.statements.migrations", _before)
         store = SqliteStore(path)
         await store.open()
         await store.close()
@@ -66,7 +66,7 @@ async def test_a_sqlite_store_keeps_its_rows_and_gives_out_no_number_twice(
     assert numbers["n1"] == 5, "the number of a run that is gone was given out again"
     assert indexes >= indexes_before
     with monkeypatch.context() as earlier:
-        earlier.setattr("effectlog.store.migrations.migrations", _before)
+        earlier.setattr("effectlog.store.sql.statements.migrations", _before)
         with pytest.raises(StoreRefused, match="only a newer effectlog can read"):
             await SqliteStore(path).open()
 
@@ -75,7 +75,7 @@ async def test_a_postgres_schema_keeps_its_rows(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as earlier:
-        earlier.setattr("effectlog.store.migrations.migrations", _before)
+        earlier.setattr("effectlog.store.sql.statements.migrations", _before)
         store = PostgresStore(postgres_database)
         with contextlib.suppress(StoreRefused):  # Its statements know a table more than the schema has.
             await store.open()
@@ -111,7 +111,7 @@ async def test_a_store_that_knew_no_waits_for_runs_keeps_its_marks_and_learns_th
 ) -> None:
     made = PostgresStore(store) if "://" in store else SqliteStore(store)
     with monkeypatch.context() as earlier:
-        earlier.setattr("effectlog.store.migrations.migrations", _before_children)
+        earlier.setattr("effectlog.store.sql.statements.migrations", _before_children)
         with contextlib.suppress(StoreRefused):
             await made.open()
         await made.close()

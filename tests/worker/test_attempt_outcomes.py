@@ -9,10 +9,9 @@ from typing import Any
 import pytest
 
 from effectlog import EffectFailed, JsonCodec, LeaseLost, Retry, StoreError
-from effectlog.attempt.resting import Resting
-from effectlog.attempt.stop_reason import StopReason
-from effectlog.attempt.waits import Waits
-from effectlog.engine.runtime import Runtime
+from effectlog.attempt.attempt import StopReason
+from effectlog.attempt.calls import Resting, Waits
+from effectlog.engine.engine import Runtime
 from effectlog.keys import Seals
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store.commands import EndAttempt, Fence

@@ -14,7 +14,7 @@ from worker_app import crawls, gets_stuck
 from effectlog import EffectLog, RunState
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
-from effectlog.worker.crashes import crashes_without_progress
+from effectlog.worker.outcome import crashes_without_progress
 
 if TYPE_CHECKING:
     from support.worker_processes import Field

@@ -17,7 +17,7 @@ import pytest
 from worker_app import idle, idle_on_a_thread, slow
 
 from effectlog import AttemptOutcome, ConfigurationError, EffectLog, RunState, durable_task
-from effectlog.worker import drain
+from effectlog.worker import shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -72,7 +72,7 @@ async def test_one_signal_is_enough_where_no_request_is_under_way(field: Field, 
 
 
 def test_what_runs_is_marked_before_docker_kills() -> None:
-    assert drain.MARK_AFTER + 1 < DOCKER_WAITS
+    assert shutdown.MARK_AFTER + 1 < DOCKER_WAITS
 
 
 async def test_a_second_signal_does_not_wait_for_the_limit(field: Field) -> None:
@@ -132,9 +132,9 @@ async def test_what_is_no_duration_is_refused_where_it_is_given(tmp_path: Path) 
 AFTERWARDS = """
 import asyncio, os, signal, sys, time
 from effectlog import EffectLog
-from effectlog.worker import os_signals
+from effectlog.worker import shutdown
 
-os_signals.LEAVE_WITHIN = 0.1
+shutdown.LEAVE_WITHIN = 0.1
 
 async def main():
     async with EffectLog(sys.argv[1]) as log:

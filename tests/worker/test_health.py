@@ -22,8 +22,8 @@ from support.postgres_server import Server
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog
-from effectlog.worker import health_door
-from effectlog.worker.health_door import Health, HealthEndpoint
+from effectlog.worker import health_endpoint
+from effectlog.worker.health_endpoint import Health, HealthEndpoint
 
 if TYPE_CHECKING:
     import subprocess
@@ -149,7 +149,7 @@ def test_a_process_that_was_stopped_is_well_as_soon_as_it_goes_on(terminal: Term
 
 
 async def test_an_engine_that_hangs_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health_door, "PATIENCE", 0.05)
+    monkeypatch.setattr(health_endpoint, "PATIENCE", 0.05)
 
     async def hang() -> None:
         time.sleep(1.0)
@@ -190,7 +190,7 @@ def test_a_crowd_of_silent_callers_takes_few_threads_and_keeps_no_probe_out(door
 def test_a_request_that_comes_in_drops_is_not_waited_for(
     door: Probes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(health_door, "IN_TIME", 0.3)
+    monkeypatch.setattr(health_endpoint, "IN_TIME", 0.3)
     began = time.monotonic()
     with (
         socket.create_connection(("127.0.0.1", door.port), timeout=SOON) as caller,

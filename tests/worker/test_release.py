@@ -36,7 +36,7 @@ from effectlog.attempt import concurrent_work
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
-from effectlog.worker import drain, start_attempts
+from effectlog.worker import execute_attempt, shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -337,7 +337,7 @@ def writes_a_row() -> None:
 async def test_a_transaction_is_committed_with_its_record(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(start_attempts, "_MARK_WITHIN", 0.05)  # It has the file's write lock.
+    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)  # It has the file's write lock.
     async with EffectLog(tmp_path / "runs.db") as log:
         record = await released(log, writes_a_row)
         assert states(record) == {"row": "completed"}
@@ -629,7 +629,7 @@ async def test_the_log_names_what_is_awaited(
             await asyncio.sleep(0.002)
         answered.set()
 
-    monkeypatch.setattr(drain, "LOG_INTERVAL", 0.05)
+    monkeypatch.setattr(shutdown, "LOG_INTERVAL", 0.05)
     record = await released(log, waits_for_one_that_hangs, read)
     assert record.state is RunState.SUCCEEDED
     assert f"task released.hangs (run {record.id}, effect 'hangs')" in caplog.text
@@ -644,7 +644,7 @@ async def test_the_log_names_what_a_worker_without_a_limit_finishes(
         answered.set()
 
     caplog.set_level(logging.INFO, "effectlog")
-    monkeypatch.setattr(drain, "MARK_AFTER", 0.01)
+    monkeypatch.setattr(shutdown, "MARK_AFTER", 0.01)
     async with asyncio.timeout(20), asyncio.TaskGroup() as beside, log.worker():
         run = await log.enqueue(waits_for_one_that_hangs)
         await passed(sent)
@@ -656,7 +656,7 @@ async def test_the_log_names_what_a_worker_without_a_limit_finishes(
 async def test_a_store_that_is_away_gets_the_outcome_when_it_is_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(start_attempts, "_MARK_WITHIN", 0.05)
+    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)
     store = FailingStore(str(tmp_path / "runs.db"))
     away = StoreError("away", transient=True)
 
@@ -681,7 +681,7 @@ async def test_what_was_claimed_when_the_signal_came_begins_no_effect_after_the_
             os.kill(os.getpid(), signal.SIGTERM)
             time_is_up.wait(60)
 
-    monkeypatch.setattr(start_attempts, "_MARK_WITHIN", 0.05)
+    monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)
     store = FailingStore(str(tmp_path / "runs.db"))
     store.fail = keep_a_claim
     async with EffectLog(store) as log:

@@ -22,9 +22,9 @@ from support.worker_processes import completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
-from effectlog.cli.doctor import examine
-from effectlog.doctor.notes import notes_about
-from effectlog.doctor.workers import workers_of
+from effectlog.cli.status import examine
+from effectlog.doctor.examination import workers_of
+from effectlog.doctor.run_notes import notes_about
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from support.worker_processes import Field, Process
 
-    from effectlog.doctor.facts import Health
+    from effectlog.doctor.examination import Health
     from effectlog.runs.service import RunService
 
 

@@ -14,10 +14,9 @@ from msgspec.structs import replace
 from effectlog.codec import fingerprint
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.keys import operation_id
-from effectlog.keys.seals import OtherSecretError
+from effectlog.keys.identity import OtherSecretError
 from effectlog.model import Applied, EffectState
-from effectlog.runs.decisions.doubts import contract_of, doubts
-from effectlog.runs.decisions.expected_answers import earlier_results
+from effectlog.runs.doubts import contract_of, doubts, earlier_results
 from effectlog.runs.reconcile.columns import Columns, Payment
 from effectlog.runs.reconcile.export import Export
 from effectlog.runs.reconcile.plan import Case, Known, Plan, Window, plan
@@ -27,7 +26,7 @@ from effectlog.store.protocol import ListsOutcomes
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
-    from effectlog.runs.decisions.doubts import DoubtFilter
+    from effectlog.runs.doubts import DoubtFilter
     from effectlog.runs.reconcile.export import Line
     from effectlog.runs.reconcile.plan import Answer, Scope, Wanted
     from effectlog.runs.service import RunService

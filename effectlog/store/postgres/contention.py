@@ -12,20 +12,25 @@ from typing import TYPE_CHECKING
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.apply import SessionLostError, SetAside, apply_batch, is_start
-from effectlog.store.postgres.batch import Batch, BlockedError, is_news
-from effectlog.store.postgres.connection.errors import LOCK_TIMEOUT, is_unstorable, sqlstate
+from effectlog.store.postgres.commits import Stalled, has_standby, tells
+from effectlog.store.postgres.connection import LOCK_TIMEOUT, is_unstorable, sqlstate
 from effectlog.store.postgres.optimistic_commit import KnownRuns
-from effectlog.store.postgres.transactions.confirm import has_standby, tells
-from effectlog.store.postgres.transactions.stalled import Stalled
+from effectlog.store.postgres.transaction import (
+    Batch,
+    BlockedError,
+    SessionLostError,
+    SetAside,
+    apply_batch,
+    is_news,
+    is_start,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from effectlog.store.postgres.connection.pool import Connection, Pool
-    from effectlog.store.postgres.connection.server_clock import ServerClock
+    from effectlog.store.postgres.commits import Transactions, TransactionState
+    from effectlog.store.postgres.connection import Connection, Pool, ServerClock
     from effectlog.store.postgres.liveness import PostgresLiveness
-    from effectlog.store.postgres.transactions.commits import Transactions, TransactionState
 
 _ROWS_PER_SECOND = 1000.0
 _QUICK_TRIES = (0.002, 0.005, 0.01, 0.02)

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from effectlog.model import RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.batch import COLUMNS, LEASE_CLOCK
+from effectlog.store.postgres.transaction import COLUMNS, LEASE_CLOCK
 from effectlog.store.rules.execute import execute
 from effectlog.store.rules.rate_limits import at_once
 from effectlog.store.rules.working_set import WorkingSet, needs
-from effectlog.store.statements import columns_in
+from effectlog.store.sql.statements import columns_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence

@@ -6,8 +6,12 @@ import asyncio
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.model import RunState
-from effectlog.store import row_mapping
-from effectlog.store.assemble import (
+from effectlog.store.postgres.schema import claim_lock_key
+from effectlog.store.postgres.transaction import LEASE_CLOCK
+from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
+from effectlog.store.rows import FIRST_PLACE
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.row_mapping import (
     note_awaited,
     stored_doubts,
     summaries,
@@ -15,17 +19,13 @@ from effectlog.store.assemble import (
     whole_runs,
     with_sizes,
 )
-from effectlog.store.find_runs import count_runs, find_runs
-from effectlog.store.postgres.batch import LEASE_CLOCK
-from effectlog.store.postgres.schema import claim_lock_key
-from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
-from effectlog.store.rows import FIRST_PLACE
+from effectlog.store.sql.statements import count_runs, find_runs
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from effectlog.store import commands as c
-    from effectlog.store.postgres.connection.pool import Connection
+    from effectlog.store.postgres.connection import Connection
     from effectlog.store.postgres.liveness import PostgresLiveness
     from effectlog.store.rows import (
         EffectRow,

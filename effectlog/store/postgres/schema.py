@@ -12,15 +12,57 @@ import warnings
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import EffectLogWarning, StoreRefused
-from effectlog.store.migrations import in_use, is_early, missing_migrations
-from effectlog.store.postgres.connection.errors import NO_PRIVILEGE, sqlstate
-from effectlog.store.postgres.rights import check_row_security
-from effectlog.store.statements import statements
+from effectlog.store.postgres.connection import NO_PRIVILEGE, apart, sqlstate
+from effectlog.store.postgres_url import parse_url
+from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from effectlog.store.postgres.connection.pool import Connection
+    from effectlog.store.postgres.connection import Connection
+
+
+# --- Checks the database role's access to effectlog's tables each time the store opens ----------------------
+# Without the check, a missing privilege might surface only after an effect has happened. Row-level security
+# would raise no error at all: it would hide journal rows, and effects would run twice.
+
+READING = ("SELECT",)
+WRITING = ("SELECT", "INSERT", "UPDATE", "DELETE")
+
+
+async def check_rights(
+    connection: Connection, sql: Mapping[str, str], schema: str, name: str, *, writes: bool
+) -> None:
+    """Raise StoreRefused if the role lacks a required privilege, with the GRANT statement to run."""
+    wanted = WRITING if writes else READING
+    await connection.execute(sql["begin_plain"])
+    try:
+        missing = await connection.fetch(sql["missing_rights"], wanted)
+        role = await connection.fetchval(sql["current_role"])
+    finally:
+        await connection.execute("ROLLBACK")
+    if missing:
+        rights = ", ".join(f"{right} on {schema}.{table}" for table, right in missing)
+        raise StoreRefused(
+            f"{name}: the role {role} lacks {rights}; GRANT {', '.join(wanted)} ON ALL TABLES IN SCHEMA "
+            f"{schema} TO {role}"
+        )
+
+
+async def check_row_security(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> None:
+    """Raise StoreRefused, naming the policies, if row-level security could hide rows from the role."""
+    filtered = await connection.fetch(sql["filtered_tables"])
+    if filtered:
+        role = await connection.fetchval(sql["current_role"])
+        tables = ", ".join(f"{schema}.{table} ({policies or 'no policy'})" for table, policies in filtered)
+        raise StoreRefused(
+            f"{name}: row security can hide or refuse rows for the role {role}: {tables}; a hidden record "
+            "makes an effect happen twice. Use ALTER TABLE … DISABLE ROW LEVEL SECURITY, or CREATE POLICY "
+            f"… FOR ALL TO {role} USING (true) with no restrictive policy, or ALTER ROLE {role} BYPASSRLS"
+        )
+
+
+# --- Checks the PostgreSQL server's settings and migrates the store's schema --------------------------------
 
 ENCODINGS = frozenset({"UTF8", "SQL_ASCII"})
 """The database encodings that can store any text. SQL_ASCII stores the bytes unchanged."""
@@ -158,3 +200,23 @@ async def _applied(connection: Connection, sql: Mapping[str, str], schema: str, 
         connection, sql, schema, name
     )  # A migration hidden by row-level security would appear to be missing.
     return {row["number"]: row["name"] for row in await connection.fetch(sql["applied_migrations"])}
+
+
+# --- Provides test helpers for disposable PostgreSQL schemas ------------------------------------------------
+
+
+async def drop_schema(dsn: str, schema: str) -> None:
+    """Remove a store's schema with everything in it."""
+    async with apart(parse_url(dsn)) as connection:
+        await connection.execute(statements_for(schema)["drop_schema"])
+
+
+async def let_time_pass(dsn: str, schema: str, seconds: float) -> None:
+    """Backdate all stored waits by ``seconds``, because tests can't advance the server's clock."""
+    sql = statements_for(schema)
+    async with apart(parse_url(dsn)) as connection:
+        await connection.execute("BEGIN")
+        await connection.fetch(sql["age_runs"], seconds)
+        await connection.fetch(sql["age_marks"], seconds)
+        await connection.fetch(sql["notify"], schema, "")
+        await connection.execute("COMMIT")

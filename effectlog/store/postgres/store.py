@@ -14,43 +14,74 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
+from effectlog.store.postgres import caller_transactions
 from effectlog.store.postgres import schema as postgres_schema
-from effectlog.store.postgres.connection.errors import refused, translated
-from effectlog.store.postgres.connection.pool import (
+from effectlog.store.postgres.caller_transactions import EffectTransactions, OpenTransaction
+from effectlog.store.postgres.commits import Confirmation, Transactions, TransactionState
+from effectlog.store.postgres.connection import (
     SESSION_APPLICATION,
     Connection,
     Pool,
+    ServerClock,
     Shield,
     TimeoutCounter,
     apart,
     connect,
+    refused,
+    translated,
+    which_database,
 )
-from effectlog.store.postgres.connection.server_clock import ServerClock
-from effectlog.store.postgres.connection.session import Session
-from effectlog.store.postgres.connection.which_database import which_database
 from effectlog.store.postgres.contention import Applier
-from effectlog.store.postgres.dry_run import dry_run
-from effectlog.store.postgres.liveness import PostgresLiveness
-from effectlog.store.postgres.reads import PostgresReads
-from effectlog.store.postgres.rights import check_rights
-from effectlog.store.postgres.transactions import caller_transaction
-from effectlog.store.postgres.transactions.commits import Transactions, TransactionState
-from effectlog.store.postgres.transactions.confirm import Confirmation
-from effectlog.store.postgres.transactions.effect_transaction import EffectTransactions, OpenTransaction
+from effectlog.store.postgres.liveness import PostgresLiveness, Session
+from effectlog.store.postgres.reads import PostgresReads, load_whole
+from effectlog.store.postgres.schema import check_rights
+from effectlog.store.postgres.transaction import Batch, SetAside, apply_batch
 from effectlog.store.postgres_url import checked_schema, parse_url
+from effectlog.store.probe import DryRunStore
 from effectlog.validation import seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
     from concurrent.futures import Future
     from contextlib import AbstractAsyncContextManager
 
     from effectlog.clock import Clock, Duration
     from effectlog.store import commands as c
-    from effectlog.store.dry_run import DryRunTarget
-    from effectlog.store.postgres.connection.which_database import Database
+    from effectlog.store.postgres.connection import Database
+    from effectlog.store.probe import DryRunTarget
+    from effectlog.store.rows import StoredRun
 
 T = TypeVar("T")
+
+# --- Runs the store's startup check in a PostgreSQL transaction that is rolled back -------------------------
+
+
+async def dry_run(
+    connection: Connection,
+    sql: Mapping[str, str],
+    schema: str,
+    clock: Clock,
+    use: Callable[[DryRunTarget], Awaitable[T]],
+) -> T:
+    """Run ``use`` in a transaction and roll it back, so that no other connection sees the writes."""
+
+    async def apply(commands: Sequence[c.Command]) -> list[c.Outcome]:
+        return await apply_batch(Batch(connection, sql, schema), commands, SetAside(), verify_dead=False)
+
+    async def fetch(statement: str, *args: Any) -> list[Any]:
+        return await connection.fetch(sql[statement], *args)
+
+    async def load(run_ids: Sequence[str]) -> list[StoredRun]:
+        return await load_whole(fetch, run_ids)
+
+    await connection.execute(sql["begin_plain"])
+    try:
+        return await use(DryRunStore(clock, apply, load))
+    finally:
+        await connection.execute("ROLLBACK")
+
+
+# --- The PostgreSQL store, shared by processes on many machines that all use the server's clock -------------
 
 POLL_INTERVAL = 0.5
 """Seconds after which ``changed`` returns even without a notification."""
@@ -313,7 +344,7 @@ class PostgresStore(PostgresReads):
         if self._database is None:
             self._check_usable()
             raise AssertionError  # An open store has always identified its database.
-        return await caller_transaction.apply(
+        return await caller_transactions.apply(
             transaction, commands, self._sql, self._schema, self._url, self._database, self._refresh_database
         )
 

@@ -5,16 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from effectlog.store import commands as c
-from effectlog.store.rules import (
-    approvals,
-    children,
-    effects,
-    marks,
-    rate_limits,
-    runs,
-    schedules,
-    taken_back,
-)
+from effectlog.store.rules import approvals, children, effects, marks, rate_limits, runs, schedules
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -31,7 +22,7 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.CreateRuns: runs.create,
     c.SettleEffect: effects.settle,
     c.LookAgain: effects.look_again,
-    c.ReopenEffect: taken_back.reopen,
+    c.ReopenEffect: effects.reopen,
     c.CancelRun: runs.cancel,
     c.RetryRun: runs.retry,
     c.Mark: marks.mark,

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from effectlog.model import RunState
-from effectlog.store import row_mapping
-from effectlog.store.assemble import stored_doubts, with_sizes
-from effectlog.store.find_runs import count_runs, find_runs
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
-from effectlog.store.sqlite.apply import SQL, as_json, load_runs, load_summaries
-from effectlog.store.sqlite.file import database_file
-from effectlog.store.sqlite.file.file_guard import check_not_moved
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.row_mapping import stored_doubts, with_sizes
+from effectlog.store.sql.statements import count_runs, find_runs
+from effectlog.store.sqlite import database_file
+from effectlog.store.sqlite.file_guard import check_not_moved
+from effectlog.store.sqlite.transaction import SQL, as_json, load_runs, load_summaries
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
         StoredRun,
         StoredSummary,
     )
-    from effectlog.store.sqlite.file.file_guard import FileGuard
+    from effectlog.store.sqlite.file_guard import FileGuard
 
 T = TypeVar("T")
 R = TypeVar("R")

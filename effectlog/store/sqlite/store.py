@@ -23,23 +23,14 @@ from effectlog.store.caller_transactions import (
     refuse_awaited,
     without_waiting,
 )
-from effectlog.store.dry_run import DryRunStore
-from effectlog.store.sqlite import transactions
-from effectlog.store.sqlite.apply import SQL, apply_batch, load_runs, perform
-from effectlog.store.sqlite.connection_thread import ConnectionThread
-from effectlog.store.sqlite.errors import translated
-from effectlog.store.sqlite.file import database_file
-from effectlog.store.sqlite.file.change_watch import ChangeWatch, data_version
-from effectlog.store.sqlite.file.file_guard import (
-    FileGuard,
-    blocking_checkpoints,
-    check_not_moved,
-    real_path,
-)
-from effectlog.store.sqlite.file.fork_guard import at_work
+from effectlog.store.probe import DryRunStore
+from effectlog.store.sqlite import database_file
+from effectlog.store.sqlite import transaction as transactions
+from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, data_version, translated
+from effectlog.store.sqlite.file_guard import FileGuard, blocking_checkpoints, check_not_moved, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
 from effectlog.store.sqlite.reads import SqliteReads, fetch
-from effectlog.store.sqlite.running_runs import RunningRuns
+from effectlog.store.sqlite.transaction import SQL, RunningRuns, apply_batch, load_runs, perform
 from effectlog.validation import seconds
 
 if TYPE_CHECKING:
@@ -47,7 +38,7 @@ if TYPE_CHECKING:
 
     from effectlog.clock import Duration
     from effectlog.store.commands import Command, Outcome
-    from effectlog.store.dry_run import DryRunTarget
+    from effectlog.store.probe import DryRunTarget
     from effectlog.store.protocol import Apply, Liveness
     from effectlog.store.rows import StoredRun
 

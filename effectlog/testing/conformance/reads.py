@@ -12,13 +12,12 @@ from effectlog.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, ListsDoubts, ListsNames, ListsOutcomes, ListsWholeRuns, RunFilter
 from effectlog.store.rows import RunEnd, StoredSummary, UnsettledEffect
-from effectlog.testing.conformance.expectations import accepted, equal, expect
-from effectlog.testing.conformance.guarantee import Topic
+from effectlog.testing.conformance.bench import Topic, accepted, equal, expect
 
 if TYPE_CHECKING:
-    from effectlog.testing.conformance.scratch import Bench
+    from effectlog.testing.conformance.bench import Bench
 
-topic = Topic("reads")
+READS = Topic("reads")
 
 _HOUR = 3600.0
 _LARGE = 50_000
@@ -28,7 +27,7 @@ EVENT = "effectlog.conformance"
 """The only event whose subscription is left in the store after a check, because no command removes it."""
 
 
-@topic.guarantee("runs are listed newest first, by task and state, and from any run on")
+@READS.guarantee("runs are listed newest first, by task and state, and from any run on")
 async def _(bench: Bench) -> None:
     ids = [await bench.create("listed") for _ in range(4)]
     await bench.create("other")
@@ -44,7 +43,7 @@ async def _(bench: Bench) -> None:
     equal(await found(state=RunState.RUNNING), [ids[1]], "the running runs")
 
 
-@topic.guarantee("runs are found by key, correlation, parent and error, alone and together")
+@READS.guarantee("runs are found by key, correlation, parent and error, alone and together")
 async def _(bench: Bench) -> None:
     parent, other = await bench.create("parent"), await bench.create("parent")
     family = {"correlation_id": bench.name("order"), "parent_id": parent}
@@ -75,7 +74,7 @@ async def _(bench: Bench) -> None:
     equal(await found(correlation_id=bench.name("order"), before=second.id), [first.id], "the next page")
 
 
-@topic.guarantee("runs are found by when they were made")
+@READS.guarantee("runs are found by when they were made")
 async def _(bench: Bench) -> None:
     ids = []
     for _ in range(3):
@@ -94,7 +93,7 @@ async def _(bench: Bench) -> None:
     equal(await found(since=times[2] + _HOUR), [], "runs since a future time")
 
 
-@topic.guarantee(
+@READS.guarantee(
     "a list counts attempts and requests, and names what is unsettled, as the whole run tells it"
 )
 async def _(bench: Bench) -> None:
@@ -122,7 +121,7 @@ async def _(bench: Bench) -> None:
     equal((third.worker, third.running_since), (None, None), "worker and running_since after a release")
 
 
-@topic.guarantee("one run is read as a list shows it")
+@READS.guarantee("one run is read as a list shows it")
 async def _(bench: Bench) -> None:
     fence = await bench.running(task="looked at")
     await bench.end(fence, result=b'"done"')
@@ -131,7 +130,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.summary("no such run"), None, "an unknown run")
 
 
-@topic.guarantee("how runs ended is read for many of them, and those that are still to end are left out")
+@READS.guarantee("how runs ended is read for many of them, and those that are still to end are left out")
 async def _(bench: Bench) -> None:
     waiting, running, done, failed, held = await bench.create(), *[await bench.running() for _ in range(4)]
     error = ErrorInfo("ValueError", "no", "a traceback")
@@ -150,7 +149,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.ends([]), {}, "the result of ends([])")
 
 
-@topic.guarantee("a list goes on from a run that was purged since")
+@READS.guarantee("a list goes on from a run that was purged since")
 async def _(bench: Bench) -> None:
     ids = [await bench.create("listed") for _ in range(4)]
     for gone in ids[1:3]:
@@ -166,7 +165,7 @@ async def _(bench: Bench) -> None:
     equal(await after(ids[0]), [], "runs before the oldest")
 
 
-@topic.guarantee("a store that lists names finds ids by their beginning and end, and every task")
+@READS.guarantee("a store that lists names finds ids by their beginning and end, and every task")
 async def _(bench: Bench) -> None:
     store = bench.store
     if not isinstance(store, ListsNames):
@@ -185,7 +184,7 @@ async def _(bench: Bench) -> None:
     )
 
 
-@topic.guarantee("a store that lists whole runs measures them, and reads them as it reads each one")
+@READS.guarantee("a store that lists whole runs measures them, and reads them as it reads each one")
 async def _(bench: Bench) -> None:
     store = bench.store
     if not isinstance(store, ListsWholeRuns):
@@ -206,7 +205,7 @@ async def _(bench: Bench) -> None:
     equal(await store.find_whole(query, int(sum(sizes))), wanted, "the runs listed within the size budget")
 
 
-@topic.guarantee("a store that lists doubts finds each effect without an outcome once, the oldest first")
+@READS.guarantee("a store that lists doubts finds each effect without an outcome once, the oldest first")
 async def _(bench: Bench) -> None:
     store = bench.store
     if not isinstance(store, ListsDoubts):
@@ -241,7 +240,7 @@ async def _(bench: Bench) -> None:
     equal(settled, [], "effects with a completed operation's id")
 
 
-@topic.guarantee("a store that lists outcomes finds each failure, and what was completed in a time, once")
+@READS.guarantee("a store that lists outcomes finds each failure, and what was completed in a time, once")
 async def _(bench: Bench) -> None:
     store = bench.store
     if not isinstance(store, ListsOutcomes):
@@ -265,7 +264,7 @@ async def _(bench: Bench) -> None:
     expect(all(effect == rows[effect.key] for effect in found), "a listed effect differs from its record")
 
 
-@topic.guarantee("states are read for known runs, and unknown ones are left out")
+@READS.guarantee("states are read for known runs, and unknown ones are left out")
 async def _(bench: Bench) -> None:
     waiting, running = await bench.create(), await bench.running()
     states = await bench.store.states([waiting, running.run_id, "no such run"])
@@ -273,7 +272,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.get("no such run"), None, "an unknown run")
 
 
-@topic.guarantee("the store tells when the next run of a task is due")
+@READS.guarantee("the store tells when the next run of a task is due")
 async def _(bench: Bench) -> None:
     tasks = [bench.name("a"), bench.name("b")]
     equal(await bench.store.due(tasks), Due(now=False, next_in=None), "due() without any runs")
@@ -291,7 +290,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.due([bench.name("c")]), Due(now=False, next_in=None), "due() for another task")
 
 
-@topic.guarantee(
+@READS.guarantee(
     "subscriptions are stored once, with what an emitter needs, and replaced for a task's every name"
 )
 async def _(bench: Bench) -> None:
@@ -307,7 +306,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.subscriptions(bench.name("event")), [], "another event's subscriptions")
 
 
-@topic.guarantee("a worker is shown from its first beat until it leaves")
+@READS.guarantee("a worker is shown from its first beat until it leaves")
 async def _(bench: Bench) -> None:
     owner = bench.name("a")
     await bench.do(c.ReportWorker(owner, "worker a", "host", 42, 10, 5.0))
@@ -322,7 +321,7 @@ async def _(bench: Bench) -> None:
     )
 
 
-@topic.guarantee("the store tells of its health")
+@READS.guarantee("the store tells of its health")
 async def _(bench: Bench) -> None:
     await bench.create()
     health = await bench.store.health()
@@ -330,7 +329,7 @@ async def _(bench: Bench) -> None:
     expect(isinstance(states, dict) and states.get("pending", 0) >= 1, f"no pending run in {health}")
 
 
-@topic.guarantee("whoever waits for changes is woken, or looks again by itself")
+@READS.guarantee("whoever waits for changes is woken, or looks again by itself")
 async def _(bench: Bench) -> None:
     await asyncio.wait_for(bench.store.changed(), timeout=10)
     waiter = asyncio.create_task(bench.store.changed())

@@ -1,24 +1,28 @@
-"""Checks a run's life cycle, from its creation to its end."""
+"""Guarantees about creating, ending, cancelling, retrying and purging runs."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
 
 from effectlog.errors import StoreError
 from effectlog.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.testing.conformance.expectations import accepted, equal, expect, expect_refused
-from effectlog.testing.conformance.guarantee import Topic
+from effectlog.testing.conformance.bench import Topic, accepted, equal, expect, expect_refused
 
 if TYPE_CHECKING:
-    from effectlog.testing.conformance.scratch import Bench
+    from effectlog.testing.conformance.bench import Bench
 
-topic = Topic("runs")
+
+# --- Checks a run's life cycle, from its creation to its end ------------------------------------------------
+
+RUNS = Topic("runs")
 
 _BROKE = ErrorInfo("ValueError", "it broke", "Traceback …")
 
 
-@topic.guarantee("a created run is pending and belongs to nobody")
+@RUNS.guarantee("a created run is pending and belongs to nobody")
 async def _(bench: Bench) -> None:
     row = await bench.run(await bench.create())
     equal(row.state, RunState.PENDING, "run state")
@@ -26,7 +30,7 @@ async def _(bench: Bench) -> None:
     equal((row.errors, row.crashes, row.finished_at), (0, 0, None), "errors, crashes and finished_at")
 
 
-@topic.guarantee("a run keeps what it was created with, byte by byte")
+@RUNS.guarantee("a run keeps what it was created with, byte by byte")
 async def _(bench: Bench) -> None:
     run = bench.new_run(
         event="paid", correlation_id="order-7", parent_id="parent", depth=3, trace="00-ab-cd-01", due_at=12.5
@@ -44,7 +48,7 @@ async def _(bench: Bench) -> None:
     equal((stored.scope, stored.idempotency_key), (bench.name("scope"), "key 'ü\" 1"), "run idempotency key")
 
 
-@topic.guarantee("a batch is applied whole or not at all")
+@RUNS.guarantee("a batch is applied whole or not at all")
 async def _(bench: Bench) -> None:
     known = await bench.create()
     fresh = bench.new_run()
@@ -58,7 +62,7 @@ async def _(bench: Bench) -> None:
         expect(False, "a second run with the same id was accepted")
 
 
-@topic.guarantee("outcomes come in the order of their commands, and a refused one leaves the others alone")
+@RUNS.guarantee("outcomes come in the order of their commands, and a refused one leaves the others alone")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     stale = c.Fence(fence.run_id, fence.attempt + 1)
@@ -72,7 +76,7 @@ async def _(bench: Bench) -> None:
     await bench.stored(run.id)
 
 
-@topic.guarantee("a run that succeeds keeps its result")
+@RUNS.guarantee("a run that succeeds keeps its result")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await bench.end(fence, result=b"\x00\xff"), RunState.SUCCEEDED, "run state")
@@ -81,7 +85,7 @@ async def _(bench: Bench) -> None:
     equal((stored.row.owner, stored.row.finished_at is None), (None, False), "owner, and finished_at is None")
 
 
-@topic.guarantee("a run that fails keeps its error")
+@RUNS.guarantee("a run that fails keeps its error")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await bench.end(fence, RunState.FAILED, error=_BROKE), RunState.FAILED, "run state")
@@ -90,7 +94,7 @@ async def _(bench: Bench) -> None:
     expect(row.finished_at is not None, "the run has no finished_at")
 
 
-@topic.guarantee("an ended run is not ended again")
+@RUNS.guarantee("an ended run is not ended again")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, result=b"1")
@@ -101,7 +105,7 @@ async def _(bench: Bench) -> None:
     equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"1"), "run state and result")
 
 
-@topic.guarantee("each attempt is recorded with its number, worker, outcome and error")
+@RUNS.guarantee("each attempt is recorded with its number, worker, outcome and error")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, RunState.PENDING, AttemptOutcome.TIMED_OUT, error=_BROKE)
@@ -114,7 +118,7 @@ async def _(bench: Bench) -> None:
     equal([attempt.ended_at is None for attempt in attempts], [False, True], "whether each attempt is open")
 
 
-@topic.guarantee("errors and crashes are counted apart, and releases not at all")
+@RUNS.guarantee("errors and crashes are counted apart, and releases not at all")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     for outcome in (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT, AttemptOutcome.RELEASED):
@@ -125,7 +129,7 @@ async def _(bench: Bench) -> None:
     equal((row.errors, row.crashes), (2, 1), "the counts of errors and crashes")
 
 
-@topic.guarantee("the run for a dead letter is created with it, and once")
+@RUNS.guarantee("the run for a dead letter is created with it, and once")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     follow_up = bench.new_run("on_dead", scope=bench.name("on_dead"), idempotency_key="dead")
@@ -136,7 +140,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.get(again.id), None, "a second run for the same dead letter")
 
 
-@topic.guarantee("no run for a dead letter is created while there is none")
+@RUNS.guarantee("no run for a dead letter is created while there is none")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
@@ -145,3 +149,384 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(bench.end_of(fence, RunState.FAILED, on_dead=unwanted[1])))
     for run in unwanted:
         equal(await bench.store.get(run.id), None, "the on_dead run of a run that didn't fail")
+
+
+# --- Checks cancelling and retrying runs, including races with the run's owner ------------------------------
+
+CANCELLING = Topic("cancel and retry")
+
+
+async def _cancel(bench: Bench, run_id: str, **fields: Any) -> tuple[RunState, bool]:
+    moved = accepted(await bench.do(c.CancelRun(run_id, **fields)), c.RunMoved)
+    return moved.state, moved.changed
+
+
+async def _failed(bench: Bench) -> c.Fence:
+    fence = await bench.running()
+    await bench.end(fence, RunState.FAILED, error=ErrorInfo("ValueError", "it broke"))
+    return fence
+
+
+@CANCELLING.guarantee("a waiting run is cancelled at once")
+async def _(bench: Bench) -> None:
+    run_id = await bench.create()
+    equal(await _cancel(bench, run_id), (RunState.CANCELLED, True), "the cancel outcome")
+    equal(await bench.claim(), [], "the runs claimed")
+    equal((await bench.run(run_id)).state, RunState.CANCELLED, "the run's state")
+
+
+@CANCELLING.guarantee("a run that somebody executes is asked to cancel, and goes on until it does")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    equal(await _cancel(bench, fence.run_id), (RunState.RUNNING, True), "the cancel outcome")
+    row = await bench.run(fence.run_id)
+    equal((row.state, row.cancel_requested), (RunState.RUNNING, True), "state and cancel_requested")
+    state = await bench.end(fence, RunState.CANCELLED, AttemptOutcome.CANCELLED)
+    equal(state, RunState.CANCELLED, "the run's final state")
+
+
+@CANCELLING.guarantee("a cancelled run does not go on, whatever its attempt came to, unless it succeeded")
+async def _(bench: Bench) -> None:
+    ends = [
+        (RunState.PENDING, AttemptOutcome.ERROR, RunState.CANCELLED),
+        (RunState.PENDING, AttemptOutcome.RELEASED, RunState.CANCELLED),
+        (RunState.FAILED, AttemptOutcome.ERROR, RunState.CANCELLED),
+        (RunState.SUCCEEDED, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED),
+    ]
+    for state, outcome, wanted in ends:
+        fence = await bench.running()
+        await _cancel(bench, fence.run_id)
+        equal(await bench.end(fence, state, outcome), wanted, f"the state of a cancelled run after {outcome}")
+        equal((await bench.run(fence.run_id)).cancel_requested, False, "cancel_requested after the attempt")
+
+
+@CANCELLING.guarantee("a cancelled run whose owner died is not taken over")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await _cancel(bench, fence.run_id)
+    equal(await bench.crash(fence), RunState.CANCELLED, "the run's state")
+
+
+@CANCELLING.guarantee("a run whose owner is dead is cancelled at once")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    said = await _cancel(bench, fence.run_id, dead_owners=frozenset({bench.name("a")}))
+    equal(said, (RunState.CANCELLED, True), "the cancel outcome")
+    equal(
+        (await bench.stored(fence.run_id)).attempts[0].outcome,
+        AttemptOutcome.EXPIRED,
+        "the attempt's outcome",
+    )
+
+
+@CANCELLING.guarantee("a forced cancel fences the owner out")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    equal(await _cancel(bench, fence.run_id, force=True), (RunState.CANCELLED, True), "the cancel outcome")
+    expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
+    expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
+    stored = await bench.stored(fence.run_id)
+    equal((stored.row.state, stored.row.owner), (RunState.CANCELLED, None), "state and owner")
+    equal(stored.attempts[0].outcome, AttemptOutcome.CANCELLED, "the attempt's outcome")
+
+
+@CANCELLING.guarantee("a held run can be cancelled")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.start(fence, policy=Policy.HOLD)
+    await bench.crash(fence, state=RunState.FAILED)
+    equal(await _cancel(bench, fence.run_id), (RunState.CANCELLED, True), "the cancel outcome")
+
+
+@CANCELLING.guarantee("cancel leaves an ended run alone and says so")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.end(fence, result=b"7")
+    equal(await _cancel(bench, fence.run_id, force=True), (RunState.SUCCEEDED, False), "the cancel outcome")
+    equal((await bench.stored(fence.run_id)).result, b"7", "the run's result")
+
+
+@CANCELLING.guarantee("a failed or cancelled run is retried with fresh counters")
+async def _(bench: Bench) -> None:
+    cancelled = await bench.create()
+    await _cancel(bench, cancelled)
+    for run_id in ((await _failed(bench)).run_id, cancelled):
+        equal(accepted(await bench.do(c.RetryRun(run_id)), c.RunMoved).state, RunState.PENDING, "run state")
+        row = await bench.run(run_id)
+        equal(
+            (row.errors, row.crashes, row.error, row.finished_at),
+            (0, 0, None, None),
+            "counters, error and end",
+        )
+        await bench.take(run_id)
+
+
+@CANCELLING.guarantee("a retried run keeps its journal, and its fence goes on growing")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.start(fence)
+    await bench.finish(fence, result=b"7")
+    await bench.end(fence, RunState.FAILED)
+    await bench.do(c.RetryRun(fence.run_id))
+    again = await bench.take(fence.run_id)
+    equal((await bench.effect(fence.run_id)).result, b"7", "the recorded result")
+    equal(again.attempt, fence.attempt + 1, "the next fence")
+
+
+@CANCELLING.guarantee("of two retries the second is told")
+async def _(bench: Bench) -> None:
+    run_id = (await _failed(bench)).run_id
+    first, second = await bench.batch(c.RetryRun(run_id), c.RetryRun(run_id))
+    accepted(first, c.RunMoved)
+    expect_refused(second, c.Refusal.WRONG_STATE)
+
+
+@CANCELLING.guarantee("what did not fail is not retried")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.end(fence)
+    expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.WRONG_STATE)
+    expect_refused(await bench.do(c.RetryRun(await bench.create(), force=True)), c.Refusal.WRONG_STATE)
+
+
+@CANCELLING.guarantee("a live owner's run is retried only by force, and that fences the owner out")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.OWNER_ALIVE)
+    accepted(await bench.do(c.RetryRun(fence.run_id, force=True)), c.RunMoved)
+    expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
+    equal((await bench.take(fence.run_id, owner="b")).attempt, fence.attempt + 1, "the next fence")
+
+
+@CANCELLING.guarantee("a dead owner's run is retried without force")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    moved = await bench.do(c.RetryRun(fence.run_id, dead_owners=frozenset({bench.name("a")})))
+    equal(accepted(moved, c.RunMoved).state, RunState.PENDING, "the run's state")
+
+
+@CANCELLING.guarantee("cancel and retry of an unknown run are refused")
+async def _(bench: Bench) -> None:
+    for command in (c.CancelRun("no such run"), c.RetryRun("no such run")):
+        expect_refused(await bench.do(command), c.Refusal.NOT_FOUND)
+
+
+# --- Checks that an idempotency key maps to one set of runs per scope until they are purged -----------------
+
+IDEMPOTENCY = Topic("idempotency")
+
+
+def _keyed(bench: Bench, key: str | None = "k", scope: str = "scope", prints: str = "{}") -> c.CreateRuns:
+    return c.CreateRuns((bench.new_run(),), bench.name(scope), key, prints)
+
+
+@IDEMPOTENCY.guarantee("a known key returns the first run and its fingerprints, and creates nothing")
+async def _(bench: Bench) -> None:
+    first = _keyed(bench, prints='{"a": "1"}')
+    second = _keyed(bench, prints='{"a": "2"}')
+    created = accepted(await bench.do(first), c.Created)
+    equal((created.created, created.run_ids), (True, (first.runs[0].id,)), "the first outcome")
+    known = accepted(await bench.do(second), c.Created)
+    equal((known.created, known.run_ids), (False, created.run_ids), "the second outcome")
+    equal(known.fingerprints, '{"a": "1"}', "the fingerprints that the second call got")
+    equal(await bench.store.get(second.runs[0].id), None, "the second run")
+
+
+@IDEMPOTENCY.guarantee("a key counts within its scope")
+async def _(bench: Bench) -> None:
+    for scope in ("one", "two"):
+        outcome = await bench.do(_keyed(bench, scope=scope))
+        expect(accepted(outcome, c.Created).created, "a key from another scope was treated as a duplicate")
+
+
+@IDEMPOTENCY.guarantee("a key is also found in the older scopes of its task")
+async def _(bench: Bench) -> None:
+    first = accepted(await bench.do(_keyed(bench, scope="old")), c.Created)
+    renamed = replace(_keyed(bench, scope="new"), older_scopes=(bench.name("older"), bench.name("old")))
+    known = accepted(await bench.do(renamed), c.Created)
+    equal((known.created, known.run_ids), (False, first.run_ids), "the outcome under the new task name")
+
+
+@IDEMPOTENCY.guarantee("one batch creates one run for a key")
+async def _(bench: Bench) -> None:
+    outcomes = await bench.batch(*(_keyed(bench) for _ in range(5)))
+    created = [accepted(outcome, c.Created) for outcome in outcomes]
+    equal(
+        [outcome.created for outcome in created],
+        [True, False, False, False, False],
+        "the calls' created flags",
+    )
+    equal({outcome.run_ids for outcome in created}, {created[0].run_ids}, "the returned run ids")
+
+
+@IDEMPOTENCY.guarantee("without a key every call creates a run")
+async def _(bench: Bench) -> None:
+    outcomes = await bench.batch(*(_keyed(bench, None) for _ in range(3)))
+    equal(len({accepted(outcome, c.Created).run_ids for outcome in outcomes}), 3, "the number of runs")
+
+
+@IDEMPOTENCY.guarantee("the runs of one event have one key together")
+async def _(bench: Bench) -> None:
+    runs = tuple(bench.new_run(f"subscriber {n}") for n in range(3))
+    first = accepted(await bench.do(c.CreateRuns(runs, bench.name("event"), "k")), c.Created)
+    equal(first.run_ids, tuple(run.id for run in runs), "the created runs, in order")
+    again = c.CreateRuns((bench.new_run(), bench.new_run()), bench.name("event"), "k")
+    known = accepted(await bench.do(again), c.Created)
+    equal((known.created, known.run_ids), (False, first.run_ids), "the second outcome")
+    for run in runs:
+        equal((await bench.stored(run.id)).idempotency_key, "k", "the key of each run")
+
+
+@IDEMPOTENCY.guarantee("keys are told apart character by character")
+async def _(bench: Bench) -> None:
+    keys = [
+        "k",
+        "K",
+        "k ",
+        " k",
+        "k\n",
+        "k'",
+        'k"',
+        "k\\",
+        "ké",
+        "ke\u0301",
+        "🔑",
+        "1",
+        "1.0",
+        "null",
+        "[]",
+        "%",
+        "k_",
+    ]
+    outcomes = await bench.batch(*(_keyed(bench, key) for key in keys))
+    for key, outcome in zip(keys, outcomes, strict=True):
+        expect(accepted(outcome, c.Created).created, f"the key {key!r} was confused with another key")
+    for key in keys:
+        known = accepted(await bench.do(_keyed(bench, key)), c.Created)
+        expect(not known.created, f"the key {key!r} was not found again")
+
+
+@IDEMPOTENCY.guarantee("a key stays with its run after the run has ended")
+async def _(bench: Bench) -> None:
+    first = _keyed(bench)
+    await bench.do(first)
+    await bench.end(await bench.take(first.runs[0].id))
+    known = accepted(await bench.do(_keyed(bench)), c.Created)
+    equal((known.created, known.run_ids), (False, (first.runs[0].id,)), "the second outcome")
+
+
+# --- Checks that a purge removes whole runs that ended long enough ago with no effect in doubt --------------
+
+PURGE = Topic("purge")
+
+_ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
+
+
+def _purge(*run_ids: str, older_than: float = 0.0, states: tuple[RunState, ...] = _ENDED) -> c.Purge:
+    # Always purge by run id: a live store contains other runs, which the suite must not remove.
+    return c.Purge(older_than, states, 10, run_ids=run_ids)
+
+
+async def _ended(bench: Bench, **fields: Any) -> str:
+    run_id = await bench.create(**fields)
+    fence = await bench.take(run_id)
+    await bench.start(fence)
+    await bench.finish(fence)
+    await bench.end(fence)
+    return run_id
+
+
+@PURGE.guarantee("a purge removes just the runs it names")
+async def _(bench: Bench) -> None:
+    gone, left = await _ended(bench), await _ended(bench)
+    equal(accepted(await bench.do(_purge(gone)), c.Purged).count, 1, "the number of purged runs")
+    equal(await bench.store.get(gone), None, "the purged run")
+    equal(len((await bench.stored(left)).effects), 1, "the other run's journal")
+
+
+@PURGE.guarantee("a purge that names no run removes none")
+async def _(bench: Bench) -> None:
+    run_id = await _ended(bench)
+    equal(accepted(await bench.do(_purge()), c.Purged).count, 0, "the number of purged runs")
+    await bench.stored(run_id)
+
+
+@PURGE.guarantee("a run with an effect in doubt is never purged")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.start(fence)
+    await bench.do(c.CancelRun(fence.run_id, force=True))
+    equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 0, "the number of purged runs")
+    await bench.settle(fence.run_id, applied=True)
+    equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 1, "runs purged once resolved")
+
+
+@PURGE.guarantee("what has not ended is never purged")
+async def _(bench: Bench) -> None:
+    waiting, running = await bench.create(), await bench.running()
+    purged = await bench.do(_purge(waiting, running.run_id, states=tuple(RunState)))
+    equal(accepted(purged, c.Purged).count, 0, "the number of purged runs")
+
+
+@PURGE.guarantee("a purge counts from the end of a run, and takes only the states it names")
+async def _(bench: Bench) -> None:
+    run_id = await _ended(bench, due_at=10.0)
+    young = await bench.do(_purge(run_id, older_than=3600.0))
+    equal(accepted(young, c.Purged).count, 0, "the number of runs purged too early")
+    other = await bench.do(_purge(run_id, states=(RunState.FAILED, RunState.CANCELLED)))
+    equal(accepted(other, c.Purged).count, 0, "the number of runs purged from another state")
+
+
+@PURGE.guarantee("a purge takes no more than its limit")
+async def _(bench: Bench) -> None:
+    ids = tuple([await _ended(bench) for _ in range(3)])
+    purged = await bench.do(c.Purge(0.0, _ENDED, 2, run_ids=ids))
+    equal(accepted(purged, c.Purged).count, 2, "the number of purged runs")
+
+
+@PURGE.guarantee("a purged key is free, and nothing of the old run is left to replay")
+async def _(bench: Bench) -> None:
+    old, new = bench.new_run(), bench.new_run()
+    scope = bench.name("scope")
+    await bench.do(c.CreateRuns((old,), scope, "k"))
+    fence = await bench.take(old.id)
+    await bench.start(fence)
+    await bench.finish(fence)
+    await bench.end(fence)
+    purged, created = await bench.batch(_purge(old.id), c.CreateRuns((new,), scope, "k"))
+    equal(accepted(purged, c.Purged).count, 1, "the number of purged runs")
+    outcome = accepted(created, c.Created)
+    equal((outcome.created, outcome.run_ids), (True, (new.id,)), "the outcome of reusing the key")
+    equal((await bench.stored(new.id)).effects, [], "the journal of the new run")
+
+
+@PURGE.guarantee("the key of an event's runs stays until the last of them is purged")
+async def _(bench: Bench) -> None:
+    first, second = bench.new_run(), bench.new_run()
+    scope = bench.name("event")
+    await bench.do(c.CreateRuns((first, second), scope, "k"))
+    await bench.end(await bench.take(first.id))
+    await bench.do(_purge(first.id))
+    known = accepted(await bench.do(c.CreateRuns((bench.new_run(),), scope, "k")), c.Created)
+    expect(not known.created, "a second set of runs was created for the event")
+    await bench.end(await bench.take(second.id))
+    await bench.do(_purge(second.id))
+    free = accepted(await bench.do(c.CreateRuns((bench.new_run(),), scope, "k")), c.Created)
+    expect(free.created, "the key is still taken")
+
+
+@PURGE.guarantee("nothing is done to a run after it was purged in the same batch")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    await bench.start(fence)
+    await bench.finish(fence, c.RequestOutcome.NOT_APPLIED)
+    await bench.end(fence, RunState.FAILED)
+    outcomes = await bench.batch(
+        _purge(fence.run_id),
+        c.RetryRun(fence.run_id),
+        bench.finish_of(fence, result=b"late"),
+        bench.settle_of(fence.run_id, applied=True),
+    )
+    equal(accepted(outcomes[0], c.Purged).count, 1, "the number of purged runs")
+    for outcome in outcomes[1:]:
+        expect_refused(outcome, c.Refusal.NOT_FOUND)

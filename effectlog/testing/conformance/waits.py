@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING, Any
 from effectlog.model import UNFIT_SIGNAL, AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.marks import name_of_signal
-from effectlog.testing.conformance.expectations import accepted, equal, expect_refused
-from effectlog.testing.conformance.guarantee import Topic
+from effectlog.testing.conformance.bench import Topic, accepted, equal, expect_refused
 
 if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow
-    from effectlog.testing.conformance.scratch import Bench
+    from effectlog.testing.conformance.bench import Bench
 
-topic = Topic("waits")
+WAITS = Topic("waits")
 
 _SIGNAL = c.Wait(MarkKind.SIGNAL, "paid")
 
@@ -37,7 +36,7 @@ def _send(run_id: str, value: bytes = b"1", key: str = "paid") -> c.Mark:
     return c.Mark(run_id, MarkKind.SIGNAL, key, value=value, by="webhook", evidence="evt_1")
 
 
-@topic.guarantee("a parked run has no owner, and is claimed once its time has come")
+@WAITS.guarantee("a parked run has no owner, and is claimed once its time has come")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await _sleep(bench, fence, 0.3), RunState.WAITING, "the run's state")
@@ -51,14 +50,14 @@ async def _(bench: Bench) -> None:
     equal((await bench.run(fence.run_id)).waiting, None, "the run's wait after it was claimed")
 
 
-@topic.guarantee("a waiting run that is not due is not claimed by its id either")
+@WAITS.guarantee("a waiting run that is not due is not claimed by its id either")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _sleep(bench, fence, 60.0)
     equal(await bench.claim(run_id=fence.run_id), [], "the runs claimed by id")
 
 
-@topic.guarantee("a timer that is asked for again keeps its end")
+@WAITS.guarantee("a timer that is asked for again keeps its end")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     first = await _mark(bench, fence, MarkKind.TIMER, "nap", delay=60.0)
@@ -67,7 +66,7 @@ async def _(bench: Bench) -> None:
     equal((await bench.stored(fence.run_id)).marks, [first], "the marks of the run")
 
 
-@topic.guarantee("a signal wakes the run that waits for it, and is there at its next attempt")
+@WAITS.guarantee("a signal wakes the run that waits for it, and is there at its next attempt")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await _park(bench, fence, _SIGNAL), RunState.WAITING, "the run's state")
@@ -78,7 +77,7 @@ async def _(bench: Bench) -> None:
     equal((mark.key, mark.value, mark.by, mark.evidence), ("paid", b"1", "webhook", "evt_1"), "the mark")
 
 
-@topic.guarantee("a signal that came before the run is parked lets it go on at once")
+@WAITS.guarantee("a signal that came before the run is parked lets it go on at once")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
@@ -86,7 +85,7 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(), [fence.run_id], "the runs claimed")
 
 
-@topic.guarantee("a signal sent in the batch of the park is not missed")
+@WAITS.guarantee("a signal sent in the batch of the park is not missed")
 async def _(bench: Bench) -> None:
     for sent_first in (True, False):
         fence = await bench.running()
@@ -96,7 +95,7 @@ async def _(bench: Bench) -> None:
         equal((await bench.run(fence.run_id)).state, RunState.PENDING, f"run state, sent first: {sent_first}")
 
 
-@topic.guarantee("a signal that came before the first attempt is there in it")
+@WAITS.guarantee("a signal that came before the first attempt is there in it")
 async def _(bench: Bench) -> None:
     run_id = await bench.create()
     await bench.do(_send(run_id))
@@ -104,7 +103,7 @@ async def _(bench: Bench) -> None:
     equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
 
 
-@topic.guarantee("a signal that nobody waits for wakes nobody")
+@WAITS.guarantee("a signal that nobody waits for wakes nobody")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _sleep(bench, fence, 60.0, key="paid")
@@ -113,7 +112,7 @@ async def _(bench: Bench) -> None:
     equal((await bench.run(fence.run_id)).state, RunState.WAITING, "the state of a run that sleeps")
 
 
-@topic.guarantee("of two signals the first stays: the same is accepted again, another is refused with it")
+@WAITS.guarantee("of two signals the first stays: the same is accepted again, another is refused with it")
 async def _(bench: Bench) -> None:
     run_id = await bench.create()
     first = accepted(await bench.do(_send(run_id)), c.MarkStored).mark
@@ -123,7 +122,7 @@ async def _(bench: Bench) -> None:
     equal(isinstance(refused, c.Refused) and refused.mark, first, "the mark that the refusal shows")
 
 
-@topic.guarantee("a signal that its run could not take makes room for another until the run is retried")
+@WAITS.guarantee("a signal that its run could not take makes room for another until the run is retried")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
@@ -140,7 +139,7 @@ async def _(bench: Bench) -> None:
     equal(values, {"paid": b"3", "other": b"1"}, "the run's signals")
 
 
-@topic.guarantee("a run that has succeeded takes no signal but one that it has")
+@WAITS.guarantee("a run that has succeeded takes no signal but one that it has")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
@@ -150,7 +149,7 @@ async def _(bench: Bench) -> None:
     expect_refused(await bench.do(_send("no such run")), c.Refusal.NOT_FOUND)
 
 
-@topic.guarantee("a failed run keeps a signal for its retry")
+@WAITS.guarantee("a failed run keeps a signal for its retry")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, RunState.FAILED)
@@ -160,7 +159,7 @@ async def _(bench: Bench) -> None:
     equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
 
 
-@topic.guarantee("a deadline is recorded as passed only after it, and then stands")
+@WAITS.guarantee("a deadline is recorded as passed only after it, and then stands")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     over = c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence)
@@ -177,7 +176,7 @@ async def _(bench: Bench) -> None:
     equal(stored.mark.kind, MarkKind.OVER, "the mark of a deadline before a late signal")
 
 
-@topic.guarantee("a deadline is not recorded as passed where the signal came in time")
+@WAITS.guarantee("a deadline is not recorded as passed where the signal came in time")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
@@ -188,7 +187,7 @@ async def _(bench: Bench) -> None:
     equal(isinstance(refused, c.Refused) and refused.mark and refused.mark.value, b"1", "the returned signal")
 
 
-@topic.guarantee("an attempt that lost its run records no mark and parks nothing")
+@WAITS.guarantee("an attempt that lost its run records no mark and parks nothing")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.crash(fence)
@@ -202,14 +201,14 @@ async def _(bench: Bench) -> None:
     equal((await bench.stored(fence.run_id)).marks, [], "the marks of the run")
 
 
-@topic.guarantee("a run is not parked over an effect that waits for a decision")
+@WAITS.guarantee("a run is not parked over an effect that waits for a decision")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.start(fence, policy=Policy.HOLD)
     equal(await _park(bench, fence, _SIGNAL), RunState.HELD, "the run's state")
 
 
-@topic.guarantee("a run that waits to ask about a doubt again goes on at its time, or with the answer")
+@WAITS.guarantee("a run that waits to ask about a doubt again goes on at its time, or with the answer")
 async def _(bench: Bench) -> None:
     for answered in (False, True):
         fence = await bench.running()
@@ -225,7 +224,7 @@ async def _(bench: Bench) -> None:
         equal(await bench.claim(), [fence.run_id], f"the runs claimed, answered: {answered}")
 
 
-@topic.guarantee("a held doubt is put back to be looked up again, and one that is being executed is not")
+@WAITS.guarantee("a held doubt is put back to be looked up again, and one that is being executed is not")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     effect = await bench.start(fence, policy=Policy.LOOK_UP)
@@ -240,7 +239,7 @@ async def _(bench: Bench) -> None:
     equal(len((await bench.stored(fence.run_id)).marks), 1, "the marks of the run")
 
 
-@topic.guarantee("parking counts as no error, and forgets earlier ones where something new was recorded")
+@WAITS.guarantee("parking counts as no error, and forgets earlier ones where something new was recorded")
 async def _(bench: Bench) -> None:
     for got_on, errors in ((False, 1), (True, 0)):
         fence = await bench.running()
@@ -250,7 +249,7 @@ async def _(bench: Bench) -> None:
         equal((await bench.run(fence.run_id)).errors, errors, f"the error count with got_on={got_on}")
 
 
-@topic.guarantee("a waiting run is cancelled at once, and not retried")
+@WAITS.guarantee("a waiting run is cancelled at once, and not retried")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await _park(bench, fence, _SIGNAL)
@@ -260,7 +259,7 @@ async def _(bench: Bench) -> None:
     equal((await bench.run(fence.run_id)).waiting, None, "the run's wait")
 
 
-@topic.guarantee("a purge takes the marks along")
+@WAITS.guarantee("a purge takes the marks along")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))

@@ -11,10 +11,15 @@
 Product code never imports this package.
 """
 
-from effectlog.testing.destinations.behaviour import KINDS, Behaviour, Fault
 from effectlog.testing.destinations.client import AnswerError, CountingDestination, send
-from effectlog.testing.destinations.ledger import EffectSeen, RequestSeen
-from effectlog.testing.destinations.server import DestinationServer
+from effectlog.testing.destinations.server import (
+    KINDS,
+    Behaviour,
+    DestinationServer,
+    EffectSeen,
+    Fault,
+    RequestSeen,
+)
 
 __all__ = [
     "KINDS",

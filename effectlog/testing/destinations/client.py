@@ -19,9 +19,14 @@ from urllib.parse import urlencode, urlsplit
 
 from effectlog.clock import in_seconds
 from effectlog.errors import ConfigurationError
-from effectlog.testing.destinations.behaviour import KEY_HEADER, KINDS, Fault
-from effectlog.testing.destinations.ledger import EffectSeen, RequestSeen
-from effectlog.testing.destinations.server import DestinationServer
+from effectlog.testing.destinations.server import (
+    KEY_HEADER,
+    KINDS,
+    DestinationServer,
+    EffectSeen,
+    Fault,
+    RequestSeen,
+)
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -27,7 +27,7 @@ from support.side_by_side import (
 )
 
 from effectlog import Applied, EffectLog, Unknown, current_attempt, durable_task, effect
-from effectlog.store.store_from_url import resolve_store
+from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
 if TYPE_CHECKING:

@@ -20,11 +20,10 @@ from support.released_builds import FIRST, environment_of, laid_out
 
 from effectlog import EffectLog, RunState, StoreRefused
 from effectlog.store.postgres import PostgresStore
-from effectlog.store.postgres.connection.pool import apart
+from effectlog.store.postgres.connection import apart
 from effectlog.store.postgres.schema import migrate, statements_for
 from effectlog.store.postgres_url import parse_url
-from effectlog.store.sqlite import SqliteStore
-from effectlog.store.sqlite.file import database_file
+from effectlog.store.sqlite import SqliteStore, database_file
 
 if TYPE_CHECKING:
     from collections.abc import Callable

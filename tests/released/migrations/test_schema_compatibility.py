@@ -16,12 +16,12 @@ from support.postgres_commands import psql
 from support.released_builds import SECOND, environment_of
 
 from effectlog import EffectLog, StoreRefused, durable_task
-from effectlog.store import migrations
-from effectlog.store.migrations import Migration
-from effectlog.store.postgres import apply as postgres_apply
+from effectlog.store.postgres import transaction as postgres_apply
 from effectlog.store.probe import prove
+from effectlog.store.sql import statements
+from effectlog.store.sql.statements import Migration
 from effectlog.store.sqlite import SqliteStore
-from effectlog.store.sqlite import apply as sqlite_apply
+from effectlog.store.sqlite import transaction as sqlite_apply
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -85,14 +85,14 @@ async def number_of(name: str, store: str) -> int | None:
 
 def plant(patch: pytest.MonkeyPatch, *names: str) -> None:
     """A build with these migrations; only that of labels does something."""
-    known = migrations.migrations
+    known = statements.migrations
 
     def with_later(dialect: str) -> tuple[Migration, ...]:
         scripts = {NAME: PLANTED[dialect]}
         later = (Migration(-100 - int(name[:4]), name, scripts.get(name, "SELECT 1;\n")) for name in names)
         return (*known(dialect), *later)
 
-    patch.setattr(migrations, "migrations", with_later)
+    patch.setattr(statements, "migrations", with_later)
 
 
 def use(patch: pytest.MonkeyPatch, name: str) -> None:

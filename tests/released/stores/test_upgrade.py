@@ -17,7 +17,7 @@ from support.released_stores import FOLDER, SAMPLES, contents, differences, expe
 from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, NotApplied, Task
-from effectlog.testing.crash_places import File
+from effectlog.testing.crash_rounds import File
 from effectlog.testing.crash_schemas import Schema
 
 if TYPE_CHECKING:

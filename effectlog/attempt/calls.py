@@ -1,0 +1,302 @@
+"""What an attempt tracks about its calls: those in flight, those at rest, and its waits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import sys
+import threading
+import time
+import weakref
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from effectlog.errors import ConfigurationError
+from effectlog.model import MarkKind
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Iterable
+    from types import FrameType
+
+    from effectlog.model import ErrorInfo
+    from effectlog.store import commands as c
+    from effectlog.store.rows import MarkRow, RunEnd
+
+
+# --- Tracks an active effect call, so that other calls with the same key can wait for it --------------------
+
+
+class InFlight:
+    """An active effect call that other calls with the same key can wait for."""
+
+    __slots__ = ("_done", "_lock", "_over", "due_at", "left_behind", "task")
+
+    def __init__(self, lock: threading.RLock, task: asyncio.Task[Any] | None) -> None:
+        """``task`` is the asyncio task that makes the call or its request, or None for a sync call."""
+        self.task = task
+        self._lock = lock
+        self._done = False
+        self._over: Future[None] | None = None
+        self.due_at: float | None = None
+        """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
+        self.left_behind = False
+        """Whether the caller was cancelled, in which case the request is not retried."""
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        return None if self.task is None else self.task.get_loop()
+
+    def over(self) -> Future[None]:
+        """Return a future that completes when the call ends. The future is created on first use."""
+        with self._lock:
+            if self._over is None:
+                self._over = Future()
+                if self._done:
+                    self._over.set_result(None)
+            return self._over
+
+    def cancel(self) -> None:
+        """Cancel the asyncio task of an async call. Do nothing for a sync call."""
+        if self.task is not None:
+            with contextlib.suppress(RuntimeError):  # The task's event loop is closed.
+                self.task.get_loop().call_soon_threadsafe(self.task.cancel)
+
+    def finish(self) -> None:
+        with self._lock:
+            self._done = True
+            over = self._over
+        if over is not None:
+            over.set_result(None)
+
+
+def retrieve_exception(task: asyncio.Task[Any]) -> None:
+    """Retrieve a task's exception, so that asyncio doesn't log it as never retrieved."""
+    if not task.cancelled():
+        task.exception()
+
+
+async def contained(function: Coroutine[Any, Any, Any], what: str) -> Any:
+    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop."""
+    try:
+        return await function
+    except SystemExit as error:
+        raise RuntimeError(f"the {what} called sys.exit({error.code!r})") from error
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+# --- Tracks calls that wait in the worker for a person or a look-up while other work continues --------------
+
+LOOK = 0.5
+"""Seconds between polls of the store. All waiting calls of an attempt share one poll."""
+
+
+class _Open(NamedTuple):
+    caller: asyncio.Task[Any] | None
+    """The asyncio task that makes the call, or None for a thread."""
+    until: float
+    """When to resume the run if the call is abandoned (monotonic). Infinite if the call needs a person."""
+    rests: bool
+    """True while the call is idle, False while it is querying the store or the destination."""
+    binds: bool
+    """Whether the caller must not run a fallback, because the effect may have happened or be approved."""
+
+
+class Resting:
+    """The calls that await approval or are in doubt. A caller that abandons one could run a fallback."""
+
+    def __init__(self) -> None:
+        self._calls: dict[str, _Open] = {}
+        self.doubts: dict[str, str] = {}
+        """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
+        self.questions: set[str] = set()
+        """The effects that need an approval. Entries remain if the call ends unanswered."""
+        self.at_work: Callable[[], asyncio.Task[Any] | None] = lambda: None
+        """A weak reference to the asyncio task last found running alongside the waiting calls."""
+        self._looked_at = 0.0
+
+    def open(self, key: str, until: float = math.inf, *, rests: bool = False, binds: bool = True) -> None:
+        """Register or update a call that awaits approval or is in doubt."""
+        loop = running_loop()
+        caller = None if loop is None else asyncio.current_task(loop)
+        self._calls[key] = _Open(caller, until, rests, binds)
+
+    def until(self, key: str) -> float:
+        """Return the monotonic time at which the run should resume for this call."""
+        return self._calls[key].until
+
+    def binds(self, key: str) -> bool:
+        """Whether the caller of this effect must not run a fallback."""
+        return key in self._calls and self._calls[key].binds
+
+    def leave(self, key: str) -> None:
+        """Remove a call that ends unanswered because the attempt is ending."""
+        self._calls.pop(key, None)
+
+    def close(self, key: str) -> None:
+        """Remove a call whose question or doubt is settled, so that it can be sent or fail."""
+        self.leave(key)
+        self.doubts.pop(key, None)
+        self.questions.discard(key)
+
+    def others_bind(self, key: str | None) -> bool:
+        """Whether any call other than ``key`` forbids its caller to run a fallback."""
+        return any(other != key and call.binds for other, call in list(self._calls.items()))
+
+    def first(self) -> tuple[str, float]:
+        """Return the effect key and resume time of the call that is due first."""
+        calls = [(key, call.until) for key, call in list(self._calls.items())]
+        return min(calls, key=lambda found: found[1])
+
+    @property
+    def needs_person(self) -> bool:
+        """Whether any of the calls needs a person's answer to continue."""
+        return any(call.until == math.inf for call in list(self._calls.values()))
+
+    def callers(self) -> list[asyncio.Task[Any] | None]:
+        """Return the asyncio task of each idle call, or None for a call made from a thread."""
+        return [call.caller for call in list(self._calls.values()) if call.rests]
+
+    def is_time_to_look(self) -> bool:
+        """Whether the caller should reread the run now, on behalf of all waiting calls."""
+        now = time.monotonic()
+        if now - self._looked_at < LOOK:
+            return False
+        self._looked_at = now
+        return True
+
+
+# --- Tracks an attempt's marks, the task or thread that runs its body, and why it is parked -----------------
+
+
+class Waits:
+    """One attempt's view of its run's marks, and the wait that the run is parked for."""
+
+    def __init__(self, marks: Iterable[MarkRow]) -> None:
+        self.marks: dict[tuple[MarkKind, str], MarkRow] = {(mark.kind, mark.key): mark for mark in marks}
+        self.parked: c.Wait | None = None
+        self.look_up_in = 0.0
+        """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
+        self.why: ErrorInfo | None = None
+        """The error of the last look-up, if the run is parked for an effect in doubt."""
+        self.body: asyncio.Future[Any] | int | None = None
+        """The asyncio task that runs the body, or the ident of the body's thread."""
+        self.recorded = False
+        """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
+        self.failures: list[c.Mark] = []
+        """Failures of awaited runs that are not recorded yet, because the body has not acted on them."""
+        self.unfit: Exception | None = None
+        """The error for a signal of the wrong type, kept until the body's next write."""
+        self.slowed = False
+        """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
+        self.side_by_side = False
+        """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
+        self.bound_calls = 0
+        """The number of active calls to functions wrapped by ``current_attempt().bind``."""
+        self._asked: set[tuple[MarkKind, str]] = set()
+        self._callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
+        """The asyncio tasks, other than the body's, that have called an effect or a wait."""
+
+    def learn(self, mark: MarkRow) -> None:
+        self.marks.setdefault((mark.kind, mark.key), mark)
+
+    def end_of(self, run_id: str) -> RunEnd | None:
+        """Return how an awaited run ended, or None if that is not known yet."""
+        self._asked.add((MarkKind.RESULT, run_id))
+        mark = self.marks.get((MarkKind.RESULT, run_id))
+        return None if mark is None else mark.run_end
+
+    def claim_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
+        """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
+        if (kind, key) in self._asked:
+            raise ConfigurationError(
+                f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
+                "give each wait and each fact of a run a key of its own"
+            )
+        self._asked.add((kind, key))
+        return self.marks.get((kind, key))
+
+    def note_reached(self, kind: MarkKind, key: str) -> None:
+        """Note that the attempt has reached a mark. A signal may be read repeatedly, with the same value."""
+        self._asked.add((kind, key))
+
+    def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
+        """Return the marks of these kinds that this attempt has not reached yet."""
+        recorded = [mark for identity, mark in self.marks.items() if identity not in self._asked]
+        return [mark for mark in recorded if mark.kind in kinds]
+
+    # --- other work ----------------------------------------------------------------------------
+
+    def note_caller(self) -> asyncio.Task[Any] | None:
+        """Return the running asyncio task, if any, and register it so that parking never abandons it."""
+        loop = running_loop()
+        task = None if loop is None else asyncio.current_task(loop)
+        self.side_by_side |= self.body != (threading.get_ident() if task is None else task)
+        if task is not None and task is not self.body:
+            if self._callers is None:
+                self._callers = weakref.WeakSet()
+            self._callers.add(task)
+        return task
+
+    def has_called(self, task: asyncio.Task[Any]) -> bool:
+        """Whether the asyncio task has called an effect or a wait in this attempt."""
+        return self._callers is not None and task in self._callers
+
+    @property
+    def in_body(self) -> bool:
+        """Whether the calling code runs in the body's own asyncio task or thread."""
+        if isinstance(self.body, int):
+            return threading.get_ident() == self.body and running_loop() is None
+        loop = running_loop()
+        return loop is not None and asyncio.current_task(loop) is self.body and not _beneath_wait_for()
+
+    @property
+    def body_here(self) -> asyncio.Future[Any] | int | None:
+        """The body's task or thread. If a sync body runs its own event loop, that loop's main task."""
+        if isinstance(self.body, int) and not self.bound_calls:
+            return _main_task() or self.body
+        return self.body
+
+    @property
+    def in_way_of_body(self) -> bool:
+        """Whether the calling code is the body itself, or the main task of a loop that the body runs."""
+        loop = running_loop()
+        return self.in_body or (loop is not None and asyncio.current_task(loop) is self.body_here)
+
+
+def _main_task() -> asyncio.Task[Any] | None:
+    """Return the main task that this thread's event loop was started to run, if any."""
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as below
+    while frame is not None:
+        name = _STARTS_LOOP.get(frame.f_code)
+        if name is not None:
+            task = frame.f_locals.get(name)
+            return task if isinstance(task, asyncio.Task) else None
+        frame = frame.f_back
+    return None
+
+
+_STARTS_LOOP = {
+    asyncio.BaseEventLoop.run_until_complete.__code__: "future",
+    asyncio.Runner.run.__code__: "task",  # With uvloop, ``run_until_complete`` has no Python frame.
+}
+"""Maps each function that runs a loop for one task to the local variable that holds the task."""
+
+
+def _beneath_wait_for() -> bool:
+    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
+
+    The timeout of ``wait_for`` would restart each time a parked run resumes.
+    """
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - ``inspect`` uses it too
+    while frame is not None:
+        if frame.f_code is asyncio.wait_for.__code__:
+            return True
+        frame = frame.f_back
+    return False

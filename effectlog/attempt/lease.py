@@ -1,0 +1,117 @@
+"""How long an owner trusts its lease, and how it detects that its process was suspended."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import TYPE_CHECKING
+
+from effectlog.clock import SystemClock
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
+
+# --- Computes how long an owner trusts its lease, and explains why a lease was lost -------------------------
+
+_ON = "; another worker resumes the run"
+
+
+def trusted_until(sent: float, lease: float) -> float:
+    """Return the monotonic time at which the owner stops trusting a lease that it requested at ``sent``."""
+    return sent + lease - min(0.1 * lease, 1.0)
+
+
+def why_lost(lease: float, *, paused_for: float, in_time: bool, store: str) -> str:
+    """Return the part of an error message that explains why the lease was lost.
+
+    Args:
+        lease: the length of the lease in seconds.
+        paused_for: seconds for which the process was suspended during the attempt.
+        in_time: whether the lease was lost before it had expired by the owner's clock.
+        store: why the store could not renew the lease, if known.
+    """
+    span = f"the lease of {lease:g} s"
+    if paused_for:
+        return f"the process was suspended for {paused_for:.1f} s, and others wait only for {span}{_ON}"
+    if in_time:
+        return (
+            f"the run was cancelled or retried by force, or its worker was presumed dead, within {span}; "
+            "'effectlog show' reports what happened to the run"
+        )
+    if store:
+        return f"{span} ran out because the store did not renew it ({store}){_ON}"
+    return (
+        f"the process was stopped, or its loop or the interpreter lock was held for longer than {span}{_ON}"
+    )
+
+
+# --- Measures how long the process was suspended by a signal, a debugger or a paused host -------------------
+# The running code doesn't cause a suspension, so a ``timeout`` excludes that time and a warning explains the
+# gap. The measurement never affects leases. Time spent computing, or with only an event loop blocked, never
+# counts as a suspension.
+
+INTERVAL = 0.5
+"""Maximum seconds between two clock checks."""
+LEAST = 0.5
+"""Seconds a clock check must be late to count as a suspension. Shorter delays are normal CPU scheduling."""
+
+
+class PauseDetector:
+    """Detects suspensions by polling the clocks from a thread that is otherwise never blocked."""
+
+    def __init__(self) -> None:
+        self._seen = _clocks()
+
+    def look(self) -> tuple[float, float]:
+        """Return the seconds suspended since the last check: as seen by timers, and in total."""
+        before, self._seen = self._seen, _clocks()
+        passed, used, all_passed = (now - then for now, then in zip(self._seen, before, strict=True))
+        # A thread that holds the GIL also delays this check, but unlike a suspension it uses CPU time.
+        if all_passed < INTERVAL + LEAST or used > passed / 2:
+            return 0.0, 0.0
+        return (passed if passed >= INTERVAL + LEAST else 0.0), all_passed
+
+
+def _clocks() -> tuple[float, float, float]:
+    """Return monotonic time, CPU time, and boot time, which keeps advancing while the machine sleeps."""
+    return time.monotonic(), time.process_time(), SystemClock().boot()
+
+
+class PauseAwareTimer:
+    """Runs a callback after ``seconds``, not counting time while the process is suspended.
+
+    ``pause_credit`` returns the total seconds suspended. ``already`` is that total when the timer starts.
+    """
+
+    def __init__(
+        self,
+        seconds: float,
+        callback: Callable[[], object],
+        pause_credit: Callable[[], Coroutine[object, object, float]],
+        already: float,
+    ) -> None:
+        self._callback = callback
+        self._excused = pause_credit
+        self._counted = already
+        self._loop = asyncio.get_running_loop()
+        self._asking: asyncio.Task[None] | None = None
+        self._at = self._loop.time() + seconds
+        self._timer = self._loop.call_at(self._at, self._due)
+
+    def cancel(self) -> None:
+        self._timer.cancel()
+        if self._asking is not None:
+            self._asking.cancel()
+
+    def _due(self) -> None:
+        self._asking = self._loop.create_task(self._ask())
+
+    async def _ask(self) -> None:
+        pause_credit = await self._excused()
+        self._at += pause_credit - self._counted
+        self._counted = pause_credit
+        if self._at > self._loop.time():
+            self._timer = self._loop.call_at(self._at, self._due)
+        else:
+            self._callback()

@@ -1,0 +1,140 @@
+"""The commands ``questions``, ``approve`` and ``reject``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from effectlog.cli.open_log import open_log, open_to_read, run
+from effectlog.cli.options import id_value, json_option, pasteable_store, store_option
+from effectlog.cli.output import echo
+from effectlog.printable import ago, effect_command, moment, one_line, printable, shell_word
+from effectlog.runs.find import run_id_of
+from effectlog.runs.records import dumps
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from effectlog.model import QuestionRecord, RunState
+
+
+# --- Formats an approval question, with ready-to-paste commands that answer it ------------------------------
+
+
+def question_lines(question: QuestionRecord, store: str) -> Iterator[str]:
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
+    yield f"TO APPROVE  {one_line(question.effect_key)}"
+    for line in printable(question.text).splitlines():
+        yield f"  {line}"
+    if question.not_shown:
+        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
+    yield f"  effect         {one_line(question.effect)}"
+    if question.destination is not None:
+        yield f"  contract       {one_line(question.destination)}"
+    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
+    if question.expires_at is not None:
+        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
+    yield _command("approve", question, f"--by YOU{store}")
+    yield _command("reject", question, f"--reason WHY --by YOU{store}")
+
+
+def _command(verb: str, question: QuestionRecord, options: str) -> str:
+    options = f"--question {question.id} {options}"
+    return f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
+
+
+# --- The ``questions`` command, which lists open approval questions across all runs -------------------------
+
+
+@click.command()
+@click.option(
+    "--limit",
+    type=click.IntRange(1),
+    default=100,
+    show_default=True,
+    metavar="N",
+    help="At most N questions.",
+)
+@click.option("--after", metavar="PLACE", help="Start after this position, to get the next page.")
+@json_option
+@store_option
+@click.pass_context
+def questions(ctx: click.Context, limit: int, after: str | None, as_json: bool, store: str) -> None:
+    """List open approval questions across all runs, oldest first, with commands to answer them."""
+
+    async def look() -> list[QuestionRecord]:
+        async with open_to_read(store) as log:
+            return await log.list_questions(limit=limit, after=after)
+
+    found = run(look())
+    if as_json:
+        echo(dumps(found))
+    else:
+        option = pasteable_store(ctx, store)
+        blocks = ("\n".join(_block(question, option)) for question in found)
+        echo("\n\n".join(blocks) or "no open questions")
+    if len(found) == limit:
+        more = f"add --after {shell_word(found[-1].place)}"
+        echo(f"{limit} questions shown; for later ones {more}", err=True)
+
+
+def _block(question: QuestionRecord, store: str) -> list[str]:
+    first, *others = question_lines(question, store)
+    return [first, f"  run            {question.run_id}", *others]
+
+
+# --- The ``approve`` command, and the code that it shares with ``reject`` -----------------------------------
+
+
+def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the arguments and options that ``approve`` and ``reject`` share."""
+    for option in (
+        store_option,
+        json_option,
+        click.option("--by", required=True, metavar="WHO", help="Your name; stored with the answer."),
+        click.option(
+            "--question",
+            metavar="ID",
+            callback=id_value,
+            help="Id of the question that you read. Optional if the effect has had only one question.",
+        ),
+        click.argument("effect_key", metavar="KEY"),
+        click.argument("run_id", metavar="RUN"),
+    ):
+        command = option(command)
+    return command
+
+
+@click.command()
+@answer_options
+def approve(run_id: str, effect_key: str, **options: Any) -> None:
+    """Approve an effect exactly as its question describes it. A held run then resumes automatically."""
+    answer("approve", run_id, effect_key, **options)
+
+
+def answer(verb: str, run_id: str, effect_key: str, *, as_json: bool, store: str, **given: Any) -> None:
+    """Record the approval or rejection, and print the run's new state."""
+
+    async def decide() -> tuple[str, RunState]:
+        async with open_log(store) as log:
+            whole = await run_id_of(log.run_service, run_id)
+            return whole, await getattr(log, verb)(whole, effect_key, **given)
+
+    whole, state = run(decide())
+    done = {"approve": "approved", "reject": "rejected"}[verb]
+    if as_json:
+        echo(dumps({"run": whole, "effect": effect_key, "answer": done, "state": state}))
+        return
+    echo(f"{one_line(effect_key)}: {done}; run {whole} is {state}")
+
+
+# --- The ``reject`` command, which rejects an effect that is awaiting approval ------------------------------
+
+
+@click.command()
+@click.option("--reason", metavar="TEXT", help="The reason for rejecting; stored and passed to the run.")
+@answer_options
+def reject(run_id: str, effect_key: str, **options: Any) -> None:
+    """Reject an effect permanently. No request is sent, and the run receives your name and reason."""
+    answer("reject", run_id, effect_key, **options)

@@ -1,0 +1,191 @@
+"""The commands ``doctor``, ``limits`` and ``ui``, which show the state of the whole system."""
+
+from __future__ import annotations
+
+import re
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from effectlog.cli.open_log import open_log, open_to_read, run
+from effectlog.cli.options import json_option, pasteable_store, store_option, usage_of
+from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
+from effectlog.doctor.examination import examine
+from effectlog.inputs import read_moment
+from effectlog.model import RunState
+from effectlog.printable import ago, counted, moment, one_line, pace, size
+from effectlog.runs.records import dumps
+
+if TYPE_CHECKING:
+    from effectlog.doctor.examination import Health, PendingFacts, WorkerFacts
+    from effectlog.model import LimitRecord
+
+
+# --- The read-only ``doctor`` command, which reports the health of the store, workers and runs --------------
+
+_COMMAND = re.compile(r"'(effectlog [^']+)'")
+_PENDING = (
+    Column("PENDING TASK", flexible=True),
+    Column("RUNS", right=True),
+    Column("NEXT DUE", right=True),
+    Column("A LIVE WORKER KNOWS IT"),
+    Column("NOTE", flexible=True),
+)
+_WORKERS = (
+    Column("WORKER", flexible=True),
+    Column("PID", right=True),
+    Column("ALIVE"),
+    Column("REPORTED", right=True),
+    Column("LOOKED FOR WORK", right=True),
+    Column("TASKS", flexible=True),
+)
+
+
+def report(found: Health) -> str:
+    """Format the health report as text."""
+    parts = [_facts(found.store | found.clock), _states(found.states)]
+    if found.pending:
+        parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
+    parts.append(table(_WORKERS, [_worker(row) for row in found.workers]) if found.workers else "no workers")
+    if found.paused:
+        parts.append(f"paused schedules  {one_line(', '.join(found.paused))}")
+    if found.oldest_doubt_at is not None:
+        parts.append(f"oldest doubt  {moment(found.oldest_doubt_at)} ({ago(found.oldest_doubt_at)})")
+    parts.append(
+        "\n".join(f"! {one_line(problem)}" for problem in found.problems) or "nothing needs a person"
+    )
+    return "\n\n".join(parts)
+
+
+def _facts(facts: dict[str, Any]) -> str:
+    wide = max(14, *(len(name) + 2 for name in facts))
+    return "\n".join(f"{name.replace('_', ' '):<{wide}}{_fact(name, value)}" for name, value in facts.items())
+
+
+def _fact(name: str, value: object) -> str:
+    if isinstance(value, list):
+        return f"{len(value):,}"
+    if isinstance(value, dict):
+        return " · ".join(f"{one_line(kind)} {count:,}" for kind, count in value.items()) or "none"
+    if isinstance(value, int) and name.endswith("bytes"):
+        return size(value)
+    return moment(value) if isinstance(value, datetime) else one_line(value)
+
+
+def _states(states: dict[str, int]) -> str:
+    counts = [f"{state} {states.get(state, 0):,}" for state in RunState]
+    return f"{'runs':<14}{' · '.join(counts)}"
+
+
+def _pending(row: PendingFacts) -> tuple[object, ...]:
+    return row.task, f"{row.count:,}", ago(row.due_at), "yes" if row.known else "no", row.waits
+
+
+def _worker(worker: WorkerFacts) -> tuple[object, ...]:
+    return (
+        worker.name,
+        worker.pid,
+        ("silent" if worker.silent else "yes") if worker.alive else "no",
+        ago(worker.reported_at),
+        "never" if worker.claimed_at is None else ago(worker.claimed_at),
+        ", ".join(worker.main_tasks),
+    )
+
+
+@click.command()
+@click.option(
+    "--since",
+    default="7d",
+    show_default=True,
+    metavar="D",
+    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
+)
+@json_option
+@store_option
+def doctor(since: str, as_json: bool, store: str) -> None:
+    """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
+    now = datetime.now(UTC)
+    with usage_of("--since"):
+        recent = max(now - read_moment(since, now)[0], timedelta(0))
+
+    async def look() -> Any:
+        async with open_to_read(store) as log:
+            return await examine(log.run_service, recent)
+
+    found = run(look())
+    if not as_json:  # Add --store to the suggested commands so that they can be pasted.
+        named = pasteable_store(click.get_current_context(), store)
+        found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
+    echo(dumps(found) if as_json else report(found))
+    if found.problems:
+        told = f"{counted(len(found.problems), 'problem')} found"
+        # Repeat the problems on standard error, because a scheduled job may capture only that stream.
+        raise Failure(told if stderr_is_stdout() and not as_json else f"{told}: {'; '.join(found.problems)}")
+
+
+# --- The ``limits`` command, which lists the rate limits of destinations ------------------------------------
+
+_COLUMNS = (
+    Column("LIMIT", flexible=True),
+    Column("RATE"),
+    Column("BURST"),
+    Column("PAUSED UNTIL"),
+    Column("A NEW REQUEST GOES"),
+)
+
+
+@click.command()
+@json_option
+@store_option
+def limits(as_json: bool, store: str) -> None:
+    """List the rate limits of destinations, any pauses they requested, and when a new request may start."""
+
+    async def look() -> list[LimitRecord]:
+        async with open_to_read(store) as log:
+            return await log.list_limits()
+
+    found = run(look())
+    if as_json:
+        echo(dumps(found))
+    elif found:
+        echo(table(_COLUMNS, [_row(limit) for limit in found]))
+    else:
+        echo(
+            "no limits: only effects with destination= have a rate limit. It is stored on the first "
+            "request to a destination with rate=, or when the destination asks for a pause"
+        )
+
+
+def _row(limit: LimitRecord) -> tuple[object, ...]:
+    paused = "" if limit.paused_until is None else moment(limit.paused_until)
+    goes = "now" if limit.queue_until is None and limit.paused_until is None else ago(limit.free_at)
+    return limit.name, pace(limit.per_second), limit.burst, paused, goes
+
+
+# --- The ``ui`` command, which serves the web page to the local user ----------------------------------------
+
+
+@click.command()
+@click.option(
+    "--port", type=click.IntRange(0, 65535), default=8787, show_default=True, metavar="N", help="TCP port."
+)
+@click.option("--read-only", is_flag=True, help="Allow viewing only; disable all actions.")
+@click.option("--values", is_flag=True, help="Show arguments, results and tracebacks too.")
+@json_option
+@store_option
+def ui(port: int, read_only: bool, values: bool, as_json: bool, store: str) -> None:
+    """Serve a local web page that shows pending decisions, runs and workers. The printed URL works once."""
+    try:
+        from effectlog.ui.server import serve  # noqa: PLC0415 - an extra
+    except ModuleNotFoundError as error:
+        raise Failure(str(error)) from error
+
+    def ready(address: str) -> None:
+        echo(dumps({"url": address}) if as_json else f"open {address}")
+
+    async def until_stopped() -> None:
+        async with open_log(store) as log:
+            await serve(log, port, read_only=read_only, values=values, ready=ready)
+
+    run(until_stopped())

@@ -1,0 +1,173 @@
+"""The commands ``migrate``, ``backup``, ``purge`` and ``check-store``, which maintain a store."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from effectlog.cli.open_log import check, open_log, run
+from effectlog.cli.options import checked_store, duration, json_option, store_option
+from effectlog.cli.output import Failure, echo, progress
+from effectlog.inputs import in_words, minutes_or_months, path_flaw
+from effectlog.model import RunState
+from effectlog.printable import counted, one_line
+from effectlog.runs.records import dumps
+from effectlog.store.from_url import resolve_store
+from effectlog.store.protocol import RunFilter, TellsMigrations
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    from effectlog.runs.service import RunService
+    from effectlog.store.protocol import Store
+    from effectlog.testing.conformance import Report
+
+
+# --- The ``migrate`` command, which creates a store or updates its schema -----------------------------------
+
+
+@click.command()
+@json_option
+@store_option
+def migrate(as_json: bool, store: str) -> None:
+    """Create the store, or bring its schema up to date, and check that the store is safe to use."""
+
+    async def bring_up_to_date() -> tuple[str, tuple[str, ...]]:
+        async with open_log(store, create=True) as log:
+            opened = log.run_service.engine.store
+            return opened.name, opened.migrated if isinstance(opened, TellsMigrations) else ()
+
+    name, added = run(bring_up_to_date())
+    echo(dumps({"store": name, "migrated": added}) if as_json else f"{name}: {_migration_summary(added)}")
+
+
+def _migration_summary(added: tuple[str, ...]) -> str:
+    if not added:
+        return "the schema was up to date"
+    if added[0].startswith("0001_"):
+        return "the store was created"
+    return f"the schema is brought up to date by {', '.join(name.removesuffix('.sql') for name in added)}"
+
+
+# --- The ``backup`` command, which copies a store while it is in use ----------------------------------------
+
+
+@click.command()
+@click.argument("file")
+@json_option
+@store_option
+def backup(file: str, as_json: bool, store: str) -> None:
+    """Copy an SQLite store into a new FILE while the store is in use. For PostgreSQL, use its own tools."""
+    if flaw := path_flaw(file):
+        raise click.BadParameter(f"{file!r} {flaw}; correct the name", param_hint="FILE")
+
+    async def copy() -> None:
+        async with open_log(store) as log:
+            await log.backup(file)
+
+    run(copy())
+    if as_json:
+        echo(dumps({"file": file}))
+        return
+    echo(f"{file}: a complete copy of the store, ready to open")
+
+
+# --- The ``purge`` command, which deletes runs that ended long ago ------------------------------------------
+
+_ENDED = tuple(state for state in RunState if state.ended)
+_COUNTED = 10_000
+
+
+@click.command()
+@click.option("--older-than", required=True, metavar="D", help="Time since the run ended: 30d, 12h, 45min.")
+@click.option(
+    "--state", type=click.Choice([s.value for s in _ENDED]), metavar="S", help="Only runs in this state."
+)
+@click.option("--yes", is_flag=True, help="Confirm that an age such as 6m means minutes, not months.")
+@json_option
+@store_option
+def purge(older_than: str, state: str | None, yes: bool, as_json: bool, store: str) -> None:
+    """Delete runs that ended long ago, with all their records. Runs with an effect in doubt are kept.
+
+    Journals and idempotency keys are deleted too, so enqueuing a purged run again repeats its payments.
+    """
+    age = duration(older_than, "--older-than")
+    states = _ENDED if state is None else (RunState(state),)
+
+    async def remove() -> int:
+        async with open_log(store) as log:
+            if not yes and (ambiguity := minutes_or_months(older_than)):
+                loss = await _loss(log.run_service, age, states)
+                raise Failure(
+                    f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, so the same work "
+                    "could be done and paid again. Add --yes to purge anyway"
+                )
+            if not as_json:
+                echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
+            return await log.run_service.purge(age, states, _progress())
+
+    count = run(remove())
+    echo(dumps({"purged": count}) if as_json else f"{counted(count, 'run')} purged")
+
+
+async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -> str:
+    """Describe the most that a purge would delete. The real purge also keeps runs that other runs need."""
+    until = log.engine.store.clock.wall() - age.total_seconds()
+    pages = [await log.find(RunFilter(state, until=until, limit=_COUNTED)) for state in states]
+    runs = [
+        one for page in pages for one in page if (one.row.finished_at or 0) <= until and not one.unsettled
+    ]
+    keys = counted(sum(one.idempotency_key is not None for one in runs), "idempotency key")
+    effects = counted(sum(one.completed for one in runs), "completed effect")
+    bound = "more than" if _COUNTED in map(len, pages) else "up to"
+    return f"{bound} {counted(len(runs), 'run')} with {keys} and {effects}"
+
+
+def _progress() -> Any:
+    """Return a callback that shows the running count, or None if standard error is not a terminal."""
+    if not sys.stderr.isatty():
+        return None
+    return lambda count: progress(f"{counted(count, 'run')} so far")
+
+
+# --- The ``check-store`` command, which tests a store against every required guarantee ----------------------
+
+
+@click.command(name="check-store")
+@click.argument("url", required=False)
+@click.option("--store", metavar="URL", help="Alternative to the URL argument.")
+@json_option
+def check_store(url: str | None, store: str | None, as_json: bool) -> None:
+    """Test that the store provides every guarantee effectlog needs. Takes seconds and leaves no data."""
+    address = url or store
+    if address is None:
+        raise click.UsageError("name the store: effectlog check-store URL")
+    check(checked_store(address), create=True)
+    # Imported here because no other command may depend on the conformance suite.
+    from effectlog.testing.conformance import check_store as try_guarantees  # noqa: PLC0415
+
+    async def opened() -> Store:
+        found: Store = resolve_store(address)
+        await found.open()
+        return found
+
+    report = run(try_guarantees(opened))
+    if as_json:
+        echo(dumps(report))
+    else:
+        show(report)
+    if not report.ok:
+        raise Failure(f"{report.store} lacks {', '.join(failure.name for failure in report.failed)}")
+
+
+def show(report: Report) -> None:
+    """Print one line per guarantee, then a summary line."""
+    for name in report.passed:
+        echo(f"given    {name}")
+    for name, reason in report.skipped.items():
+        echo(f"skipped  {name}: {one_line(reason)}")
+    for failure in report.failed:
+        echo(f"MISSING  {failure.name}: {one_line(failure.reason)}")
+    echo(f"{report.store}: {counted(len(report.passed), 'guarantee')} given, {len(report.failed)} missing")

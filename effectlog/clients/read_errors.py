@@ -1,0 +1,311 @@
+"""Reads a client's exception: which requests were sent, any 5xx response, and ``Retry-After``."""
+
+from __future__ import annotations
+
+import math
+import time
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+from typing import TYPE_CHECKING, Any, Final
+
+from effectlog.destinations.responses import status_of
+from effectlog.errors import SlowDown
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Mapping
+    from types import FrameType
+
+
+# --- Detect from a traceback whether a client sent another request before the one that failed ---------------
+# A client's exception doesn't mention earlier redirects or retries. The client's functions track both in
+# local variables, which remain accessible through the traceback.
+# Invariant: a client function whose local variables are not as expected never proves that nothing was sent.
+
+_SAME: Final = {"httpx2": "httpx", "aiobotocore": "botocore"}
+"""Maps forks and ports to the original package, whose function names they share."""
+_TRACEBACK_PLACEHOLDERS: Final = {"_RemoteTraceback", "RemoteTraceback", "ExecutionFailed"}
+"""Classes that process and interpreter pools substitute for a traceback, which they can't transfer."""
+_BRINGS_NO_TRACEBACK: Final = {"anyio.to_process", "anyio.to_interpreter"}
+_READ_ONLY: Final = {"GET", "HEAD", "OPTIONS", "TRACE"}
+_IDEMPOTENT: Final = _READ_ONLY | {"PUT", "DELETE"}
+_MAY_HAVE_ARRIVED: Final = {
+    *(f"httpx.{name}" for name in ("ReadError", "ReadTimeout", "WriteError", "WriteTimeout", "CloseError")),
+    "httpx.RemoteProtocolError",
+    *(f"aiohttp.{name}" for name in ("ServerDisconnectedError", "ClientOSError", "ClientPayloadError")),
+    "aiohttp.SocketTimeoutError",
+    *(f"requests.{name}" for name in ("ReadTimeout", "ChunkedEncodingError")),
+    *(f"botocore.{name}" for name in ("ReadTimeoutError", "ConnectionClosedError")),
+    "http.RemoteDisconnected",
+    "smtplib.SMTPServerDisconnected",
+    "aiosmtplib.SMTPServerDisconnected",
+}
+"""Exceptions that clients raise for a lost response, and never for a failure to connect."""
+
+
+def package_of(module: str) -> str:
+    """Return a module's top-level package, mapping forks such as ``httpx2`` to the original."""
+    package = module.partition(".")[0]
+    return _SAME.get(package, package)
+
+
+def is_a(error: object, *names: str) -> bool:
+    """Whether the error is an instance of one of these classes, each given as ``package.Class``."""
+    return any(name_of(kind) in names for kind in type(error).__mro__)
+
+
+def name_of(kind: type) -> str:
+    """Return the package and name of a class, as in ``httpx.ConnectError``."""
+    return f"{package_of(kind.__module__)}.{kind.__qualname__}"
+
+
+def _had_response(*answers: str) -> Callable[[Mapping[str, Any]], bool]:
+    return lambda seen: any(seen.get(name) is not None for name in answers)
+
+
+def _httpx_had_sent(seen: Mapping[str, Any]) -> bool:
+    return bool(seen["history"]) or "response" in seen
+
+
+def _aiohttp_had_sent(seen: Mapping[str, Any]) -> bool:
+    # aiohttp resends an idempotent request once if a keep-alive connection breaks, and then clears this flag.
+    repeated = seen["method"] in _IDEMPOTENT and not seen["retry_persistent_connection"]
+    return bool(seen["history"]) or seen.get("resp") is not None or repeated
+
+
+def _urllib3_had_sent(seen: Mapping[str, Any]) -> bool:
+    return any(not is_a(past.error, *NEVER_CONNECTED) for past in seen["retries"].history)
+
+
+def _lmtp_had_sent(seen: Mapping[str, Any]) -> bool:
+    # An LMTP server replies once per recipient, but smtplib reads only the first reply.
+    several = "senderrs" in seen and len(seen["to_addrs"]) - len(seen["senderrs"]) > 1
+    return several and is_a(seen["self"], "smtplib.LMTP")
+
+
+NEVER_CONNECTED: Final = (
+    "urllib3.NewConnectionError",
+    "urllib3.NameResolutionError",
+    "urllib3.ConnectTimeoutError",
+)
+"""Exceptions that urllib3 raises when it fails to connect, before it has sent anything."""
+
+_HAD_SENT: Final[dict[tuple[str, str], Callable[[Mapping[str, Any]], bool]]] = {
+    ("httpx", "_send_handling_redirects"): _httpx_had_sent,
+    ("aiohttp", "_request"): _aiohttp_had_sent,
+    ("requests", "send"): _had_response("r"),
+    ("requests", "resolve_redirects"): lambda _: True,
+    ("urllib", "open"): _had_response("response"),
+    ("urllib3", "urlopen"): _urllib3_had_sent,
+    ("botocore", "_send_request"): lambda seen: seen["attempts"] > 1,
+    ("stripe", "_request_with_retries_internal"): lambda seen: seen["num_retries"] > 0,
+    ("stripe", "_request_with_retries_internal_async"): lambda seen: seen["num_retries"] > 0,
+    ("xmlrpc", "request"): lambda seen: seen["i"] > 0,
+    ("smtplib", "sendmail"): _lmtp_had_sent,
+    ("httplib2", "_request"): _had_response("response"),
+    ("httplib2", "_conn_request"): lambda seen: seen["seen_bad_status_line"] or seen["i"] > 1,
+    ("tenacity", "iter"): lambda seen: seen["retry_state"].attempt_number > 1,
+}
+"""Maps client functions that redirect or retry to a check of their locals for an earlier request."""
+
+
+def is_first(error: BaseException, client: str = "") -> bool:
+    """Whether nothing was sent before the request that raised this error.
+
+    For connection errors, ``client`` names the package whose stack frames must confirm this. An error with no
+    frames from that package is assumed to be raised manually, and is judged by its class.
+    """
+    if type(error.__cause__).__name__ in _TRACEBACK_PLACEHOLDERS or _is_second_try(error):
+        return False
+    passed, known = False, False
+    for frame in _frames(error):
+        module = frame.f_globals.get("__name__", "")
+        if module in _BRINGS_NO_TRACEBACK:
+            return False
+        package = package_of(module)
+        passed = passed or package == client
+        had_sent = _HAD_SENT.get((package, frame.f_code.co_name))
+        if had_sent is None:
+            continue
+        known = known or package == client
+        try:
+            if had_sent(frame.f_locals):
+                return False
+        except (LookupError, TypeError, AttributeError):
+            if client:
+                return False
+    return known or not passed
+
+
+def _is_second_try(error: BaseException) -> bool:
+    """Whether the error comes from a retry made inside an ``except`` block for a lost response.
+
+    The block must be in this error's traceback, because the task may be handling another effect's failure.
+    """
+    frames = set(_frames(error))
+    ahead, seen = [(error, False)], set()
+    while ahead:
+        earlier, here = ahead.pop()
+        if id(earlier) in seen:
+            continue
+        seen.add(id(earlier))
+        here = here or (earlier is not error and next(_frames(earlier), None) in frames)
+        if here and _may_have_arrived(earlier):
+            return True
+        # A __cause__ belongs to the same failure, but a __context__ may come from another effect.
+        ahead += [
+            (under, of_it and here)
+            for under, of_it in ((earlier.__context__, False), (earlier.__cause__, True))
+            if under is not None
+        ]
+    return False
+
+
+def _may_have_arrived(error: BaseException) -> bool:
+    wrapped = error.args[0] if error.args else None
+    lost = name_of(type(error)) in _MAY_HAVE_ARRIVED or (
+        is_a(error, "requests.ConnectionError") and is_a(wrapped, "urllib3.ProtocolError")
+    )
+    return lost and not _methods(error) <= _READ_ONLY
+
+
+def _methods(error: BaseException) -> set[str]:
+    """Return the HTTP methods found in the local variables of the error's traceback."""
+    found = {
+        str(method).upper()
+        for frame in _frames(error)
+        for method in (frame.f_locals.get("method"), getattr(frame.f_locals.get("request"), "method", None))
+        if isinstance(method, str)
+    }
+    return found or {"unknown"}
+
+
+def _frames(error: BaseException) -> Iterator[FrameType]:
+    trace = error.__traceback__
+    while trace is not None:
+        yield trace.tb_frame
+        trace = trace.tb_next
+
+
+# --- Determine from an exception whether the destination may have responded with a 5xx ----------------------
+# Invariant: an unknown status counts as a possible 5xx, after which some destinations forget the operation
+# id.
+
+_CHAIN: Final = 8
+_SERVER_ERROR: Final = 500
+_NO_ANSWER: Final = ("httpx.TransportError", "aiohttp.ClientConnectionError")
+"""Client errors for a missing response, which don't always wrap a built-in connection error."""
+
+
+def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
+    """Whether the error, or an exception in its chain, may result from a 5xx response.
+
+    An exception without a status, as from ``response.json()["id"]``, may follow any response. Only a
+    connection error or timeout rules out a response. ``seen`` is the last status that a client helper saw.
+    """
+    if seen is not None and seen >= _SERVER_ERROR:
+        return True
+    if not isinstance(error, Exception):
+        return False  # The request was interrupted.
+    cause: BaseException | None = error
+    for _ in range(_CHAIN):
+        if cause is None:
+            break
+        status = status_of(cause)
+        if status is not None:
+            return status >= _SERVER_ERROR
+        if isinstance(cause, ConnectionError | TimeoutError) or is_a(cause, *_NO_ANSWER):
+            return False
+        cause = cause.__cause__ or cause.__context__
+    return seen is None
+
+
+# --- Read the retry delay that a destination requested from an exception or its HTTP response ---------------
+# The delay comes from the exception's ``retry_after`` attribute (seconds, a timedelta or a date) or from the
+# ``Retry-After`` header. Headers are read from httpx, requests, aiohttp, stripe, botocore and similar
+# exceptions. After every failed request or attempt, the retry is postponed by at least this delay.
+# Invariant: reading the delay never raises or uses the network. An unparsable value means no delay.
+
+_LONGEST = 366 * 86_400.0
+"""The longest plausible retry delay in seconds. A larger number is assumed not to be a delay."""
+_SLOW_DOWN = (429, 503)
+
+
+def retry_delay_of(error: BaseException) -> float:
+    """Return the longest retry delay in seconds in the error, its causes or its group members; 0 if none."""
+    return max((_delay_of(one) for one in _parts(error, _CHAIN)), default=0.0)
+
+
+def slow_down_delay_of(error: BaseException) -> float:
+    """Return the pause in seconds requested by ``SlowDown`` or by a 429 or 503 response; 0 if none."""
+    return max((_delay_of(one) for one in _parts(error, _CHAIN) if _slows_down(one)), default=0.0)
+
+
+def _slows_down(error: BaseException) -> bool:
+    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
+
+    return isinstance(error, SlowDown) or status_of(error) in _SLOW_DOWN
+
+
+def _parts(error: BaseException | None, depth: int) -> Iterator[BaseException]:
+    if error is None or depth == 0:
+        return
+    yield error
+    yield from _parts(error.__cause__, depth - 1)
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from _parts(member, depth - 1)
+
+
+def _delay_of(error: BaseException) -> float:
+    from effectlog.destinations.responses import headers_of  # noqa: PLC0415 - large, and few need it
+
+    with suppress(Exception):  # A property of a client's exception may raise anything.
+        own = _seconds(getattr(error, "retry_after", None), time.time())
+        headers = headers_of(error)
+        return max(own, _seconds(headers.get("retry-after"), _sent_at(headers)))
+    return 0.0
+
+
+def _sent_at(headers: Mapping[str, str]) -> float:
+    """Return the destination's time from the ``Date`` header, falling back to the local clock."""
+    with suppress(ValueError, KeyError):
+        return _date(headers["date"]).timestamp()
+    return time.time()
+
+
+def _seconds(given: Any, now: float) -> float:
+    match given:
+        case bool() | None:
+            return 0.0
+        case str():
+            with suppress(ValueError):
+                return _seconds(float(given), now)
+            with suppress(ValueError):
+                return _seconds(_date(given), now)
+            return 0.0
+        case int() | float():
+            # Some destinations send a Unix timestamp instead of a delay.
+            return _sensible(float(given)) or _sensible(float(given) - now)
+        case timedelta():
+            return _sensible(given.total_seconds())
+        case datetime():
+            return _sensible(_in_utc(given).timestamp() - now)
+    return 0.0
+
+
+def _date(text: str) -> datetime:
+    """Parse a date in one of HTTP's three formats or in ISO 8601. Raises ValueError for anything else."""
+    try:
+        return _in_utc(parsedate_to_datetime(text))
+    except ValueError:
+        return _in_utc(datetime.fromisoformat(text))
+
+
+def _in_utc(date: datetime) -> datetime:
+    """Treat a naive datetime as UTC, as HTTP specifies. Python would assume local time."""
+    return date if date.tzinfo is not None else date.replace(tzinfo=UTC)
+
+
+def _sensible(seconds: float) -> float:
+    return seconds if math.isfinite(seconds) and 0.0 <= seconds <= _LONGEST else 0.0

@@ -1,1 +1,0 @@
-"""Inspects, names and wraps decorated functions."""

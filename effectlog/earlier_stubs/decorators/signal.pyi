@@ -1,0 +1,1 @@
+from effectlog.decorators.waits import *

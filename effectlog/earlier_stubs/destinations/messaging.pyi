@@ -1,0 +1,1 @@
+from effectlog.destinations.catalogue import *

@@ -1,0 +1,1 @@
+from effectlog.keys.identity import *

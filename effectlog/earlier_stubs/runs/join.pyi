@@ -1,0 +1,1 @@
+from effectlog.runs.run import *

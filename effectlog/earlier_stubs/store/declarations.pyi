@@ -1,0 +1,1 @@
+from effectlog.store.commands import *

@@ -1,0 +1,1 @@
+from effectlog.testing.conformance import *

@@ -1,0 +1,1 @@
+from effectlog.testing.destinations.server import *

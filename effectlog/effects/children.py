@@ -1,0 +1,161 @@
+"""Waits inside an attempt for other runs to end.
+
+A successful result is copied into a mark of the waiting run, so later changes to the awaited run can't affect
+it. A failure stays in memory until the body acts on it (see ``record_failures``).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, json
+
+from effectlog.attempt.attempt import post_mark
+from effectlog.attempt.concurrent_work import Parking
+from effectlog.effects.parking import blocked, park
+from effectlog.effects.sync_or_async import Sleep
+from effectlog.errors import ConfigurationError, RunNotFound
+from effectlog.model import MarkKind, RunState
+from effectlog.store import commands as c
+from effectlog.store.rings import ring_of
+from effectlog.store.rows import MarkRow, RunEnd
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Mapping
+
+    from effectlog.attempt.attempt import Attempt
+    from effectlog.decorators.spec import EndsCall
+    from effectlog.effects.sync_or_async import Operations
+
+_LOOK = 0.1
+"""Seconds between polls of the store while the run waits in the worker."""
+
+
+def wait_for_ends(attempt: Attempt, call: EndsCall) -> Operations:
+    """Wait until all of the runs have ended and return their outcomes. Park the run meanwhile if possible."""
+    yield from _refuse_ancestors(attempt, call)
+    parking = Parking(attempt)
+    wanted = dict.fromkeys(call.run_ids)
+    while left := tuple(run_id for run_id in wanted if attempt.waits.end_of(run_id) is None):
+        attempt.check_open()
+        ends = _known(attempt, call, (yield ReadEnds(attempt, left)))
+        if len(ends) == len(left):
+            _learn(attempt, ends)
+        elif blocked(attempt, call.what, parking):
+            yield Sleep(attempt, _LOOK)
+        else:
+            # Also await the runs whose failure isn't recorded yet, so that a purge can't delete them.
+            yield from _refuse_ring(attempt, call, left)
+            failed = tuple(mark.key for mark in attempt.waits.failures)
+            park(attempt, c.Wait(MarkKind.RESULT, left[0], runs=left + failed), parking)
+    return [attempt.waits.end_of(run_id) for run_id in call.run_ids]
+
+
+def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
+    """Remember how the runs ended. Once an outcome is recorded, every later attempt sees the same one."""
+    for run_id, end in ends.items():
+        failure = None if end.state is RunState.SUCCEEDED else json.encode(end).decode()
+        value = (end.result or b"null") if failure is None else None
+        mark = c.Mark(
+            attempt.run_id, MarkKind.RESULT, run_id, value=value, evidence=failure, fence=attempt.fence
+        )
+        attempt.waits.learn(MarkRow(attempt.run_id, mark.kind, run_id, value, 0.0, evidence=failure))
+        if failure is None:
+            post_mark(attempt, mark)
+            attempt.waits.recorded = True
+        else:
+            attempt.waits.failures.append(mark)
+
+
+def _known(attempt: Attempt, call: EndsCall, ends: Mapping[str, RunEnd | None]) -> dict[str, RunEnd]:
+    """Return the runs that have ended, which excludes held runs. Raise RunNotFound for a missing run."""
+    ended = {}
+    for run_id, end in ends.items():
+        if end is None:
+            raise RunNotFound(
+                f"{call.what} in run {attempt.run_id}: no run {run_id} is stored in {attempt.store_name}; a run "
+                "waits only for runs of its own store, and for those that are committed and not purged",
+                run_id=run_id,
+            )
+        if end.state.ended:
+            ended[run_id] = end
+    return ended
+
+
+def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> Operations:
+    """Refuse to await this run itself or one of its ancestors, because that could deadlock."""
+    above = {attempt.run_id}
+    if attempt.run.parent_id is not None:
+        above |= yield FindAncestors(attempt)
+    if found := above.intersection(call.run_ids):
+        (run_id, *_) = found
+        who = "itself" if run_id == attempt.run_id else f"run {run_id}, which it was made by"
+        raise ConfigurationError(
+            f"{call.what}: run {attempt.run_id} would wait for {who}; let that run wait for this one, or send it "
+            "a signal"
+        )
+
+
+def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> Operations:
+    """Refuse a wait that completes a cycle. If two such waits race, a worker wakes one run to refuse it."""
+    ring = yield FindRing(attempt, left)
+    if ring:
+        first, *others = ring
+        then = "".join(f", which waits for run {run_id}" for run_id in others)
+        raise ConfigurationError(
+            f"{call.what}: run {attempt.run_id} would wait for run {first}{then}, which waits for this one, and "
+            "none of them would ever end; let one of them wait for a signal that the other sends before it waits"
+        )
+
+
+class FindRing(Struct):
+    """Find the cycle of awaited runs, if any, that leads back to this run."""
+
+    attempt: Attempt
+    awaited: tuple[str, ...]
+
+    def _find(self) -> Coroutine[Any, Any, list[str]]:
+        return ring_of(self.attempt.engine.store, self.attempt.run_id, self.awaited)
+
+    def block(self) -> list[str]:
+        return self.attempt.engine.call(self._find()).result()
+
+    async def wait(self) -> list[str]:
+        return await self.attempt.engine.read(self._find())
+
+
+class ReadEnds(Struct):
+    """Read how these runs ended. Unknown runs map to None, and unfinished runs are omitted."""
+
+    attempt: Attempt
+    run_ids: tuple[str, ...]
+
+    def _read(self) -> Coroutine[Any, Any, Any]:
+        return self.attempt.engine.store.ends(self.run_ids)
+
+    def block(self) -> Any:
+        return self.attempt.engine.call(self._read()).result()
+
+    async def wait(self) -> Any:
+        return await self.attempt.engine.read(self._read())
+
+
+class FindAncestors(Struct):
+    """Find the run that created this run, that run's parent, and so on."""
+
+    attempt: Attempt
+
+    async def _find(self) -> set[str]:
+        found: set[str] = set()
+        above = self.attempt.run.parent_id
+        while above is not None and above not in found:
+            found.add(above)
+            parent = await self.attempt.engine.store.summary(above)
+            above = None if parent is None else parent.parent_id
+        return found
+
+    def block(self) -> set[str]:
+        return self.attempt.engine.call(self._find()).result()
+
+    async def wait(self) -> set[str]:
+        return await self.attempt.engine.read(self._find())

@@ -1,0 +1,497 @@
+"""How a call in doubt proceeds: it waits, looks the operation up, or rests until a person decides."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import msgspec
+from msgspec import Struct
+
+from effectlog.attempt.attempt import StopReason, post_mark
+from effectlog.attempt.calls import running_loop
+from effectlog.attempt.concurrent_work import Parking, others_progressing
+from effectlog.clients.read_errors import retry_delay_of
+from effectlog.codec import convert
+from effectlog.effects import doubt_policy
+from effectlog.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
+from effectlog.effects.journal import as_answered
+from effectlog.effects.parking import park
+from effectlog.effects.rate_limits import count_look_up, note_slow_down
+from effectlog.effects.sync_or_async import Ask, Commit, FindDead, ReadRun, Reread, Sleep
+from effectlog.effects.waits import PARK_AFTER, store_now
+from effectlog.error_info import MESSAGE_LIMIT, describe, storable
+from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
+from effectlog.model import UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
+from effectlog.printable import shell_word
+from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
+from effectlog.store.rules.effects import BY_LOOK_UP, LOOK_AGAIN_PREFIX, is_answered
+from effectlog.user_warnings import warn
+from effectlog.validation import seconds
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog.attempt.attempt import Attempt
+    from effectlog.effects.journal import CallState
+    from effectlog.effects.sync_or_async import Operations
+    from effectlog.errors import EffectLogControl
+    from effectlog.store.rows import EffectRow
+
+logger = logging.getLogger("effectlog")
+
+# --- Waits between checks of an effect in doubt, and tracks the elapsed time across attempts ----------------
+# The run is parked only if it has no other active work. The wait ends early if the doubt is resolved
+# elsewhere. On the same machine, elapsed time is measured with the boot clock, which can't be adjusted.
+
+LONGEST_OUTAGE = 86_400.0
+"""Seconds to keep retrying a look-up that raises every time."""
+_LOOK = 5.0
+"""Seconds between checks for an outside decision while a call waits in the worker."""
+
+
+_KEPT = {"sent": "sent_since", "asked": "asked_since", "answered": "unknown_since", "dead": "dead_since"}
+"""Maps mark names to the ``CallState`` timestamps that are carried from one attempt to the next."""
+
+
+class _Moment(Struct, frozen=True):
+    """A point in time, measured by both the store's clock and this machine's boot clock."""
+
+    wall: float
+    boot: float
+    boot_id: str
+
+
+_moment = msgspec.json.Decoder(_Moment).decode
+_encode = msgspec.json.Encoder().encode
+
+
+def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None) -> Operations:
+    """Wait for ``seconds``, or until the effect's row changes. ``park_for`` may park the run meanwhile."""
+    attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
+    parking = Parking(attempt, own_calls=1)
+    attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
+    while left > 0 and attempt.stop_reason is None:
+        park_for(state, effect, left, why, parking)
+        yield Sleep(attempt, min(left, _LOOK))
+        left = end - time.monotonic()
+        if left > 0 and (yield from reread_effect(state, effect)):
+            return
+    if attempt.stop_reason in (StopReason.HELD, StopReason.WAITING):
+        remember(state, effect)
+
+
+def park_for(
+    state: CallState,
+    effect: EffectRow,
+    seconds: float,
+    why: ErrorInfo | None = None,
+    parking: Parking | None = None,
+) -> None:
+    """Park the run and raise RunWaiting if the wait exceeds ``PARK_AFTER`` and the run is otherwise idle.
+
+    ``why`` is the error shown to operators while the run is parked.
+    """
+    parking = parking or Parking(state.attempt, own_calls=1)
+    if seconds <= PARK_AFTER or parking.blocked_by():
+        return
+    key, until = state.attempt.resting.first()  # Another effect may be looked up sooner.
+    if (left := until - time.monotonic()) > PARK_AFTER:
+        remember(state, effect)
+        state.attempt.waits.why = why
+        park(state.attempt, c.Wait(MarkKind.DOUBT, key, delay=left), parking)
+
+
+def reread_effect(state: CallState, effect: EffectRow) -> Operations:
+    """Reread the effect and return whether it changed: an operator or an earlier owner may update it."""
+    with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
+        state.attempt.learn((yield Reread(state.attempt, effect.key)))
+    return state.effect is None or state.effect.version != effect.version
+
+
+# --- from one attempt to the next --------------------------------------------------------------
+
+
+def remember(state: CallState, effect: EffectRow) -> None:
+    """Record each of the doubt's timestamps once, in the same batch that parks the run."""
+    attempt = state.attempt
+    settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
+    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    state.sent_since = time.monotonic() + left - settle
+    for name, attribute in _KEPT.items():
+        key, moment = _key(attempt, effect, name), getattr(state, attribute)
+        if moment is not None and (MarkKind.DOUBT, key) not in attempt.waits.marks:
+            value = _encode(_at(attempt, moment))
+            post_mark(attempt, c.Mark(attempt.run_id, MarkKind.DOUBT, key, value=value, fence=attempt.fence))
+
+
+def recall(state: CallState, effect: EffectRow) -> None:
+    """Load the timestamps that earlier attempts recorded for the same doubt."""
+    for name, attribute in _KEPT.items():
+        mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _key(state.attempt, effect, name)))
+        if mark is not None and getattr(state, attribute) is None:
+            moment = _moment(mark.value or b"")
+            setattr(state, attribute, time.monotonic() - _ago(state.attempt, moment))
+
+
+def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
+    """Return how many times an operator has requested a new look-up of this effect."""
+    return sum(
+        kind is MarkKind.DOUBT and key.startswith(LOOK_AGAIN_PREFIX) and key.split(":", 2)[2] == effect.key
+        for kind, key in attempt.waits.marks
+    )
+
+
+def _key(attempt: Attempt, effect: EffectRow, name: str) -> str:
+    """Return the mark key for a doubt's timestamp. Each new request or requested look-up changes the key.
+
+    The request count alone isn't unique, because it drops when a request turns out not to have been made. The
+    "sent" key also changes when an old request returns: a suspended owner may only just have sent it.
+    """
+    doubt = f"{effect.attempt}.{effect.requests}.{look_ups_requested(attempt, effect)}"
+    if name == "sent":
+        doubt += "".join(f".{number}" for number in effect.executing)
+    return f"{name}:{doubt}:{effect.key}"
+
+
+def _at(attempt: Attempt, moment: float) -> _Moment:
+    ago, clock = time.monotonic() - moment, attempt.engine.store.clock
+    return _Moment(store_now(attempt) - ago, clock.boot() - ago, clock.identity)
+
+
+def _ago(attempt: Attempt, moment: _Moment) -> float:
+    clock = attempt.engine.store.clock
+    same = moment.boot_id == clock.identity
+    return max(0.0, clock.boot() - moment.boot if same else store_now(attempt) - moment.wall)
+
+
+# --- Looks up an effect in doubt at its destination and records the result ----------------------------------
+
+_SHORTEST_ANSWER, _LONGEST_ANSWER = 1.0, 60.0
+"""Bounds, in seconds, on the timeout of one look-up. Between them, the timeout is the look-up budget."""
+
+
+class Proof(Struct, frozen=True):
+    """The conditions for trusting a "not found" look-up: requests have settled, earlier owners are dead."""
+
+    left: float
+    """Seconds until earlier requests must be visible at the destination."""
+    owner_dead: bool
+
+
+def look_up(state: CallState, effect: EffectRow) -> Operations:
+    """Run one look-up. Then resolve the effect, wait for the next look-up, or hold the effect."""
+    if not (yield from count_look_up(state)):
+        return
+    # Check this before the look-up, because a request may arrive while the look-up runs.
+    proof = yield from _miss_conditions(state, effect)
+    asked_at = time.monotonic()
+    answer = yield from _ask(state, effect)
+    state.asked += 1
+    state.attempt.observer.looked_up(effect, answer)
+    if state.exists and isinstance(answer, NotApplied):
+        answer = Unknown()  # The destination reported that the operation exists, so its index is lagging.
+    match answer:
+        case Applied(value):
+            yield from _settle_applied(state, effect, value)
+        case NotApplied(new_operation):
+            state.unknown_since = None
+            yield from _settle_not_applied(state, effect, proof, new_operation=new_operation)
+        case Unknown(retry_after):
+            left = _patience_left(state, asked_at)
+            asked_for = _pause(retry_after, state.spec.look_up)
+            pause = doubt_policy.look_up_again(state.asked, asked_for, since=_since(state.asked_since))
+            yield from wait(state, effect, min(pause, max(0.05, left)), state.look_up_error)
+
+
+def _patience_left(state: CallState, asked_at: float) -> float:
+    """Return the seconds left for further look-ups. Hold the effect if no time is left.
+
+    The budget starts at the first ``Unknown`` result. A look-up that raises doesn't count as a result,
+    because the provider may be down. Look-ups that raise are retried for a day, or for the budget if that is
+    longer. A budget of 0 allows exactly one look-up, whatever its outcome.
+    """
+    error, budget = state.look_up_error, state.spec.lookup_budget
+    state.asked_since = state.asked_since or asked_at
+    if error is None:
+        state.unknown_since = state.unknown_since or asked_at
+        waited, why = _since(state.unknown_since), ""
+    else:
+        budget = max(budget, LONGEST_OUTAGE) if budget else 0.0
+        waited, why = _since(state.asked_since), f"; it failed with {error.type}: {error.message}"
+    if waited >= budget:
+        state.hold(f"its look-up could not tell for {waited:.0f} s{why}")
+    return budget - waited
+
+
+def _since(moment: float | None) -> float:
+    return 0.0 if moment is None else time.monotonic() - moment
+
+
+def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None:
+    """Return the delay in seconds that a look-up requested, or None if it is missing or invalid."""
+    try:
+        return None if retry_after is None else seconds(retry_after, "Unknown(retry_after")
+    except ConfigurationError as error:
+        warn(str(error), look_up)
+        return None
+
+
+def _miss_conditions(state: CallState, effect: EffectRow) -> Operations:
+    attempt = state.attempt
+    settle = state.settle(effect, otherwise=doubt_policy.DEFAULT_SETTLE)
+    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    others = frozenset(
+        earlier.owner for earlier in attempt.run.attempts if earlier.number in effect.executing
+    )
+    if not others:
+        return Proof(left, owner_dead=True)
+    if state.dead_since is None and others == (yield FindDead(attempt, others)):
+        state.dead_since = time.monotonic()
+    if state.dead_since is None:
+        return Proof(left, owner_dead=False)
+    # A suspended owner may have resumed and sent its request just before it died.
+    return Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
+
+
+def _ask(state: CallState, effect: EffectRow) -> Operations:
+    assert state.spec.look_up is not None  # noqa: S101 - the look-up policy requires it
+    assert state.spec.look_up_arguments is not None  # noqa: S101 - as above
+    request, call = state.request_scope(effect), state.call
+    request.sends_once = False
+    timeout = min(max(_SHORTEST_ANSWER, state.spec.lookup_budget), _LONGEST_ANSWER)
+    state.look_up_error = None
+    try:
+        args, kwargs = state.spec.look_up_arguments.arguments(call.instance, call.args, call.kwargs)
+        answer = yield Ask(request, state.spec.look_up, args, kwargs, timeout)
+    except Exception as error:
+        note_slow_down(state, error)
+        state.look_up_error = problem = describe(error)
+        logger.warning(
+            "effectlog: the look-up for effect %r of run %s failed, so the effect stays in doubt: %s: %s",
+            call.key,
+            state.attempt.run_id,
+            problem.type,
+            problem.message,
+            extra=state.extra,
+        )
+        return Unknown(retry_delay_of(error) or None)
+    if not isinstance(answer, Applied | NotApplied | Unknown):
+        state.attempt.warn(
+            f"look-up {state.spec.name}",
+            f"the look-up of effect {state.spec.name} returned {type(answer).__qualname__}; return "
+            "Applied(value), NotApplied() or Unknown(). It counts as Unknown",
+        )
+        return Unknown()
+    return answer
+
+
+def _settle_applied(state: CallState, effect: EffectRow, value: object) -> Operations:
+    try:
+        data, *_ = state.stored_form(convert(value, state.spec.returns.value))
+    except (EncodingError, DecodingError) as error:
+        state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
+    yield from _commit(state, effect, applied=True, result=data)
+
+
+def _settle_not_applied(
+    state: CallState, effect: EffectRow, proof: Proof, *, new_operation: bool
+) -> Operations:
+    if proof.left > 0:
+        # The destination's index may be lagging, or the first request may still be in transit.
+        state.asked_since = state.asked_since or time.monotonic()
+        pause = doubt_policy.look_up_again(state.asked, since=_since(state.asked_since))
+        yield from wait(state, effect, min(proof.left, pause))
+    elif not proof.owner_dead:
+        state.hold("its look-up found nothing, but an earlier owner may still be alive and sending")
+    else:
+        yield from _commit(state, effect, applied=False, new_operation=new_operation)
+
+
+def _commit(
+    state: CallState,
+    effect: EffectRow,
+    *,
+    applied: bool,
+    result: bytes | None = None,
+    new_operation: bool = False,
+) -> Operations:
+    outcome = yield Commit(
+        state.attempt,
+        c.SettleEffect(
+            state.attempt.run_id,
+            state.call.key,
+            applied,
+            by=BY_LOOK_UP,
+            result=result,
+            evidence=f"look-up in attempt {state.attempt.fence.attempt}",
+            new_operation=new_operation,
+            fence=state.attempt.fence,
+            seen=effect.version,
+        ),
+    )
+    if isinstance(outcome, c.EffectStored):
+        state.attempt.learn(outcome.effect)
+    elif isinstance(outcome, c.Refused):
+        # The stored row wins, even if this attempt had predicted a later version.
+        state.attempt.relearn(state.call.key, outcome.effect)
+    if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.NOT_OWNER:
+        raise state.attempt.lose()
+
+
+# --- Lets a call wait in the worker for a person while the attempt's other work makes progress --------------
+# This avoids cancelling concurrent work, and the answer may arrive meanwhile. Only the answer or the end of
+# the attempt ends such a call. The call never raises an exception that would let the body run a fallback.
+
+_REST_POLL = 0.1
+"""Seconds between checks that the attempt's other work is still making progress."""
+
+
+def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> Operations:
+    """Wait for an answer to be recorded. End the attempt as held once its other work stops progressing.
+
+    Raises EffectHeld, or the matching control signal if the attempt ends for another reason.
+    """
+    attempt, key = state.attempt, state.call.key
+    attempt.resting.open(key, rests=True)
+    if (yield from _is_answered_in_place(state, is_answered)):
+        attempt.resting.open(key)
+        return
+    if attempt.stop_reason is None:
+        attempt.leave_resting(f"effect {key!r} {why}")
+    raise _signal(state, why)
+
+
+def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> Operations:
+    """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
+    attempt = state.attempt
+    while attempt.stop_reason is None and _may_stay(state):
+        yield Sleep(attempt, _REST_POLL)
+        if attempt.resting.is_time_to_look():
+            with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
+                yield ReadRun(attempt)
+        if is_answered():
+            return True
+    return False
+
+
+def _may_stay(state: CallState) -> bool:
+    """Whether the call may keep waiting. A sync effect on the event loop may not: it blocks other work."""
+    on_loop = not state.spec.is_async and running_loop() is not None
+    return not on_loop and others_progressing(state.attempt)
+
+
+def leave(state: CallState) -> NoReturn:
+    """End the attempt because the caller was cancelled. The next attempt resumes the approval or doubt.
+
+    If the caller keeps timing out before the doubt is resolved, the effect is eventually held.
+    """
+    attempt, effect, now = state.attempt, state.effect, time.monotonic()
+    if effect is not None and effect.unsettled and not attempt.resting.doubts.get(effect.key):
+        state.asked_since = state.asked_since or now
+        waited = now - state.asked_since
+        if waited > max(state.spec.lookup_budget, LONGEST_OUTAGE):
+            attempt.resting.doubts[effect.key] = f"its caller has left it repeatedly for {waited:.0f} s"
+            attempt.resting.open(effect.key)
+        else:
+            remember(state, effect)
+            attempt.waits.why = state.look_up_error
+            pause = now + look_up_again(state.asked + 1, since=waited)
+            asked_for = attempt.resting.until(effect.key)
+            attempt.resting.open(effect.key, asked_for if asked_for > now else pause)
+    if attempt.stop_reason is None:
+        attempt.leave_resting(f"the caller of effect {state.call.key!r} was cancelled")
+    raise _signal(state, "waits for an answer, and its caller was cancelled")
+
+
+def _signal(state: CallState, why: str) -> EffectLogControl:
+    """Return the control signal for a call that ends without an answer."""
+    attempt, key = state.attempt, state.call.key
+    if attempt.stop_reason is not StopReason.HELD:
+        return attempt.signal()
+    return EffectHeld(f"effect {key!r} of run {attempt.run_id} {why}", effect_key=key)
+
+
+# --- Puts an effect back in doubt and holds the run if a person's answer has the wrong type -----------------
+# An answer is never withdrawn if an earlier version of the task may have acted on it.
+
+_TURN = 0.02
+"""Seconds to allow for concurrent effect calls to start."""
+
+
+def take_back_unfit(call: CallState, effect: EffectRow) -> Operations:
+    """Reopen the doubt if the answer doesn't fit the return type. Return False if the answer is kept."""
+    problem = _problem(call, effect) if is_answered(effect) else None
+    if problem is None:
+        return False
+    try:
+        return (yield from _take_back(call, effect, problem))
+    except asyncio.CancelledError:
+        if call.attempt.interrupted:
+            raise
+        # A caller that catches a timeout could run a fallback and, for example, pay twice.
+        call.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
+        raise call.attempt.signal() from None
+
+
+def _take_back(call: CallState, effect: EffectRow, problem: str) -> Operations:
+    if _followed(call.attempt, effect):
+        yield Sleep(call.attempt, _TURN)
+        if _followed(call.attempt, effect):
+            return False
+    logger.warning(
+        # Don't log the reason, because it may contain the value that the person entered.
+        "effectlog: the answer of %s to effect %r of run %s doesn't fit the return type of %s, so the "
+        "effect is in doubt again; run 'effectlog show %s%s' for details",
+        effect.resolved_by,
+        effect.key,
+        call.attempt.run_id,
+        call.spec.name,
+        call.attempt.run_id,
+        store_flag(call.attempt.store_name),
+        extra=call.extra,
+    )
+    error = ErrorInfo(UNFIT_ANSWER, storable(problem[:MESSAGE_LIMIT]))
+    outcome = yield Commit(
+        call.attempt, c.ReopenEffect(call.attempt.fence, effect.key, effect.version, error)
+    )
+    if isinstance(outcome, c.EffectStored):
+        call.attempt.learn(outcome.effect)
+    elif isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CHANGED:
+        call.attempt.relearn(effect.key, outcome.effect)
+    else:
+        raise call.attempt.lose()
+    return True
+
+
+def _problem(call: CallState, effect: EffectRow) -> str | None:
+    """Explain why the answer doesn't fit the return type and how to fix it. Return None if it fits."""
+    returns = call.spec.returns.value
+    try:
+        value = call.attempt.runtime.codec.decode(effect.result or b"", returns)
+    except DecodingError:
+        return None  # Another process may be able to decode the value.
+    try:
+        as_answered(value, returns)
+    except DecodingError as error:
+        run_id = call.attempt.run_id
+        return (
+            f"{effect.resolved_by} answered with what {call.spec.name} is not declared to return: {error}. Nothing "
+            "is sent; give the right answer with "
+            f"'effectlog resolve {run_id} {shell_word(effect.key)} --applied JSON --by YOU'"
+        )
+    return None
+
+
+def _followed(attempt: Attempt, effect: EffectRow) -> bool:
+    """Whether the journal has records newer than the answer that this attempt has not reached yet."""
+    answered = effect.finished_at or 0.0
+    effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.called]
+    marks = attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+    return any(other.started_at >= answered for other in effects) or any(
+        mark.at >= answered for mark in marks
+    )

@@ -1,0 +1,282 @@
+"""Runs one wait or fact inside an attempt, for both sync and async code.
+
+A wait's outcome is recorded before the body receives it, so every later attempt takes the same branch. A run
+is parked only if it has no other active work.
+"""
+
+from __future__ import annotations
+
+import inspect
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from effectlog.attempt.attempt import post_mark, stopped_by
+from effectlog.attempt.concurrent_work import Parking
+from effectlog.codec import convert
+from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
+from effectlog.effects.children import wait_for_ends
+from effectlog.effects.parking import blocked, park, refuse_beside
+from effectlog.effects.sync_or_async import Commit, Sleep, run_async, run_blocking
+from effectlog.errors import ConfigurationError, DecodingError
+from effectlog.model import MarkKind
+from effectlog.printable import shell_word
+from effectlog.store import commands as c
+from effectlog.store.rules.marks import name_of_signal
+from effectlog.store.rules.parking import FOREVER
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from effectlog.attempt.attempt import Attempt
+    from effectlog.decorators.spec import WaitCall
+    from effectlog.effects.sync_or_async import Operations
+    from effectlog.store.rows import MarkRow
+
+PARK_AFTER = 1.0
+"""A wait of up to this many seconds stays in the worker. A longer wait parks the run."""
+_LOOK = 0.1
+"""Seconds between polls of the store while the run waits in the worker."""
+
+
+def make(attempt: Attempt, call: WaitCall) -> Any:
+    """Run a wait. Return the result if it is sync, or a coroutine if it is async."""
+    if not call.is_async:
+        return run_blocking(attempt, _perform(attempt, call))
+    coroutine = run_async(attempt, _perform(attempt, call))
+    attempt.unawaited[id(call)] = (_spelled(call), coroutine)
+    return coroutine
+
+
+def _spelled(call: WaitCall) -> str:
+    """Format the call as source code, such as ``sleep('x', 3)``."""
+    if isinstance(call, SleepCall):
+        rest = "when" if call.delay is None else f"{call.delay:g}"
+        return f"{call.what.removesuffix(')')}, {rest})"
+    return call.what
+
+
+def _perform(attempt: Attempt, call: WaitCall) -> Operations:
+    attempt.unawaited.pop(id(call), None)
+    attempt.waits.note_caller()
+    attempt.check_open()
+    match call:
+        case FactCall():
+            return _fact(attempt, call)
+        case SleepCall():
+            refuse_beside(attempt, call.what, call.length)
+            return (yield from _sleep(attempt, call))
+        case SignalCall():
+            refuse_beside(attempt, call.what, call.length)
+            return (yield from _signal(attempt, call))
+        case EndsCall():
+            refuse_beside(attempt, call.what, None)
+            return (yield from wait_for_ends(attempt, call))
+
+
+# --- facts -------------------------------------------------------------------------------------
+
+
+def _fact(attempt: Attempt, call: FactCall) -> Any:
+    mark = attempt.waits.claim_once(MarkKind.FACT, call.key, call.what)
+    if mark is None:
+        value = call.function()
+        if inspect.isawaitable(value):
+            if inspect.iscoroutine(value):
+                value.close()
+            raise ConfigurationError(
+                f"{call.what}: its function returned an awaitable; code that has to be awaited uses an "
+                "outside system, so make it an effect"
+            )
+        data = attempt.runtime.stored(value, "the fact takes", path="fact")
+        post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence))
+    else:
+        data = mark.value or b""
+    return attempt.runtime.codec.decode(data)
+
+
+# --- sleep -------------------------------------------------------------------------------------
+
+
+def _sleep(attempt: Attempt, call: SleepCall) -> Operations:
+    timer = attempt.waits.claim_once(MarkKind.TIMER, call.key, call.what)
+    if timer is None and call.delay is not None and call.delay < PARK_AFTER:
+        yield Sleep(attempt, call.delay)
+        attempt.check_open()
+        return
+    wanted = _timer(attempt, call.key, call.delay, call.until)
+    parking = Parking(attempt)
+    if timer is None and not parking.blocked_by() and _length(attempt, call) > PARK_AFTER:
+        post_mark(attempt, wanted)  # Committed in the same batch that parks the run.
+        attempt.waits.recorded = True
+        park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, store_now(attempt) + _length(attempt, call))
+    if timer is None:
+        timer = (yield from _record(attempt, wanted)).mark
+    elif call.delay is not None:
+        _report_changed(attempt, call, timer)
+    while (left := timer.end - store_now(attempt)) > 0:
+        if left > PARK_AFTER and not blocked(attempt, call.what, parking):
+            park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, timer.end)
+        yield Sleep(attempt, min(left, PARK_AFTER))
+        attempt.check_open()
+
+
+def _length(attempt: Attempt, call: SleepCall) -> float:
+    return call.delay if call.delay is not None else (call.until or 0.0) - store_now(attempt)
+
+
+def _timer(attempt: Attempt, key: str, delay: float | None, until: float | None) -> c.Mark:
+    value = None if until is None else repr(until).encode()
+    return c.Mark(attempt.run_id, MarkKind.TIMER, key, value=value, delay=delay, fence=attempt.fence)
+
+
+def _report_changed(attempt: Attempt, call: SleepCall, timer: MarkRow) -> None:
+    """Warn that a newly deployed duration does not apply to a sleep that has already started."""
+    stored = timer.end - timer.at
+    if call.delay is not None and abs(stored - call.delay) > 1.0:
+        attempt.warn(
+            f"timer:{call.key}",
+            f"{call.what} of run {attempt.run_id} was recorded with {stored:.0f} s and is now declared with "
+            f"{call.delay:.0f} s: its recorded end is kept. Use another key for another sleep",
+        )
+
+
+# --- signals -----------------------------------------------------------------------------------
+
+
+def _signal(attempt: Attempt, call: SignalCall) -> Operations:
+    wait = _SignalWait(attempt, call)
+    return (yield from wait.run())
+
+
+class _SignalWait:
+    """One wait for a signal, with or without a deadline."""
+
+    def __init__(self, attempt: Attempt, call: SignalCall) -> None:
+        self._attempt = attempt
+        self._waits = attempt.waits
+        self._call = call
+        self._end = FOREVER
+
+    def run(self) -> Operations:
+        call, parking = self._call, Parking(self._attempt)
+        self._waits.note_reached(MarkKind.SIGNAL, call.key)
+        if call.deadline is not None:
+            yield from self._begin(call.deadline)
+        looked = False
+        while True:
+            self._attempt.check_open()
+            decided, value = yield from self._decided()
+            if decided:
+                return value
+            left = self._end - store_now(self._attempt)
+            if looked and left > PARK_AFTER and not blocked(self._attempt, call.what, parking):
+                park(self._attempt, c.Wait(MarkKind.SIGNAL, call.key, call.deadline), parking, self._end)
+            if looked:
+                yield Sleep(self._attempt, max(0.01, min(left, _LOOK)))
+            # Read before parking: the signal may already have arrived during a long effect.
+            for mark in (yield ReadMarks(self._attempt)):
+                self._waits.learn(mark)
+            looked = True
+
+    def _begin(self, deadline: str) -> Operations:
+        timer = self._waits.claim_once(MarkKind.TIMER, deadline, self._call.what)
+        self._waits.note_reached(MarkKind.OVER, deadline)
+        if timer is None:
+            wanted = _timer(self._attempt, deadline, self._call.delay, self._call.until)
+            timer = (yield from _record(self._attempt, wanted)).mark
+        self._end = timer.end
+
+    def _decided(self) -> Operations:
+        """Return (finished, value). The value is the signal's, or None if the deadline passed first."""
+        deadline = self._call.deadline
+        signal = self._waits.marks.get((MarkKind.SIGNAL, self._call.key))
+        if deadline is None:
+            return (False, None) if signal is None else (True, self._answer(signal))
+        if (MarkKind.OVER, deadline) in self._waits.marks:
+            return True, None
+        if signal is not None and signal.at <= self._end:
+            return True, self._answer(signal)
+        if signal is None and store_now(self._attempt) < self._end:
+            return False, None
+        over = c.Mark(
+            self._attempt.run_id,
+            MarkKind.OVER,
+            deadline,
+            signal=self._call.key,
+            fence=self._attempt.fence,
+        )
+        outcome = yield Commit(self._attempt, over)
+        if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.EARLY:
+            return False, None  # The deadline has passed by the local clock, but not by the store's.
+        if isinstance(outcome, c.Refused) and outcome.mark is not None:
+            self._waits.learn(outcome.mark)
+            return True, self._answer(outcome.mark)
+        _learn(self._attempt, outcome)
+        return True, None
+
+    def _answer(self, mark: MarkRow) -> Any:
+        self._attempt.observer.received(mark)
+        try:
+            value = self._attempt.runtime.codec.decode(mark.value or b"")
+            return convert(value, self._call.returns.value)
+        except DecodingError as error:
+            raise self._unfit(mark, error) from error
+
+    def _unfit(self, mark: MarkRow, error: DecodingError) -> DecodingError:
+        """Return the error for a signal of the wrong type. The signal can be replaced if it was never used.
+
+        If the journal has records that this attempt hasn't reached, earlier code may have used the signal.
+        """
+        attempt, key = self._attempt, self._call.key
+        later = self._waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+        stays = bool(later) or not attempt.journal.keys() <= attempt.called
+        send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
+        told = DecodingError(
+            f"{name_of_signal(key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
+            f"{self._call.name} is not declared to return: {error}; {'' if stays else send}change the "
+            f"declaration, then 'effectlog retry {attempt.run_id}'",
+            path=error.path,
+            type_name=error.type_name,
+        )
+        if not stays:
+            self._waits.unfit = told
+        return told
+
+
+class ReadMarks(Struct):
+    """Read the run's current marks from the store."""
+
+    attempt: Attempt
+
+    def _read(self) -> Coroutine[Any, Any, Any]:
+        return self.attempt.engine.store.get(self.attempt.run_id)
+
+    def block(self) -> list[MarkRow]:
+        stored = self.attempt.engine.call(self._read()).result()
+        return [] if stored is None else list(stored.marks)
+
+    async def wait(self) -> list[MarkRow]:
+        stored = await self.attempt.engine.read(self._read())
+        return [] if stored is None else list(stored.marks)
+
+
+# --- recording ---------------------------------------------------------------------
+
+
+def _record(attempt: Attempt, command: c.Mark) -> Operations:
+    """Commit a mark and return the stored mark. An existing mark with the same key is kept."""
+    return _learn(attempt, (yield Commit(attempt, command)))
+
+
+def _learn(attempt: Attempt, outcome: c.Outcome) -> c.MarkStored:
+    if isinstance(outcome, c.MarkStored):
+        attempt.waits.learn(outcome.mark)
+        attempt.waits.recorded = True
+        return outcome
+    raise stopped_by(attempt, outcome)
+
+
+def store_now(attempt: Attempt) -> float:
+    """Return the time by the store's clock, which ends timers and may be adjusted during the attempt."""
+    return attempt.engine.store.clock.wall()

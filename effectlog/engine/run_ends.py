@@ -1,0 +1,347 @@
+"""Notices changes in the store, and notifies the callers that wait for a run to end."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+import time
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from effectlog.errors import StoreError
+from effectlog.store import commands as c
+from effectlog.store.rows import RunEnd
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from effectlog.errors import StoreClosed
+    from effectlog.store.protocol import Store
+
+
+# --- Notifies listeners whenever this process or another may have changed the store -------------------------
+# ``Changes`` runs on the engine's loop. Only ``listen``, ``unlisten`` and ``tell`` may be called from other
+# threads. A registered listener never misses a change.
+
+if TYPE_CHECKING:
+    Listener = Callable[[bool], object]
+    """A callback. Its argument is True if a run is certainly due, so a worker can claim without checking."""
+
+
+class Changes:
+    """Watches the store for changes by other processes while any listener is registered."""
+
+    def __init__(self, store: Store) -> None:
+        self._store = store
+        self._listeners: list[Listener] = []
+        self._of_others: list[Listener] = []
+        """The listeners that are not notified of this process's own commits."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._watch: asyncio.Task[None] | None = None
+
+    def begin(self) -> None:
+        """Attach to the running event loop after the store has been opened on it."""
+        self._loop = asyncio.get_running_loop()
+        if self._listeners or self._of_others:
+            self._begin_watching()
+
+    def end(self) -> None:
+        """Stop watching, because the store is about to be closed."""
+        self._loop = None
+        if self._watch is not None:
+            self._watch.cancel()
+
+    def listen(self, listener: Listener, *, others: bool = False) -> None:
+        """Call ``listener``, on the engine's or the store's thread, whenever the store may have changed.
+
+        With ``others``, skip this process's batched commits, which notify their waiters directly.
+        """
+        (self._of_others if others else self._listeners).append(listener)
+        loop = self._loop
+        if loop is not None:
+            with contextlib.suppress(RuntimeError):  # The loop has closed meanwhile.
+                loop.call_soon_threadsafe(self._begin_watching)
+
+    def unlisten(self, listener: Listener) -> None:
+        for listeners in (self._listeners, self._of_others):
+            with contextlib.suppress(ValueError):
+                listeners.remove(listener)
+
+    def tell(self, due: bool) -> None:
+        """Notify listeners of a commit by this process. May be called from any thread."""
+        for listener in list(self._listeners):
+            listener(due)
+
+    def notify_all(self) -> None:
+        """Notify all listeners of a change that did not come from this process's batches."""
+        for listener in [*self._listeners, *self._of_others]:
+            listener(False)
+
+    def _begin_watching(self) -> None:
+        if self._loop is not None and (self._watch is None or self._watch.done()):
+            self._watch = self._loop.create_task(self._watch_store())
+
+    async def _watch_store(self) -> None:
+        while (self._listeners or self._of_others) and self._loop is not None:
+            await self._store.changed()
+            self.notify_all()
+
+
+# --- Tracks the callers that wait for runs to end, and notifies each caller exactly once --------------------
+# ``Waiters`` is thread-safe. After ``close``, every current and future waiter receives an error.
+
+if TYPE_CHECKING:
+    Answer = RunEnd | BaseException | None
+    """None means that the run is not stored."""
+
+
+class Waiter(Struct, eq=False):
+    """One caller that waits, on its own event loop, for a run to end."""
+
+    run_id: str
+    number: int
+    """A sequence number. A waiter must not receive the result of a read that began before it arrived."""
+    future: asyncio.Future[RunEnd | None]
+
+
+class Waiters:
+    """The waiters registered since the store was opened."""
+
+    def __init__(self) -> None:
+        # Reentrant, because garbage collection may discard a waiter while this thread holds the lock.
+        self._lock = threading.RLock()
+        self._of: dict[str, dict[int, Waiter]] = {}
+        self._asked: dict[str, None] = {}
+        self._error: Callable[[], BaseException] | None = None
+        self.newest = 0
+        """The sequence number of the most recent waiter."""
+
+    def __bool__(self) -> bool:
+        return bool(self._of)
+
+    def add(self, run_id: str, future: asyncio.Future[RunEnd | None]) -> Waiter:
+        """Register a waiter, and queue its run to be read from the store."""
+        with self._lock:
+            if self._error is not None:
+                raise self._error()
+            self.newest += 1
+            waiter = Waiter(run_id, self.newest, future)
+            self._of.setdefault(run_id, {})[waiter.number] = waiter
+            self._asked[run_id] = None
+        return waiter
+
+    def discard(self, waiter: Waiter) -> None:
+        """Remove a waiter, whether or not it was notified."""
+        with self._lock:
+            waiting = self._of.get(waiter.run_id, {})
+            waiting.pop(waiter.number, None)
+            if not waiting:
+                self._of.pop(waiter.run_id, None)
+                self._asked.pop(waiter.run_id, None)
+
+    def take_unread(self, limit: int) -> list[str]:
+        """Dequeue up to ``limit`` runs that have not been read since they got a new waiter."""
+        with self._lock:
+            taken = list(self._asked)[:limit] if len(self._asked) > limit else list(self._asked)
+            for run_id in taken:
+                del self._asked[run_id]
+        return taken
+
+    def ask_again(self, run_ids: Sequence[str]) -> None:
+        """Queue these runs again after a failed read."""
+        with self._lock:
+            self._asked.update((run_id, None) for run_id in run_ids if run_id in self._of)
+
+    def waited_for(self) -> list[str]:
+        with self._lock:
+            return list(self._of)
+
+    def committed(self, commands: Sequence[c.Command], outcomes: Sequence[c.Outcome]) -> None:
+        """Notify the waiters of runs that these commands ended, before any later commit is reported."""
+        ends: dict[str, Answer] = {}
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if type(outcome) is c.RunMoved and outcome.changed and outcome.state.settled:
+                if isinstance(command, c.EndAttempt):
+                    ends[command.fence.run_id] = RunEnd(outcome.state, command.result, command.error)
+                elif isinstance(command, c.CancelRun):
+                    ends[command.run_id] = RunEnd(outcome.state)
+        if ends:
+            self.tell(ends, self.newest)
+
+    def tell(self, answers: Mapping[str, Answer], until: int) -> None:
+        """Notify the waiters of these runs whose sequence number is at most ``until``."""
+        told: list[tuple[Waiter, Answer]] = []
+        with self._lock:
+            for run_id, answer in answers.items():
+                waiting = self._of.pop(run_id, {})
+                told += [(waiter, answer) for waiter in waiting.values() if waiter.number <= until]
+                later = {number: waiter for number, waiter in waiting.items() if number > until}
+                if later:
+                    self._of[run_id] = later
+        _deliver(told)
+
+    def close(self, error: Callable[[], BaseException]) -> None:
+        """Fail all current and future waiters with an error."""
+        with self._lock:
+            self._error = error
+            rest = [waiter for waiting in self._of.values() for waiter in waiting.values()]
+            self._of.clear()
+            self._asked.clear()
+        _deliver([(waiter, error()) for waiter in rest])
+
+
+def _deliver(told: Sequence[tuple[Waiter, Answer]]) -> None:
+    """Deliver the results, waking each waiting event loop only once."""
+    by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Waiter, Answer]]] = {}
+    for one in told:
+        by_loop.setdefault(one[0].future.get_loop(), []).append(one)
+    for loop, answers in by_loop.items():
+        # If the event loop has closed, it has no callers left to notify.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(_settle, answers)
+
+
+def _settle(answers: Sequence[tuple[Waiter, Answer]]) -> None:
+    for waiter, answer in answers:
+        if waiter.future.done():
+            continue
+        if isinstance(answer, BaseException):
+            waiter.future.set_exception(answer)
+        else:
+            waiter.future.set_result(answer)
+
+
+# --- Detects the end of awaited runs, from this process's commits or by reading the store -------------------
+# One reader on the engine's loop checks many runs per query. It reads a new waiter's run immediately, and
+# rereads all awaited runs when another process changes the store. A waiter never receives the result of a
+# read that started before it arrived, because the run may have been retried in between.
+
+LIMIT = 500
+"""Maximum runs per query. Results may be large, and new waiters must wait for the query to finish."""
+_SHARE = 1 / 16
+"""The maximum fraction of time spent rereading all awaited runs, however often the store changes."""
+_CREDIT = 0.05
+"""Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
+_PAUSE_AFTER_FAILURE = 0.25
+
+
+class EndWatch:
+    """Notifies waiting callers of how a run ended.
+
+    ``soon`` schedules a function on the engine's loop or raises StoreClosed. ``note`` receives store errors.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        changes: Changes,
+        *,
+        soon: Callable[[Callable[[], None]], None],
+        note: Callable[[StoreError], None],
+    ) -> None:
+        self.waiters = Waiters()
+        self._store = store
+        self._changes = changes
+        self._soon = soon
+        self._note = note
+        self._signalled = False
+        self._reader: asyncio.Task[None] | None = None
+        self._news = asyncio.Event()
+        self._changed = False
+        self._to_look_at: list[str] = []
+        self._spent = 0.0
+        self._spent_at = 0.0
+
+    async def end_of(self, run_id: str) -> RunEnd | None:
+        """Wait, on any event loop, until the run has ended or is held. Return None if it is not stored.
+
+        The run may already have been restarted by the time this returns.
+        """
+        future: asyncio.Future[RunEnd | None] = asyncio.get_running_loop().create_future()
+        waiter = self.waiters.add(run_id, future)
+        try:
+            if not self._signalled:
+                self._signalled = True
+                self._soon(self._begin)
+            return await future
+        finally:
+            self.waiters.discard(waiter)
+
+    async def end(self, error: Callable[[], StoreClosed]) -> None:
+        """Stop reading and fail all waiters with ``error``, because the store is about to be closed."""
+        if self._reader is not None:
+            self._reader.cancel()
+            await asyncio.wait({self._reader})
+        self.waiters.close(error)
+
+    def _begin(self) -> None:
+        self._signalled = False
+        self._news.set()
+        if self._reader is None:
+            self._reader = asyncio.get_running_loop().create_task(self._look())
+
+    def _others_changed(self, _: bool) -> None:
+        self._changed = True
+        self._news.set()
+
+    async def _look(self) -> None:
+        self._changes.listen(self._others_changed, others=True)
+        self._changed = False  # The first read of each run covers all earlier changes.
+        try:
+            while self.waiters:
+                if asked := self.waiters.take_unread(LIMIT):
+                    await self._read(asked)
+                elif (pause := self._pause()) is not None:
+                    await self._wait(pause)
+                else:
+                    await self._look_at_some()
+        finally:
+            self._changes.unlisten(self._others_changed)
+            self._reader = None
+
+    async def _wait(self, seconds: float) -> None:
+        timer = asyncio.get_running_loop().call_later(seconds, self._news.set) if seconds else None
+        await self._news.wait()
+        self._news.clear()
+        if timer is not None:
+            timer.cancel()
+
+    def _pause(self) -> float | None:
+        """Return the seconds until the next reread, 0 if nothing has changed, or None to reread now."""
+        if not self._to_look_at and not self._changed:
+            return 0.0
+        now = time.monotonic()
+        self._spent = max(0.0, self._spent - (now - self._spent_at) * _SHARE)
+        self._spent_at = now
+        over = self._spent - _CREDIT
+        return over / _SHARE if over > 0 else None
+
+    async def _look_at_some(self) -> None:
+        if not self._to_look_at:
+            self._changed = False
+            self._to_look_at = self.waiters.waited_for()
+        some, self._to_look_at = self._to_look_at[:LIMIT], self._to_look_at[LIMIT:]
+        began = time.monotonic()
+        if await self._read(some):
+            self._spent += time.monotonic() - began
+
+    async def _read(self, run_ids: Sequence[str]) -> bool:
+        """Read these runs and notify the waiters of those that ended. Return False on a transient error."""
+        until = self.waiters.newest
+        try:
+            ends = await self._store.ends(run_ids)
+        except Exception as error:  # Catch bugs in the store too, or the waiters would hang.
+            if isinstance(error, StoreError):
+                self._note(error)
+                if error.transient:
+                    self.waiters.ask_again(run_ids)
+                    await asyncio.sleep(_PAUSE_AFTER_FAILURE)
+                    return False
+            if len(run_ids) > 1:  # A single run may have caused the error.
+                return all([await self._read([run_id]) for run_id in run_ids])
+            self.waiters.tell(dict.fromkeys(run_ids, error), until)
+        else:
+            self.waiters.tell(ends, until)
+        return True

@@ -1,1 +1,0 @@
-"""Create runs from task calls and events."""

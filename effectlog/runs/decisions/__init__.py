@@ -1,1 +1,0 @@
-"""Record people's decisions on approvals and on effects in doubt."""

@@ -1,0 +1,134 @@
+"""Lists the questions that people are asked, and records their answers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from effectlog.clock import utc
+from effectlog.context import attempt_or_none
+from effectlog.errors import ActionRefused, ConfigurationError
+from effectlog.model import Answered, MarkKind, QuestionRecord
+from effectlog.printable import moment, quoted
+from effectlog.runs.send import not_found
+from effectlog.store import commands as c
+from effectlog.store.rules.questions import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
+from effectlog.store.rules.working_set import mark_id
+from effectlog.validation import encode_cursor, is_storable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from effectlog.model import RunState
+    from effectlog.store.rows import MarkRow
+
+
+# --- Convert stored approval questions and their answers to public records ----------------------------------
+
+KINDS = frozenset({MarkKind.QUESTION, MarkKind.ANSWER, MarkKind.VOID})
+"""The mark kinds that store approval questions and their outcomes."""
+
+
+def question_records(marks: Iterable[MarkRow], *, now: float, ended: bool = False) -> list[QuestionRecord]:
+    """Return the questions in these marks, with their answers. If the run has ``ended``, none is open."""
+    found = {mark_id(mark): mark for mark in marks}
+    records = []
+    for asked in [mark for mark in found.values() if mark.kind is MarkKind.QUESTION]:
+        answer = found.get((asked.run_id, MarkKind.ANSWER, asked.key))
+        records.append(_record(asked, answer, open_still=not ended and is_open(found, asked, now)))
+    return records
+
+
+def _record(asked: MarkRow, answer: MarkRow | None, *, open_still: bool) -> QuestionRecord:
+    question = question_of(asked)
+    return QuestionRecord(
+        place=encode_cursor((asked.at, asked.run_id, asked.key)),
+        id=id_of(asked),
+        run_id=asked.run_id,
+        effect_key=effect_key_of(asked),
+        number=number_of(asked),
+        text="".join(quoted(part) if place % 2 else part for place, part in enumerate(question.text)),
+        parts=question.text,
+        not_shown=question.not_shown,
+        effect=question.effect,
+        destination=question.contract,
+        asked_at=utc(asked.at),
+        expires_at=None if question.until is None else utc(question.until),
+        open=open_still,
+        answer=None if answer is None else answered(answer),
+        by=None if answer is None else answer.by,
+        reason=None if answer is None else verdict_of(answer).reason,
+        answered_at=None if answer is None else utc(answer.at),
+    )
+
+
+def answered(answer: MarkRow) -> Answered:
+    verdict = verdict_of(answer)
+    if verdict.expired:
+        return Answered.EXPIRED
+    return Answered.APPROVED if verdict.approved else Answered.REJECTED
+
+
+# --- Build the command that answers an approval question, and interpret its outcome -------------------------
+
+
+def refuse_inside(action: str) -> None:
+    """Raise ConfigurationError inside an attempt, so that a task can't approve its own actions."""
+    if attempt_or_none() is not None:
+        raise ConfigurationError(
+            f"{action} was called inside an attempt, but a run must not decide about its own effects; a "
+            "person or a program outside the run must make this call"
+        )
+
+
+def answer_command(
+    run_id: str, key: str, *, approved: bool, by: str, question: str | None, reason: str | None
+) -> c.AnswerQuestion:
+    """Build the command that answers a question. Raises ConfigurationError for invalid arguments."""
+    action = "approve" if approved else "reject"
+    refuse_inside(f"log.{action}(...)")
+    for name, text in (("run_id", run_id), ("key", key)):
+        if not isinstance(text, str) or not is_storable(text):
+            raise ConfigurationError(f"{action}({name}={text!r}): copy the value from 'effectlog show'")
+    if not isinstance(by, str) or not by.strip() or not is_storable(by):
+        raise ConfigurationError(f"{action} needs by=: who answers is stored with the answer")
+    for name, optional in (("question", question), ("reason", reason)):
+        if optional is not None and (not isinstance(optional, str) or not is_storable(optional)):
+            raise ConfigurationError(f"{action}({name}={optional!r}): pass a string")
+    return c.AnswerQuestion(run_id, key, approved, by, question, reason)
+
+
+def state_after_answer(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
+    """Return the run's state if the answer was stored, or raise an error of ``RunOperations.approve``."""
+    if isinstance(outcome, c.MarkStored):
+        return outcome.state
+    run_id, action = command.run_id, "approved" if command.approved else "rejected"
+    if not isinstance(outcome, c.Refused) or outcome.reason is c.Refusal.NOT_FOUND:
+        raise not_found(run_id)
+    reason = _why(command, outcome)
+    raise ActionRefused(
+        f"effect {command.key!r} of run {run_id} is not {action}: {reason}", run_id=run_id, reason=reason
+    )
+
+
+def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
+    mark, show = refused.mark, f"'effectlog show {command.run_id}'"
+    match refused.reason:
+        case c.Refusal.CONFLICT if mark is not None:
+            return _earlier(mark)
+        case c.Refusal.CHANGED if mark is not None and command.question is None:
+            return f"approval was asked more than once; read the newest question with {show}, and pass its id"
+        case c.Refusal.CHANGED if mark is not None:
+            return f"that is not its newest question, which is {id_of(mark)}; look at it with {show}"
+        case c.Refusal.WRONG_STATE:
+            return f"the run is {refused.state}, so nothing is asked any more"
+        case c.Refusal.LATE:
+            return "the question has expired"
+        case _ if refused.effect is not None and refused.effect.unsettled:
+            return "it is in doubt, not awaiting approval; find out whether it happened, then resolve it"
+        case _:
+            return f"nothing is asked about it now; {show} lists the open questions"
+
+
+def _earlier(answer: MarkRow) -> str:
+    by = f" by {answer.by}" if answer.by else ""
+    return f"it was {answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"

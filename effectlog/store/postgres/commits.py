@@ -1,0 +1,452 @@
+"""Commits a PostgreSQL transaction and establishes its outcome, despite lost connections."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import logging
+import random
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+import asyncpg  # type: ignore[import-untyped]
+
+from effectlog.errors import StoreError, StoreTrouble
+from effectlog.store import commands as c
+from effectlog.store.postgres.connection import (
+    APPLICATION,
+    DIVISION_BY_ZERO,
+    EFFECT_APPLICATION,
+    LOCK_TIMEOUT,
+    Connection,
+    LostRaceError,
+    abandon,
+    is_conflict,
+    is_lost,
+    sqlstate,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+    from effectlog.store.postgres.connection import Pool, Querying
+
+T = TypeVar("T")
+logger = logging.getLogger("effectlog")
+
+# --- Detects commits that the server acknowledged before its synchronous standby received them --------------
+# If ``pg_cancel_backend`` interrupts the wait for the standby, the server reports success with a warning. The
+# transaction is then visible, but a failover could lose it, so the store treats its outcome as unknown.
+
+_WAITS = "SyncRepWaitForLSN"
+"""The server function that emits the warning. The warning has no specific code, and its text is localized."""
+
+
+class WaitCancelledError(ConnectionError):
+    """The transaction committed on the primary, but may not have reached the standby."""
+
+
+@contextlib.contextmanager
+def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
+    """Collect an error for each commit of the block whose wait for the standby was cancelled."""
+    cancelled: list[WaitCancelledError] = []
+
+    def hear(_: object, message: Any) -> None:
+        if message.server_source_function == _WAITS:
+            cancelled.append(WaitCancelledError(str(message)))
+
+    connection.add_log_listener(hear)
+    try:
+        yield cancelled
+    finally:
+        with contextlib.suppress(asyncpg.InterfaceError):  # The connection broke and is back in its pool.
+            connection.remove_log_listener(hear)
+
+
+# --- Runs PostgreSQL transactions, retrying safely after conflicts and lost connections ---------------------
+# Just before COMMIT, each write transaction increments a counter in a *writer* row that it alone is using. If
+# the response to COMMIT is lost, the counter shows whether the transaction committed. Checking the counter
+# also advances it, so a delayed COMMIT can't succeed afterwards. Work is retried only when the previous try
+# is known not to have committed.
+
+FIND_OUT = 60.0
+"""Seconds to keep checking whether a commit succeeded before reporting its outcome as unknown."""
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.005, 0.5
+
+
+@dataclass(slots=True)
+class Writer:
+    """A counter row that each commit increments, used to check commits whose response was lost."""
+
+    id: int = field(default_factory=lambda: secrets.randbits(62))
+    batch: int = 0
+    backend: int = 0
+    """The backend pid of this writer's latest transaction."""
+
+
+@dataclass(slots=True)
+class TransactionState:
+    """The state that a unit of work reports back during one try."""
+
+    wrote: bool = False
+    """Whether a durable commit is needed, because the work wrote data or read data that must be durable."""
+
+
+Unit: TypeAlias = Callable[[Connection, TransactionState], Awaitable[T]]
+
+
+class _NotLandedError(Exception):
+    """The commit was interrupted by ``cause`` and is known to have failed, so a retry is safe."""
+
+    def __init__(self, cause: Exception) -> None:
+        super().__init__(str(cause))
+        self.cause = cause
+
+
+class Transactions:
+    """Runs units of work, each in a transaction of its own."""
+
+    def __init__(self, sql: Mapping[str, str], name: str) -> None:
+        self._sql = sql
+        self._name = name
+        self.begin = sql["begin"]
+        self.pooled = False
+        self._orphans: set[int] = set()
+        """The pids of backends that may still be running a transaction that this process abandoned."""
+        self._writers: list[Writer] = []
+
+    async def read(self, pool: Pool, work: Unit[T], *, one_statement: bool, limit: float | None = None) -> T:
+        """Run read-only ``work`` in one snapshot, with the same retries as ``run``."""
+        bare = one_statement and not self.pooled
+        return await self._again(pool, lambda: self._read(pool, work, limit, bare=bare))
+
+    async def run(self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
+        """Run ``work`` in a transaction of at most ``limit`` seconds, and commit it durably.
+
+        Raises StoreError or the driver's error after retrying for ``pool.patience`` seconds.
+        """
+        return await self._again(pool, lambda: self._write(pool, work, limit))
+
+    async def _again(self, pool: Pool, once: Callable[[], Awaitable[T]]) -> T:
+        deadline = time.monotonic() + pool.patience
+        pause = _FIRST_PAUSE
+        for tries in itertools.count(1):
+            try:
+                return await once()
+            except Exception as error:
+                cause = error.cause if isinstance(error, _NotLandedError) else error
+                # Try at least twice: a dead connection can use up the timeout when a new one would work.
+                late = tries > 1 and time.monotonic() + pause > deadline
+                if late or not (is_conflict(cause) or is_lost(cause)):
+                    raise cause from error.__cause__
+            await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
+            pause = min(pause * 2, _LONGEST_PAUSE)
+        raise AssertionError  # The loop always returns or raises.
+
+    async def _read(self, pool: Pool, work: Unit[T], limit: float | None, *, bare: bool) -> T:
+        async with pool.lend(limit=limit) as connection:
+            if bare:  # A single statement has its own snapshot, and takes one round trip instead of three.
+                return await work(connection, TransactionState())
+            await connection.execute(self._sql["begin_read"])
+            try:
+                return await work(connection, TransactionState())
+            finally:
+                await _roll_back(connection)
+
+    async def _write(self, pool: Pool, work: Unit[T], limit: float | None) -> T:
+        writer = self._writers.pop() if self._writers else Writer()
+        try:
+            async with pool.lend(limit=limit) as connection:
+                await self._end_orphans(connection)
+                result, lost = await self._transact(connection, writer, work)
+            if lost is not None:
+                await self._find_out(pool, writer, lost)
+        finally:
+            self._writers.append(writer)
+        return result
+
+    async def run_at_once(self, pool: Pool, statement: str, args: Sequence[Any]) -> bool:
+        """Run one statement in autocommit mode. Return False if it stored nothing, for any reason.
+
+        The statement takes the writer's id and next counter value first, and returns whether it succeeded.
+        """
+        writer = self._writers.pop() if self._writers else Writer()
+        stored, lost = False, None
+        try:
+            if self.pooled or writer.batch == 0:  # Prepared statements and a writer row are required.
+                return False
+            async with pool.lend() as connection:
+                await self._end_orphans(connection)
+                writer.backend = connection.get_server_pid()
+                stored, lost = await _send(connection, statement, writer.id, writer.batch + 1, *args)
+            if lost is not None:
+                await self._find_out(pool, writer, lost)
+            elif stored:
+                writer.batch += 1
+        except Exception as error:
+            if isinstance(error, _NotLandedError) or (is_lost(error) and not stored):
+                return False
+            raise
+        finally:
+            self._writers.append(writer)
+        return stored
+
+    async def _transact(
+        self, connection: Connection, writer: Writer, work: Unit[T]
+    ) -> tuple[T, Exception | None]:
+        """Run and commit the work. Return its result, plus the error if the commit's outcome is unknown."""
+        writer.backend = connection.get_server_pid()
+        try:
+            await connection.execute(self.begin)
+            state = TransactionState()
+            result = await work(connection, state)
+            if not state.wrote:
+                await connection.execute("ROLLBACK")
+                return result, None
+            if writer.batch == 0:
+                await connection.execute(self._sql["add_writer"], writer.id)
+        except BaseException as error:
+            if is_lost(error):
+                self._orphans.add(writer.backend)
+            await _roll_back(connection)
+            raise
+        return result, await self._commit(connection, writer)
+
+    async def _end_orphans(self, connection: Connection) -> None:
+        """Terminate this process's abandoned transactions, which hold locks until the server notices."""
+        while self._orphans and not self.pooled:
+            backend = self._orphans.pop()
+            if backend != connection.get_server_pid():
+                await connection.fetch(self._sql["end_backend"], backend, APPLICATION)
+
+    async def _commit(self, connection: Connection, writer: Writer) -> Exception | None:
+        statement = self._sql["commit"].format(writer=writer.id, batch=writer.batch + 1)
+        try:
+            with noticed(connection) as cancelled:
+                await connection.execute(statement)
+        except Exception as error:
+            if is_lost(error):
+                abandon(connection)
+                return error
+            await _roll_back(connection)
+            if sqlstate(error) == DIVISION_BY_ZERO:
+                # Nothing was committed, because a cleanup deleted the writer row. Retry with a new row.
+                writer.id, writer.batch = Writer().id, 0
+                raise _NotLandedError(LostRaceError("this writer's row was removed")) from error
+            raise
+        if cancelled:
+            return cancelled[0]
+        writer.batch += 1
+        return None
+
+    async def _find_out(self, pool: Pool, writer: Writer, lost: Exception) -> None:
+        """Return if the transaction committed. Raise if it didn't, or if its outcome stays unknown."""
+        batch = writer.batch + 1
+        waits = False
+        deadline = time.monotonic() + FIND_OUT
+        pause = _FIRST_PAUSE
+        while time.monotonic() < deadline:
+            try:
+                async with pool.lend() as connection:
+                    landed = await self._check_committed(connection, writer.id, batch)
+            except Exception as error:  # After any error the outcome is still unknown, so retry.
+                waits = sqlstate(error) == LOCK_TIMEOUT
+                await asyncio.sleep(pause)
+                pause = min(pause * 2, _LONGEST_PAUSE)
+                continue
+            if landed:
+                writer.batch = batch
+                return
+            writer.batch = batch + 1
+            self._orphans.add(writer.backend)  # The backend can no longer commit, so ending it is safe.
+            raise _NotLandedError(lost)
+        writer.id, writer.batch = Writer().id, 0
+        since = (
+            "the server is still committing; if it waits for a synchronous standby, bring the standby back"
+        )
+        if not waits:
+            since = "the server has been unreachable since then: check when it is back"
+        raise StoreError(
+            f"{self._name}: a commit was not confirmed in time, and after {FIND_OUT:g} s of checking it is "
+            f"not known whether the records were stored; {since}",
+            transient=False,
+            reason=StoreTrouble.OUTCOME_UNKNOWN,
+        ) from lost
+
+    async def _check_committed(self, connection: Connection, writer_id: int, batch: int) -> bool:
+        """Return whether the batch committed. If it didn't, prevent it from committing later."""
+        await connection.execute(self.begin)
+        try:
+            given_up = await connection.fetchval(self._sql["give_up_batch"], writer_id, batch)
+            number = await connection.fetchval(self._sql["read_batch"], writer_id)
+            with noticed(connection) as cancelled:
+                await connection.execute("COMMIT")
+            if cancelled:
+                raise cancelled[0]
+        except BaseException:
+            await _roll_back(connection)
+            raise
+        return given_up is None and number == batch
+
+    async def close(self, pool: Pool) -> None:
+        """Delete this process's writer rows, if the server is reachable."""
+        for writer in self._writers:
+            if writer.batch:
+                with contextlib.suppress(Exception):
+                    async with pool.lend() as connection:
+                        await connection.execute(self._sql["remove_writer"], writer.id)
+        self._writers.clear()
+
+
+async def _send(connection: Connection, statement: str, *args: Any) -> tuple[bool, Exception | None]:
+    """Return whether the statement may have stored its rows, plus the error if that is uncertain."""
+    try:
+        with noticed(connection) as cancelled:
+            stored = bool(await connection.fetchval(statement, *args))
+        return stored, next(iter(cancelled), None)
+    except Exception as error:
+        if not is_lost(error):
+            return False, None
+        abandon(connection)
+        return True, error
+
+
+async def _roll_back(connection: Connection) -> None:
+    """Roll back the transaction, and close the connection if the rollback fails."""
+    try:
+        await connection.execute("ROLLBACK")
+    except Exception:
+        abandon(connection)
+
+
+# --- Confirms that data read from the primary has reached the synchronous standby ---------------------------
+# If a restart or a terminated session interrupts a commit's wait for the standby, the data may exist only on
+# the primary, and a failover would lose it. Reads never wait for the standby, so the store commits a small
+# write. When that commit returns, all earlier WAL records have been replicated too.
+
+
+def tells(outcome: c.Outcome) -> bool:
+    """Whether the outcome reports stored state to the caller, even if its command wrote nothing."""
+    if isinstance(outcome, c.Refused):
+        return outcome.reason is not c.Refusal.BUSY
+    return isinstance(outcome, c.Created | c.EffectStored | c.RunMoved)
+
+
+async def has_standby(connection: Querying, sql: Mapping[str, str]) -> bool:
+    """Whether the server is currently configured to make commits wait for a standby."""
+    ((length,),) = await connection.fetch(sql["standby_names_length"])
+    return bool(length)
+
+
+class Confirmation:
+    """Waits until data that was read is durable on the standby. Concurrent callers share one commit."""
+
+    def __init__(self, commits: Transactions, pool: Pool, sql: Mapping[str, str], name: str) -> None:
+        self._commits = commits
+        self._pool = pool
+        self._sql = sql
+        self._name = name
+        self._next: asyncio.Task[None] | None = None
+        """The next confirmation commit. It hasn't started yet, so it will cover every read so far."""
+        self._present: asyncio.Task[None] | None = None
+
+    async def confirm(self) -> None:
+        """Wait until all currently visible data is durable. Raises StoreError or the driver's error."""
+        if self._next is None:
+            self._next = asyncio.ensure_future(self._round(self._present))
+            self._next.add_done_callback(_retrieve_exception)
+        await asyncio.shield(self._next)
+
+    async def _round(self, before: asyncio.Task[None] | None) -> None:
+        if before is not None:
+            await asyncio.wait({before})
+        self._present, self._next = self._next, None
+        try:
+            await self._commits.run(self._pool, self._commit_where_needed)
+        except StoreError as error:
+            if error.reason is not StoreTrouble.OUTCOME_UNKNOWN:
+                raise
+            raise StoreError(
+                f"{self._name}: the data just read may exist only on the primary, because its synchronous "
+                "standby has confirmed no commit for a while; effectlog will check again",
+                transient=True,
+            ) from error
+
+    async def _commit_where_needed(self, connection: Connection, state: TransactionState) -> None:
+        state.wrote = await has_standby(connection, self._sql)
+
+
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
+    """Mark the task's exception as retrieved, in case all callers were cancelled."""
+    if not task.cancelled():
+        task.exception()
+
+
+# --- Terminates effectlog transactions that hold locks while their process is suspended ---------------------
+# A transaction is terminated only if it belongs to effectlog under the same role, may be blocking other work,
+# and has been waiting for its client for a while. Its process loses only one try: the transaction is rolled
+# back and retried on another connection. Other applications' sessions are reported, never terminated.
+
+KEEPS_A_RUN = 0.25
+"""Seconds that a transaction may sit idle while it locks a needed run before it can be terminated."""
+KEEPS_OTHERS = 1.0
+"""Idle seconds allowed for a merely suspected blocker; longer, so slow processes don't abort each other."""
+_NOT_READING = 10.0
+"""Extra seconds allowed while the server waits for the client to read a response, for slow networks."""
+
+
+class Stalled:
+    """Finds and terminates stalled transactions."""
+
+    def __init__(self, commits: Transactions, sql: Mapping[str, str]) -> None:
+        self._commits = commits
+        self._sql = sql
+        self._next_look = 0.0
+
+    async def end_holders(self, pool: Pool, run_ids: Iterable[str]) -> bool:
+        """Terminate the stalled transactions that lock these runs. Return whether there were any."""
+        return await self._end(pool, KEEPS_A_RUN, [APPLICATION, EFFECT_APPLICATION], sorted(run_ids))
+
+    async def end_in_the_way(self, pool: Pool) -> bool:
+        """Terminate stalled transactions that may block a claim, a concurrency limit or an idempotency key.
+
+        The search is throttled. Effects' own transactions are exempt, because they may wait for user code.
+        """
+        now = time.monotonic()
+        if now < self._next_look:
+            return False
+        self._next_look = now + KEEPS_OTHERS / 4
+        return await self._end(pool, KEEPS_OTHERS, [APPLICATION], None)
+
+    async def waits_for_standby(self, pool: Pool) -> bool:
+        """Whether a commit on this database waits for a synchronous standby, as far as this role can see."""
+
+        async def work(connection: Connection, _: TransactionState) -> bool:
+            ((count,),) = await connection.fetch(self._sql["count_standby_waits"])
+            return bool(count)
+
+        try:
+            return await self._commits.read(pool, work, one_statement=True)
+        except Exception as error:
+            logger.debug("effectlog: can't check for commits awaiting a standby: %s", type(error).__name__)
+            return False
+
+    async def _end(self, pool: Pool, seconds: float, names: list[str], runs: list[str] | None) -> bool:
+        """Terminate matching transactions. If the query fails or is unsupported, rely on server timeouts."""
+
+        async def work(connection: Connection, _: TransactionState) -> int:
+            rows = await connection.fetch(self._sql["end_stalled"], names, seconds, _NOT_READING, runs)
+            return sum(ended for (ended,) in rows)
+
+        try:
+            ended = await self._commits.read(pool, work, one_statement=True)
+        except Exception as error:
+            logger.debug("effectlog: can't check for stalled transactions: %s", type(error).__name__)
+            return False
+        if ended:
+            logger.info("effectlog: ended %d transaction(s) whose process had stalled", ended)
+        return ended > 0

@@ -1,0 +1,500 @@
+"""Connections to PostgreSQL: the pool, the driver's errors, and the server's clock and identity."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import logging
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+
+import asyncpg  # type: ignore[import-untyped]
+
+from effectlog.clock import SystemClock, utc
+from effectlog.errors import StoreClosed, StoreError, StoreRefused, StoreTrouble
+from effectlog.store.sql.statements import statements
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+
+    from effectlog.store.postgres_url import PostgresUrl
+
+T = TypeVar("T")
+logger = logging.getLogger("effectlog")
+
+# --- Classifies PostgreSQL and driver errors to decide whether to retry, reconnect or fail ------------------
+# All SQLSTATE codes are defined here. Callers get a ``StoreError`` with advice, chained to the driver's
+# error.
+
+# Serialization failure, deadlock, and cancellation by statement_timeout or pg_cancel_backend.
+# https://www.postgresql.org/docs/current/errcodes-appendix.html
+_CONFLICTS = frozenset({"40001", "40P01", "57014"})
+LOCK_TIMEOUT = "55P03"
+DIVISION_BY_ZERO = "22012"
+NO_PRIVILEGE = "42501"
+TRANSACTION_ABORTED = "25P02"
+_UNDEFINED = frozenset({"42P01", "3F000", "42703"})
+_READ_ONLY = "25006"
+# A shutdown, a crash, a time-out in an idle transaction, and a primary that became a standby.
+_LOST = frozenset({"57P01", "57P02", "57P03", "57P05", "25P03", _READ_ONLY})
+_BAD_CHARACTER = "22021"
+_DISK_FULL = "53100"
+_NO_SLOT = "53300"
+_INTERNAL_ERROR = "XX000"
+
+
+class LostRaceError(Exception):
+    """Another transaction inserted the same idempotency key first. A retry will see that key."""
+
+
+def sqlstate(error: BaseException) -> str:
+    return getattr(error, "sqlstate", None) or ""
+
+
+def is_conflict(error: BaseException) -> bool:
+    """Whether the transaction was rolled back by a conflict, so that a retry may succeed."""
+    return isinstance(error, LostRaceError) or sqlstate(error) in _CONFLICTS
+
+
+def is_unstorable(error: BaseException) -> bool:
+    """Whether a value violated a table constraint or didn't fit its column's type."""
+    return sqlstate(error)[:2] in ("22", "23") or isinstance(error, ValueError)
+
+
+def _is_crowded(error: BaseException) -> bool:
+    """Whether the server has too many connections. Supabase's pooler says so only in the error text."""
+    state = sqlstate(error)
+    return state == _NO_SLOT or (state == _INTERNAL_ERROR and "max client" in str(error).lower())
+
+
+def is_lost(error: BaseException) -> bool:
+    """Whether the connection broke or couldn't be opened, so that a new connection may succeed."""
+    if _is_crowded(error):
+        return True
+    state = sqlstate(error)
+    if state:
+        return state in _LOST or state.startswith("08")
+    if isinstance(error, ValueError):  # A value that the driver can't send, or a bad URL.
+        return False
+    return isinstance(error, (OSError, TimeoutError, asyncpg.InterfaceError, asyncpg.InternalClientError))
+
+
+def translated(error: BaseException, url: PostgresUrl) -> StoreError:
+    """Convert a driver error to a StoreError, which is ``transient`` if a retry may succeed."""
+    if isinstance(error, StoreError):
+        return error
+    name, state = url.name, sqlstate(error)
+    text = url.hide(str(error)) or type(error).__name__
+    if isinstance(error, LostRaceError) or is_conflict(error):
+        return StoreError(
+            f"{name}: the transaction was aborted on every try ({text}); try again", transient=True
+        )
+    if state == LOCK_TIMEOUT:
+        return StoreError(
+            f"{name}: a row, a concurrency limit or a table is locked by another session; find it with "
+            "'effectlog doctor' or pg_stat_activity (usually in state 'idle in transaction') and end it",
+            transient=True,
+        )
+    if _is_crowded(error):
+        return StoreError(
+            f"{name}: the server has no connection left ({text}); raise its limit (max_connections, a pooler's pool size) "
+            f"or lower pool_size",
+            transient=True,
+        )
+    if state == _READ_ONLY:
+        return StoreError(f"{name}: the server takes no writes ({text})", transient=True)
+    if is_lost(error):
+        return StoreError(f"{name}: the server can't be reached ({text})", transient=True)
+    if state == NO_PRIVILEGE:
+        return StoreError(
+            f"{name}: {text}; grant the worker's role its rights on the schema", transient=False
+        )
+    if state in _UNDEFINED:
+        return StoreError(f"{name}: {text}; run 'effectlog migrate --store URL' first", transient=False)
+    if state == _BAD_CHARACTER or isinstance(error.__cause__, UnicodeEncodeError):
+        return StoreError(
+            f"{name}: a key or name contains a NUL or a lone surrogate, which PostgreSQL can't store as "
+            "text; nothing was stored",
+            transient=False,
+        )
+    if state == _DISK_FULL:
+        return StoreError(
+            f"{name}: the server's disk is full; free space on it",
+            transient=True,
+            reason=StoreTrouble.TAKES_NO_WRITES,
+        )
+    return StoreError(f"{name}: {text}", transient=False)
+
+
+def refused(error: BaseException, url: PostgresUrl) -> StoreRefused:
+    """Convert an error at open to StoreRefused, which is ``transient`` if a retry may succeed."""
+    if isinstance(error, StoreRefused):
+        return error
+    state = sqlstate(error)
+    if state.startswith("28") or state == "3D000":
+        return StoreRefused(f"{url.name}: {url.hide(str(error))}; check user, password and database")
+    if isinstance(error, asyncpg.TargetServerAttributeNotMatched):
+        return StoreRefused(
+            f"{url.name}: no host accepts writes; name the primary's address in the URL", transient=True
+        )
+    cause = translated(error, url)
+    return StoreRefused(str(cause), transient=cause.transient, reason=cause.reason)
+
+
+# --- Opens PostgreSQL connections and lends them out for a limited time -------------------------------------
+# Ordinary traffic and heartbeats use separate pools, so neither waits for the other. Queries are never
+# cancelled, because a COMMIT cancelled while it waits for a standby reports success without being replicated.
+# A call that times out has its connection closed instead. If the caller is cancelled, the call still
+# finishes.
+
+APPLICATION = "effectlog"
+"""The ``application_name`` of the store's own connections, whose transactions never wait for user code."""
+EFFECT_APPLICATION = "effectlog effect"
+"""The ``application_name`` of connections lent to effects, whose transactions may wait for user code."""
+SESSION_APPLICATION = "effectlog session"
+"""The ``application_name`` of the session whose locks show that a process is alive, even if suspended."""
+CONNECT_TIMEOUT = 5.0
+"""Timeout in seconds for each try to connect."""
+IDLE_LIFETIME = 60.0
+"""Seconds after which an idle connection above the pool's minimum is closed."""
+
+
+class Querying(Protocol):
+    """A connection that can run a statement with numbered parameters and return the rows."""
+
+    async def fetch(self, query: str, *args: Any) -> list[Any]: ...
+
+
+class Connection(Querying, Protocol):
+    """The methods of an asyncpg connection that the store uses."""
+
+    async def execute(self, query: str, *args: Any) -> str: ...
+    async def fetchval(self, query: str, *args: Any) -> Any: ...
+    async def fetchrow(self, query: str, *args: Any) -> Any: ...
+    async def add_listener(self, channel: str, callback: Callable[..., None]) -> None: ...
+    def add_termination_listener(self, callback: Callable[..., None]) -> None: ...
+    def add_log_listener(self, callback: Callable[..., None]) -> None: ...
+    def remove_log_listener(self, callback: Callable[..., None]) -> None: ...
+    def get_server_pid(self) -> int: ...
+    def is_closed(self) -> bool: ...
+    def terminate(self) -> None: ...
+    async def close(self, *, timeout: float | None = None) -> None: ...
+
+
+def _options(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> dict[str, Any]:
+    options: dict[str, Any] = {"dsn": url.dsn, "timeout": CONNECT_TIMEOUT}
+    options["server_settings"] = {"application_name": application}
+    if pooled:
+        # A transaction pooler switches server connections, so prepared statements can't be reused.
+        options["statement_cache_size"] = 0
+    if url.several_hosts and "target_session_attrs" not in url.dsn:
+        options["target_session_attrs"] = "read-write"
+    return options
+
+
+async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> Connection:
+    """Open a connection that belongs to no pool."""
+    options = _options(url, pooled=pooled, application=application)
+    connection = cast("Connection", await asyncpg.connect(**options))
+    if not pooled:
+        with time_limit(connection, CONNECT_TIMEOUT):
+            await _trust_catalog_alone(connection)
+    return connection
+
+
+@contextlib.asynccontextmanager
+async def apart(url: PostgresUrl) -> AsyncIterator[Connection]:
+    """Yield a one-off connection. It caches no prepared statements, so it works behind a pooler."""
+    connection = await connect(url, pooled=True)
+    try:
+        yield connection
+    finally:
+        with contextlib.suppress(Exception):
+            await connection.close(timeout=1.0)
+
+
+def abandon(connection: Connection) -> None:
+    """Close the connection immediately, without a graceful shutdown. Pending queries fail."""
+    # asyncpg raises if a broken connection has already been returned to its pool.
+    with contextlib.suppress(asyncpg.InterfaceError):
+        connection.terminate()
+
+
+@contextlib.contextmanager
+def time_limit(
+    connection: Connection, seconds: float, suspicion: TimeoutCounter | None = None
+) -> Iterator[None]:
+    """Close the connection if the block exceeds ``seconds``, and flag other connections as suspect."""
+
+    def end() -> None:
+        if suspicion is not None:
+            suspicion.record_timeout()
+        abandon(connection)
+
+    timer = asyncio.get_running_loop().call_later(seconds, end)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+async def _keep_session(_: object) -> None:
+    """Skip the reset of a returned connection: the store's transactions leave no session state."""
+
+
+async def _trust_catalog_alone(connection: Connection) -> None:
+    """Restrict ``search_path`` to pg_catalog, so that no other schema can shadow built-in functions.
+
+    This uses SET rather than a startup parameter, because every pooler forwards statements.
+    """
+    await connection.execute(statements("postgres")["trust_catalog_alone"])
+
+
+async def _learn_types(connection: Connection) -> None:
+    """Make the driver look up parameter types now, rather than in the middle of a transaction."""
+    await connection.fetch(statements("postgres")["learn_types"], [], [], [], [], [])
+
+
+async def _prepare(connection: Connection) -> None:
+    await _trust_catalog_alone(connection)
+    await _learn_types(connection)
+
+
+async def _prepare_shared(connection: Connection) -> None:
+    """Prepare a connection shared with effects or a pooler's clients, leaving its settings unchanged."""
+    await connection.execute(statements("postgres")["begin_read"])
+    await _learn_types(connection)
+    await connection.execute("ROLLBACK")
+
+
+class TimeoutCounter:
+    """Counts connection timeouts across a store's pools, so that suspect connections can be discarded.
+
+    A network that silently drops one connection usually drops them all. After one timeout, the pools discard
+    every connection that hasn't worked since, rather than waiting for each to time out.
+    """
+
+    def __init__(self) -> None:
+        self.raised = 0
+        """The number of timeouts. Threads update it without a lock; a lost increment is harmless."""
+
+    def record_timeout(self) -> None:
+        """Record that a connection timed out."""
+        self.raised += 1
+
+
+class Pool:
+    """A pool of up to ``size`` connections, each lent for one transaction.
+
+    ``patience`` is how many seconds to wait for a free connection or an unreachable server. ``limit`` is a
+    transaction's timeout in seconds. With ``effects``, user code borrows the connections, so they are reset
+    on return. ``see`` is called with each new connection.
+    """
+
+    def __init__(
+        self,
+        url: PostgresUrl,
+        suspicion: TimeoutCounter,
+        *,
+        size: int,
+        patience: float,
+        limit: float,
+        effects: bool = False,
+        see: Callable[[Connection], Awaitable[None]] | None = None,
+    ) -> None:
+        self._suspicion = suspicion
+        self._trusted: dict[int, int] = {}
+        """Maps each backend pid to the store's timeout count when that connection last worked."""
+        self._effects = effects
+        self._see = see
+        self._application = EFFECT_APPLICATION if effects else APPLICATION
+        self._url = url
+        self._size = size
+        self.patience = patience
+        self.limit = limit
+        self._pool: Any = None
+        self._lent = 0
+
+    async def open(self, *, pooled: bool) -> None:
+        self._pool = await asyncpg.create_pool(
+            min_size=0,
+            max_size=self._size,
+            max_inactive_connection_lifetime=IDLE_LIFETIME,
+            init=functools.partial(self._begin, _prepare_shared if pooled or self._effects else _prepare),
+            reset=None if self._effects else _keep_session,
+            **_options(self._url, pooled=pooled, application=self._application),
+        )
+
+    async def _begin(
+        self, prepare: Callable[[Connection], Coroutine[Any, Any, None]], connection: Any
+    ) -> None:
+        raised, backend = self._suspicion.raised, connection.get_server_pid()
+        await prepare(connection)
+        if self._see is not None:
+            await self._see(connection)
+        self._trusted[backend] = raised
+        connection.add_termination_listener(lambda _: self._trusted.pop(backend, None))
+
+    @property
+    def idle(self) -> int:
+        return int(self._pool.get_idle_size()) if self._pool is not None else 0
+
+    @property
+    def lent(self) -> int:
+        """The number of connections in use."""
+        return self._lent
+
+    async def close(self) -> None:
+        pool, self._pool = self._pool, None
+        if pool is None:
+            return
+        try:
+            await asyncio.wait_for(pool.close(), CONNECT_TIMEOUT)
+        except (TimeoutError, OSError, asyncpg.InterfaceError):
+            pool.terminate()
+
+    @contextlib.asynccontextmanager
+    async def lend(self, *, limit: float | None = None) -> AsyncIterator[Connection]:
+        """Lend a connection for one transaction of at most ``limit`` seconds.
+
+        Raises StoreError if no connection becomes free in time. Driver errors propagate.
+        """
+        if self._pool is None:
+            raise StoreClosed(f"{self._url.name} is not open; open the log with 'async with EffectLog(...)'")
+        connection = await self._acquire_trusted()
+        backend = connection.get_server_pid()
+        self._lent += 1
+        try:
+            with time_limit(connection, limit or self.limit, self._suspicion):
+                yield connection
+            if backend in self._trusted:
+                self._trusted[backend] = self._suspicion.raised
+        finally:
+            self._lent -= 1
+            await self._give_back(connection)
+
+    async def _give_back(self, connection: Connection) -> None:
+        if self._pool is None:
+            abandon(connection)
+        else:
+            await self._pool.release(connection)
+
+    async def _acquire_trusted(self) -> Connection:
+        """Acquire a connection that has worked since the last timeout, closing any that have not."""
+        while True:
+            connection = await self._acquire()
+            if self._trusted.get(connection.get_server_pid(), -1) >= self._suspicion.raised:
+                return connection
+            abandon(connection)
+            await self._give_back(connection)
+
+    async def _acquire(self) -> Connection:
+        try:
+            return cast("Connection", await self._pool.acquire(timeout=self.patience))
+        except TimeoutError as error:
+            if self._lent < self._size:
+                raise
+            raise StoreError(
+                f"{self._url.name}: all {self._size} connections of this process are in use, and none came "
+                f"free within {self.patience:g} s; raise pool_size, or look for slow queries",
+                transient=True,
+                reason=StoreTrouble.POOL_EXHAUSTED,
+            ) from error
+
+
+class Shield:
+    """Runs coroutines to completion even if their callers are cancelled."""
+
+    def __init__(self) -> None:
+        self._running: set[asyncio.Task[Any]] = set()
+
+    async def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        task = asyncio.ensure_future(coroutine)
+        self._running.add(task)
+        task.add_done_callback(self._forget)
+        return await asyncio.shield(task)
+
+    def _forget(self, task: asyncio.Task[Any]) -> None:
+        self._running.discard(task)
+        if not task.cancelled():
+            task.exception()  # Mark the exception as retrieved, in case the caller was cancelled.
+
+    async def settle(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for the running calls, then cancel any that remain."""
+        if self._running:
+            _, late = await asyncio.wait(self._running, timeout=seconds)
+            for task in late:
+                task.cancel()
+
+
+# --- Estimates the PostgreSQL server's wall time ------------------------------------------------------------
+# Transactions read the server's time, and the local monotonic clock advances the estimate in between. Hosts
+# with different clocks therefore agree, to within a round trip, on when a request was sent.
+
+_SET = 10.0
+"""Seconds the server's clock may gain between readings without a warning, as responses can be slow."""
+
+
+class ServerClock(SystemClock):
+    """The host's clocks, except that wall time follows the server once ``seen`` has been called."""
+
+    def __init__(self) -> None:
+        self._ahead: float | None = None
+        self._last = 0.0, 0.0
+        """The last server time, paired with the local boot clock, which keeps running during suspend."""
+
+    def seen(self, server_now: float) -> None:
+        """Record a fresh reading of the server's clock, and warn if the clock jumped forward."""
+        then, here_then = self._last
+        self._last = server_now, self.boot()
+        forward = server_now - then - (self._last[1] - here_then)
+        if self._ahead is not None and forward > _SET:
+            logger.warning(
+                "effectlog: the server's clock was set forward by %.0f s, so leases expire that much "
+                "earlier: active runs may be taken over as after a crash. Slew the clock, don't step it",
+                forward,
+            )
+        self._ahead = server_now - self.monotonic()
+
+    def wall(self) -> float:
+        return super().wall() if self._ahead is None else self.monotonic() + self._ahead
+
+
+# --- Identifies the database behind a connection, regardless of the connection's role -----------------------
+# A physical copy, such as a staging server restored from a snapshot, has the same rows, names and identifiers
+# as the original. Only the server's start time distinguishes the copy. A restart or failover also changes the
+# start time, so a caller that finds a mismatch must compare fresh identities from both connections.
+
+
+@dataclass(frozen=True)
+class Database:
+    """The identity of a database, made of facts that need no special privileges."""
+
+    name: str
+    oid: int
+    runs: int | None
+    """The oid of the ``runs`` table, compared if the role may not read the system identifier."""
+    cluster: int | None
+    """The server's system identifier, which its standbys and physical copies share."""
+    started: float
+    """The server's start time, as a Unix timestamp with microsecond precision."""
+
+    def is_same(self, other: Database) -> bool:
+        if (self.name, self.oid, self.started) != (other.name, other.oid, other.started):
+            return False
+        if self.cluster is None or other.cluster is None:
+            return self.runs == other.runs
+        return self.cluster == other.cluster
+
+    def __str__(self) -> str:
+        cluster = "" if self.cluster is None else f" with system identifier {self.cluster}"
+        started = utc(self.started).isoformat(" ", "seconds")
+        return f"the database {self.name!r} (oid {self.oid}) of the server{cluster}, started at {started}"
+
+
+async def which_database(connection: Querying, sql: Mapping[str, str]) -> Database:
+    """Query the database's identity in the current transaction. Missing privileges cause no error."""
+    ((name, oid, runs, may_ask, started),) = await connection.fetch(sql["which_database"])
+    cluster = (await connection.fetch(sql["which_cluster"]))[0][0] if may_ask else None
+    return Database(name, oid, runs, cluster, started)

@@ -1,1 +1,0 @@
-"""Manages PostgreSQL connection pools, the liveness session, server time and driver errors."""

@@ -1,1 +1,0 @@
-"""Handles the PostgreSQL transactions of the store, of its callers and of effects."""

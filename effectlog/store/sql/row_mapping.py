@@ -1,0 +1,554 @@
+"""Converts between column values, rows and whole runs, for every SQL dialect."""
+
+from __future__ import annotations
+
+import math
+from contextlib import suppress
+from functools import wraps
+from itertools import groupby
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import msgspec
+
+from effectlog.errors import StoreError
+from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
+from effectlog.printable import shown
+from effectlog.store import commands as c
+from effectlog.store.rows import (
+    AttemptRow,
+    EffectRow,
+    LimitRow,
+    MarkRow,
+    NewRun,
+    RequestClock,
+    RunEnd,
+    RunRow,
+    ScheduleRow,
+    StoredDoubt,
+    StoredRun,
+    StoredSummary,
+    UnsettledEffect,
+    WaitRow,
+)
+from effectlog.store.rules.questions import question_of, verdict_of
+from effectlog.store.rules.working_set import KeyRow
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+
+    from effectlog.store.rules.working_set import IdempotencyKey, MarkId
+
+T = TypeVar("T")
+
+# --- Converts row objects to tuples of column values and back, for every dialect ----------------------------
+# A stored value that no effectlog version could have written raises a StoreError that names the run.
+
+Columns = tuple[Any, ...]
+
+_encode = msgspec.json.Encoder().encode
+_fingerprints = msgspec.json.Decoder(dict[str, str]).decode
+_attempts = msgspec.json.Decoder(tuple[int, ...]).decode
+_keys = msgspec.json.Decoder(tuple[str, ...]).decode
+_wait = msgspec.json.Decoder(WaitRow).decode
+STATES = frozenset(state.value for state in RunState)
+OUTCOMES = frozenset(outcome.value for outcome in AttemptOutcome)
+
+
+def _text(value: object) -> str:
+    return _encode(value).decode()
+
+
+def _reading(what: str) -> Callable[[Callable[[Sequence[Any]], T]], Callable[[Sequence[Any]], T]]:
+    """Turn a row's decoding errors into a StoreError that names the run id in the first column."""
+
+    def decorate(read: Callable[[Sequence[Any]], T]) -> Callable[[Sequence[Any]], T]:
+        @wraps(read)
+        def checked(row: Sequence[Any]) -> T:
+            try:
+                return read(row)
+            except (ValueError, TypeError) as error:
+                raise StoreError(f"{what} of run {row[0]} is damaged in the store: {error}") from error
+
+        return checked
+
+    return decorate
+
+
+def readable(read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) -> Iterator[T]:
+    """Yield only the readable rows, so that one damaged row doesn't fail an operation on many runs."""
+    for row in rows:
+        with suppress(StoreError):
+            yield read(row)
+
+
+@_reading("the end")
+def end_from(row: Sequence[Any]) -> RunEnd | None:
+    """Return how a run ended, or None if the run doesn't exist."""
+    return None if row[1] is None else RunEnd(RunState(row[1]), row[2], _error_from(row[3:6]))
+
+
+@_reading("the row")
+def run_from(row: Sequence[Any]) -> RunRow:
+    return RunRow(
+        id=row[0],
+        task=row[1],
+        state=RunState(row[2]),
+        due_at=row[3],
+        attempt=row[4],
+        attempt_outcome=AttemptOutcome(row[5]) if row[5] in OUTCOMES else None,
+        owner=row[6],
+        lease_expires=row[7],
+        lease_clock=row[8],
+        releasing=bool(row[9]),
+        errors=row[10],
+        crashes=row[11],
+        cancel_requested=bool(row[12]),
+        finished_at=row[13],
+        error=_error_from(row[14:17]),
+        waiting=None if row[17] is None else _wait(row[17]),
+        asked=bool(row[18]),
+        waits_since=row[19] if row[19:] else None,
+    )
+
+
+def run_update(run: RunRow) -> Columns:
+    return (
+        str(run.state),
+        run.due_at,
+        run.attempt,
+        None if run.attempt_outcome is None else str(run.attempt_outcome),
+        run.owner,
+        run.lease_expires,
+        run.lease_clock,
+        run.releasing,
+        run.errors,
+        run.crashes,
+        run.cancel_requested,
+        run.finished_at,
+        *_error_columns(run.error),
+        None if run.waiting is None else _text(run.waiting),
+        run.result,
+        run.id,
+    )
+
+
+def run_insert(run: NewRun) -> Columns:
+    return (
+        run.id,
+        run.task,
+        run.due_at,
+        run.created_at,
+        run.event,
+        run.scope,
+        run.idempotency_key,
+        run.correlation_id,
+        run.parent_id,
+        run.depth,
+        run.concurrency_key,
+        run.trace,
+        run.args,
+    )
+
+
+@_reading("an attempt")
+def attempt_from(row: Sequence[Any]) -> AttemptRow:
+    return AttemptRow(
+        run_id=row[0],
+        number=row[1],
+        owner=row[2],
+        worker=row[3],
+        started_at=row[4],
+        ended_at=row[5],
+        outcome=AttemptOutcome(row[6]) if row[6] else None,
+        error=_error_from(row[7:10]),
+        trace=row[10],
+    )
+
+
+def attempt_insert(row: AttemptRow) -> Columns:
+    return (row.run_id, row.number, row.owner, row.worker, row.started_at)
+
+
+def attempt_end(row: AttemptRow) -> Columns:
+    outcome = None if row.outcome is None else str(row.outcome)
+    return (row.ended_at, outcome, *_error_columns(row.error), row.run_id, row.number)
+
+
+def trace_update(traced: tuple[str, int, str]) -> Columns:
+    return traced
+
+
+@_reading("an effect")
+def effect_from(row: Sequence[Any]) -> EffectRow:
+    effect = _effect_from(row)
+    # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
+    consistent = (
+        effect.version > 0
+        and effect.generation >= 0
+        and 0 <= effect.open_requests <= effect.requests
+        and effect.unsettled == (effect.finished_at is None) == (effect.open_requests > 0)
+        and (effect.state is EffectState.COMPLETED)
+        == (effect.result is not None or effect.result_error is not None)
+        and (effect.state is EffectState.FAILED or not effect.final)
+    )
+    if not consistent:
+        raise ValueError("its state, its counts and its outcome contradict each other")
+    return effect
+
+
+@_reading("an effect")
+def unsettled_from(row: Sequence[Any]) -> UnsettledEffect:
+    return UnsettledEffect(row[0], row[1], _attempts(row[2]))
+
+
+def _effect_from(row: Sequence[Any]) -> EffectRow:
+    return EffectRow(
+        run_id=row[0],
+        key=row[1],
+        name=row[2],
+        operation_id=row[3],
+        fingerprints=_fingerprints(row[4]),
+        policy=Policy(row[5]),
+        state=EffectState(row[6]),
+        version=row[7],
+        generation=row[8],
+        requests=row[9],
+        open_requests=row[10],
+        executing=_attempts(row[11]),
+        attempt=row[12],
+        first_request=_request_clock(*row[13:16]),
+        started_at=row[16],
+        finished_at=row[17],
+        final=bool(row[18]),
+        result=row[19],
+        result_error=row[20],
+        error=_error_from(row[21:24]),
+        destination=row[24],
+        resolved_by=row[25],
+        evidence=row[26],
+        late_result=row[27],
+        late_attempt=row[28],
+    )
+
+
+def _request_columns(effect: EffectRow) -> Columns:
+    """Return the columns that starting a request sets, in the order that every statement uses."""
+    clock = effect.first_request
+    return (
+        effect.run_id,
+        effect.key,
+        effect.name,
+        effect.operation_id,
+        _text(effect.fingerprints),
+        str(effect.policy),
+        str(effect.state),
+        effect.version,
+        effect.generation,
+        effect.requests,
+        effect.open_requests,
+        _text(effect.executing),
+        effect.attempt,
+        *((clock.wall, clock.boot, clock.boot_id) if clock else (None, None, None)),
+        effect.started_at,
+    )
+
+
+def effect_insert(effect: EffectRow) -> Columns:
+    """Return the columns to insert before an effect's first request."""
+    return (*_request_columns(effect), effect.destination)
+
+
+def effect_completion(effect: EffectRow) -> Columns:
+    """Return the columns that change when a request completes in time."""
+    return (
+        effect.version,
+        _text(effect.executing),
+        effect.finished_at,
+        effect.result,
+        effect.result_error,
+        effect.run_id,
+        effect.key,
+    )
+
+
+def effect_columns(effect: EffectRow) -> Columns:
+    return (
+        *_request_columns(effect),
+        effect.finished_at,
+        effect.final,
+        effect.result,
+        effect.result_error,
+        *_error_columns(effect.error),
+        effect.destination,
+        effect.resolved_by,
+        effect.evidence,
+        effect.late_result,
+        effect.late_attempt,
+    )
+
+
+def _request_clock(wall: float | None, boot: float | None, boot_id: str | None) -> RequestClock | None:
+    if wall is None and boot is None and boot_id is None:
+        return None
+    if wall is None or boot is None or boot_id is None:
+        raise ValueError("the timestamp of its first request is incomplete")
+    return RequestClock(wall, boot, boot_id)
+
+
+@_reading("a mark")
+def mark_from(row: Sequence[Any]) -> MarkRow:
+    mark = MarkRow(row[0], MarkKind(row[1]), row[2], row[3], row[4], row[5], row[6])
+    if mark.kind is MarkKind.TIMER and not math.isfinite(mark.end):
+        raise ValueError("the end of its timer is not a valid time")
+    if mark.kind is MarkKind.QUESTION:
+        question_of(mark)
+    if mark.kind is MarkKind.ANSWER:
+        verdict_of(mark)
+    return mark
+
+
+def mark_columns(mark: MarkRow) -> Columns:
+    return (mark.run_id, str(mark.kind), mark.key, mark.value, mark.at, mark.by, mark.evidence)
+
+
+def mark_ids(wanted: Iterable[MarkId]) -> list[tuple[str, str, str]]:
+    return list(map(mark_id_columns, wanted))
+
+
+def mark_id_columns(identity: MarkId) -> tuple[str, str, str]:
+    run_id, kind, key = identity
+    return run_id, str(kind), key
+
+
+def key_from(row: Sequence[Any]) -> KeyRow:
+    """Decode an idempotency key's run ids and fingerprints. ``row`` begins with the scope and key."""
+    try:
+        _fingerprints(row[3])
+        return KeyRow(_keys(row[2]), row[3])
+    except ValueError as error:
+        raise StoreError(
+            f"idempotency key {shown(row[1])} of {row[0]} is damaged in the store: {error}"
+        ) from error
+
+
+def key_insert(new: tuple[IdempotencyKey, KeyRow]) -> Columns:
+    (scope, key), row = new
+    return (scope, key, _text(row.run_ids), row.fingerprints)
+
+
+def subscription_insert(s: c.Subscription) -> Columns:
+    return (s.event, s.task, s.parameter, s.concurrency_key, _text(s.aliases))
+
+
+def subscription_from(row: Sequence[Any]) -> c.Subscription:
+    event, task, parameter, concurrency_key, aliases = row
+    return c.Subscription(event, task, parameter, concurrency_key, names_from(aliases))
+
+
+def schedule_columns(s: ScheduleRow) -> Columns:
+    how = (s.expression, s.timezone, s.missed, s.overlap)
+    return (s.task, *how, s.next_at, s.last_at, s.last_run, s.skipped, s.paused, _text(s.aliases))
+
+
+def schedule_from(row: Sequence[Any]) -> ScheduleRow:
+    """Decode a schedule. The final column holds the state of the schedule's last run."""
+    *columns, paused, aliases, state = row
+    last_state = RunState(state) if state in STATES else None
+    values: tuple[Any, ...] = (*columns, bool(paused), names_from(aliases), last_state)
+    return ScheduleRow(*values)
+
+
+def limit_columns(limit: LimitRow) -> Columns:
+    rate = (limit.name, limit.interval, limit.burst, limit.since)
+    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
+
+
+def limit_from(row: Sequence[Any]) -> LimitRow:
+    name, interval, burst, since, clock, full_at, paused_until, *places = row
+    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
+
+
+def names_from(text: str) -> tuple[str, ...]:
+    """Decode the task names that a worker or a subscriber reported.
+
+    A damaged value yields no names instead of an error, because the next report overwrites it.
+    """
+    try:
+        return _keys(text)
+    except ValueError:
+        return ()
+
+
+def _error_from(columns: Sequence[Any]) -> ErrorInfo | None:
+    return None if columns[0] is None else ErrorInfo(columns[0], columns[1], columns[2])
+
+
+def _error_columns(error: ErrorInfo | None) -> Columns:
+    return (None, None, None) if error is None else (error.type, error.message, error.traceback)
+
+
+# --- Assembles runs from their database rows, for claims and for reads --------------------------------------
+# An unreadable part of a run is skipped and noted in the run's ``damage``, so other runs are unaffected.
+
+
+def claimed_runs(
+    runs: Iterable[RunRow],
+    first: Iterable[AttemptRow],
+    payloads: Iterable[Sequence[Any]],
+    attempts: Iterable[Sequence[Any]],
+    effects: Iterable[Sequence[Any]],
+    marks: Iterable[Sequence[Any]],
+) -> list[StoredRun]:
+    """Assemble newly claimed runs from known run rows and first attempts, plus the rows just read."""
+    args = {payload[0]: payload for payload in payloads}
+    found = {run.id: _stored_run(run.copy(), args[run.id]) for run in runs}
+    _add_history(found, attempts, effects, marks)
+    for attempt in first:
+        found[attempt.run_id].attempts.append(attempt)
+    return list(found.values())
+
+
+def whole_runs(
+    run_ids: Iterable[str],
+    rows: Iterable[Sequence[Any]],
+    payloads: Iterable[Sequence[Any]],
+    attempts: Iterable[Sequence[Any]],
+    effects: Iterable[Sequence[Any]],
+    marks: Iterable[Sequence[Any]],
+) -> list[StoredRun]:
+    """Assemble complete runs in ``run_ids`` order. Unreadable parts are skipped and noted as damage."""
+    by_id = {row[0]: row for row in rows}
+    found = {p[0]: _stored_from(by_id[p[0]], p) for p in payloads if p[0] in by_id}
+    _add_history(found, attempts, effects, marks)
+    return [found[run_id] for run_id in run_ids if run_id in found]
+
+
+def summaries(
+    run_ids: Iterable[str], rows: Iterable[Sequence[Any]], unsettled: Iterable[Sequence[Any]]
+) -> list[StoredSummary]:
+    """Assemble run summaries in ``run_ids`` order. Unreadable parts are skipped and noted as damage."""
+    found = {row[0]: _summary_from(row) for row in rows}
+    for row in unsettled:
+        if row[0] in found:
+            _keep(found[row[0]], found[row[0]].unsettled, unsettled_from, row)
+    return [found[run_id] for run_id in run_ids if run_id in found]
+
+
+def with_sizes(runs: list[StoredSummary], sizes: Mapping[str, int]) -> list[StoredSummary]:
+    """Set each summary's ``size`` to the number of bytes in the complete run."""
+    for run in runs:
+        run.size = sizes[run.row.id]
+    return runs
+
+
+def waiting_for_others(runs: Iterable[StoredRun | StoredSummary]) -> list[str]:
+    """Return the ids of runs that await other runs. Usually there are none, which saves a query."""
+    return [run.row.id for run in runs if run.row.waiting and run.row.waiting.kind is MarkKind.RESULT]
+
+
+def note_awaited(runs: Iterable[StoredRun | StoredSummary], waits: Iterable[Sequence[str]]) -> None:
+    """Set each run's ``awaited`` from (run id, awaited run id) rows that are sorted by run id."""
+    awaited = {run_id: tuple(row[1] for row in rows) for run_id, rows in groupby(waits, itemgetter(0))}
+    for run in runs:
+        run.awaited = awaited.get(run.row.id, ())
+
+
+def _summary_from(row: Sequence[Any]) -> StoredSummary:
+    created_at, idempotency_key, correlation_id, parent_id, worker, started_at, *counts, key_busy = row[-10:]
+    run, damage = _row_and_damage(row[:-10])
+    attempts, requests, completed = counts
+    running = run.state is RunState.RUNNING
+    return StoredSummary(
+        run,
+        created_at,
+        idempotency_key,
+        correlation_id,
+        parent_id,
+        worker=worker if running else None,
+        running_since=started_at if running else None,
+        attempts=attempts,
+        requests=requests,
+        completed=completed,
+        key_busy=bool(key_busy),
+        damage=damage,
+    )
+
+
+def stored_doubts(runs: Iterable[Sequence[Any]], effects: Iterable[Sequence[Any]]) -> list[StoredDoubt]:
+    """Pair each effect with its run's row, keeping the effects' order and skipping unreadable rows."""
+    found = {run.id: run for run in readable(run_from, runs)}
+    return [
+        StoredDoubt(found[effect.run_id], effect)
+        for effect in readable(effect_from, effects)
+        if effect.run_id in found
+    ]
+
+
+def with_marks(payloads: Iterable[Sequence[Any]]) -> list[str]:
+    """Return the ids of runs that have marks. Most runs have none, so their marks aren't queried."""
+    return [payload[0] for payload in payloads if payload[11]]
+
+
+def _add_history(
+    found: Mapping[str, StoredRun],
+    attempts: Iterable[Sequence[Any]],
+    effects: Iterable[Sequence[Any]],
+    marks: Iterable[Sequence[Any]],
+) -> None:
+    for row in attempts:
+        if row[0] in found:
+            _keep(found[row[0]], found[row[0]].attempts, attempt_from, row)
+    for row in effects:
+        if row[0] in found:
+            _keep(found[row[0]], found[row[0]].effects, effect_from, row)
+    for row in marks:
+        if row[0] in found:
+            _keep(found[row[0]], found[row[0]].marks, mark_from, row)
+
+
+def _keep(
+    run: StoredRun | StoredSummary, kept: list[T], read: Callable[[Sequence[Any]], T], row: Sequence[Any]
+) -> None:
+    try:
+        kept.append(read(row))
+    except StoreError as error:
+        run.damage = run.damage or str(error)
+
+
+def _stored_from(row: Sequence[Any], payload: Sequence[Any]) -> StoredRun:
+    run, damage = _row_and_damage(row)
+    stored = _stored_run(run, payload)
+    stored.damage = damage
+    return stored
+
+
+def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
+    """Return a run's row for display, and a description of any unreadable part.
+
+    An unknown state is shown as failed: the run needs an operator, so a listing must not omit it or raise.
+    """
+    try:
+        run = run_from(row)
+    except StoreError as error:
+        state = row[2] if row[2] in STATES else RunState.FAILED
+        return run_from((*row[:2], state, *row[3:17], None, *row[18:])), str(error)
+    if row[5] is None or row[5] in OUTCOMES:
+        return run, None
+    return run, f"the row of run {row[0]} is damaged in the store: {row[5]!r} is not an attempt outcome"
+
+
+def _stored_run(row: RunRow, payload: Sequence[Any]) -> StoredRun:
+    return StoredRun(
+        row=row,
+        args=payload[1],
+        created_at=payload[2],
+        result=payload[3],
+        scope=payload[4],
+        idempotency_key=payload[5],
+        correlation_id=payload[6],
+        parent_id=payload[7],
+        event=payload[8],
+        depth=payload[9],
+        trace=payload[10],
+    )

@@ -1,0 +1,381 @@
+"""SQLite connections: their errors, their threads, fork safety, and detection of others' commits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import sqlite3
+import sys
+import threading
+import time
+from functools import partial
+from operator import methodcaller
+from queue import SimpleQueue
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+from effectlog.errors import StoreClosed, StoreError, StoreTrouble
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
+
+# --- Translates SQLite errors into ``StoreError`` messages that say what to do next -------------------------
+
+UNSTORABLE = (sqlite3.IntegrityError, OverflowError)
+"""The errors raised when a value violates a table constraint or doesn't fit in a 64-bit integer."""
+
+
+def translated(error: Exception, name: str) -> StoreError:
+    """Convert a driver error to a StoreError, which is ``transient`` if a retry may succeed."""
+    text, reason = str(error), None
+    if not hasattr(error, "sqlite_errorcode") and "closed" in text.lower():
+        return StoreClosed(f"{name} is closed; open the log again")
+    match getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF:
+        case sqlite3.SQLITE_BUSY | sqlite3.SQLITE_LOCKED:
+            return StoreError(
+                f"store locked by another connection, in this or another process: {name}. effectlog retries "
+                "while its leases last; find the open write transaction on the file. If it belongs to the "
+                "calling code, commit first, or use log.within(connection)",
+                transient=True,
+            )
+        case sqlite3.SQLITE_FULL:
+            advice, reason = "the disk is full; free space on it", StoreTrouble.TAKES_NO_WRITES
+        case sqlite3.SQLITE_READONLY:
+            advice, reason = (
+                "it is read-only; make the file and its folder writable",
+                StoreTrouble.TAKES_NO_WRITES,
+            )
+        case sqlite3.SQLITE_IOERR | sqlite3.SQLITE_CANTOPEN | sqlite3.SQLITE_NOMEM:
+            advice, reason = (
+                f"SQLite could not read or write it ({_named(error)}); {_IN_THE_WAY}",
+                StoreTrouble.TAKES_NO_WRITES,
+            )
+        case sqlite3.SQLITE_NOTADB | sqlite3.SQLITE_CORRUPT:
+            advice = (
+                f"it is damaged or not a database ({text}); restore it from a backup, or choose another path"
+            )
+        case _:
+            advice = text
+    return StoreError(f"{name}: {advice}", transient=False, reason=reason)
+
+
+_IN_THE_WAY = (
+    "check for a full disk or quota, a process limit (RLIMIT_FSIZE, open files), missing permissions, and "
+    "disk errors in the system log"
+)
+
+
+def _named(error: Exception) -> str:
+    """Format the error with SQLite's error code name, which identifies the operation that failed."""
+    return f"{error}, {getattr(error, 'sqlite_errorname', 'no code')}"
+
+
+# --- Delays a fork while any thread of the process is inside a SQLite call ----------------------------------
+# SQLite tracks a file's locks in process memory. A child forked during a transaction would consider the locks
+# permanently taken, and could never write to that file. A fork therefore waits until no function called
+# through ``at_work`` is running.
+
+LONGEST_WAIT = 10.0
+"""Maximum seconds to delay a fork, for example while another process keeps the database locked."""
+
+
+class _Gate:
+    """A lock that admits either any number of SQLite calls or one fork."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        self._changed = threading.Condition(threading.Lock())
+        self._at_work = 0
+        self._forking = False
+
+    def __enter__(self) -> None:
+        with self._changed:
+            while self._forking:
+                self._changed.wait()
+            self._at_work += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self._changed:
+            self._at_work -= 1
+            if self._forking:
+                self._changed.notify_all()
+
+    def close(self) -> None:
+        """Block new SQLite calls and wait for the running calls to finish."""
+        with self._changed:
+            self._forking = True
+            self._changed.wait_for(lambda: not self._at_work, LONGEST_WAIT)
+
+    def open(self) -> None:
+        with self._changed:
+            self._forking = False
+            self._changed.notify_all()
+
+
+_gate = _Gate()
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset)
+
+
+def at_work(function: Callable[..., T], *args: Any) -> T:
+    """Call the function, delaying any fork until it returns."""
+    with _gate:
+        return function(*args)
+
+
+# --- Runs submitted functions in order on the one thread that uses a SQLite connection ----------------------
+# A whole batch is submitted as one function, so a cancelled caller can't leave a transaction open.
+
+Calls: TypeAlias = "SimpleQueue[Callable[[sqlite3.Connection], object] | None]"
+"""The queue of functions to call with the connection. A None entry stops the thread."""
+
+
+class ConnectionThread:
+    """A thread that uses and finally closes a connection opened with ``check_same_thread=False``.
+
+    The thread is a daemon, so that an unclosed ``EffectLog`` doesn't prevent the process from exiting.
+    """
+
+    def __init__(self, connection: sqlite3.Connection) -> None:
+        self._calls: Calls = SimpleQueue()
+        self._connection = connection
+        # The thread has no reference to this object, so an unclosed instance can be garbage-collected.
+        self._thread = threading.Thread(
+            target=_serve, args=(connection, self._calls), name="effectlog-sqlite", daemon=True
+        )
+        self._thread.start()
+
+    def __del__(self) -> None:
+        self._calls.put(None)
+
+    @property
+    def in_transaction(self) -> bool:
+        return self._connection.in_transaction
+
+    async def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Return ``function(connection, *args)``. The function runs even if the caller is cancelled."""
+        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._calls.put(partial(_call_and_resolve, answer, function, args))
+        return await answer
+
+    def hand_over(self, function: Callable[[sqlite3.Connection], object]) -> None:
+        """Queue the function and return immediately. Thread-safe. The function must not raise."""
+        self._calls.put(function)
+
+    async def close(self) -> None:
+        """Close the connection once the queued functions have run, and stop the thread."""
+        try:
+            # Look the method up by name, because a tracing library may have wrapped the connection.
+            await self.call(methodcaller("close"))
+        finally:
+            self._calls.put(None)
+            # Wait for the thread to exit: a thread that outlives close() would look like a leak.
+            self._thread.join(1.0)
+
+
+def _serve(connection: sqlite3.Connection, calls: Calls) -> None:
+    with contextlib.closing(connection):
+        while (function := calls.get()) is not None:
+            function(connection)
+            del function  # Don't keep the caller's objects alive while the thread is idle.
+
+
+def _call_and_resolve(
+    answer: asyncio.Future[T],
+    function: Callable[..., T],
+    args: tuple[Any, ...],
+    connection: sqlite3.Connection,
+) -> None:
+    try:
+        result = at_work(function, connection, *args)
+    except BaseException as error:
+        if isinstance(error, StopIteration):  # Futures refuse StopIteration; the caller would hang.
+            error = RuntimeError(f"StopIteration was raised on the SQLite thread: {error}")
+        _settle_soon(answer, answer.set_exception, error)
+    else:
+        _settle_soon(answer, answer.set_result, result)
+
+
+def _settle_soon(answer: asyncio.Future[T], settle: Callable[[Any], None], value: object) -> None:
+    def settle_if_awaited() -> None:
+        if not answer.done():
+            settle(value)
+
+    with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller awaits the result.
+        answer.get_loop().call_soon_threadsafe(settle_if_awaited)
+
+
+# --- Wakes a thread when a file is written to, using inotify on Linux ---------------------------------------
+# A wake-up is only a hint. On other systems ``watch_writes`` returns None, and some file systems report no
+# events. In both cases the caller has to poll. See https://man7.org/linux/man-pages/man7/inotify.7.html.
+
+_IN_MODIFY = 0x2
+_EVENTS = 4096
+"""Read buffer size in bytes. An event takes 16 bytes, and the kernel merges consecutive equal events."""
+
+
+class FileWrites:
+    """An inotify watch for writes to one file."""
+
+    def __init__(self, watch: int) -> None:
+        self._watch = watch
+        self._stop = os.eventfd(0, os.EFD_CLOEXEC)
+        self._poll = select.poll()
+        self._poll.register(self._watch, select.POLLIN)
+        self._poll.register(self._stop, select.POLLIN)
+
+    def wait(self, seconds: float) -> None:
+        """Block until the file is written to, ``seconds`` have passed, or ``stop`` is called."""
+        self._poll.poll(seconds * 1000)
+
+    def any(self) -> bool:
+        """Whether there were writes since the last call."""
+        with contextlib.suppress(BlockingIOError):
+            return bool(os.read(self._watch, _EVENTS))
+        return False
+
+    def stop(self) -> None:
+        """Make current and future ``wait`` calls return immediately. Thread-safe."""
+        os.eventfd_write(self._stop, 1)
+
+    def close(self) -> None:
+        """Close the descriptors. No thread may still be inside ``wait``."""
+        os.close(self._watch)
+        os.close(self._stop)
+
+
+def watch_writes(path: str) -> FileWrites | None:
+    """Start watching the file for writes. Return None if inotify is unavailable."""
+    if sys.platform != "linux" or not hasattr(select, "poll"):  # eventlet removes select.poll.
+        return None
+    import ctypes  # noqa: PLC0415 - takes milliseconds to import, and only watchers need it
+
+    libc = ctypes.CDLL(None)
+    watch = libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)
+    if watch < 0:
+        return None
+    if libc.inotify_add_watch(watch, os.fsencode(path), _IN_MODIFY) < 0:
+        os.close(watch)
+        return None
+    return FileWrites(watch)
+
+
+# --- Detects commits by other connections to a SQLite file by checking ``data_version`` ---------------------
+# Checks read no tables and run on a dedicated thread, where they cost half as much as on an event loop. If
+# the operating system reports writes to the WAL, those reports trigger the checks. If reports are unavailable
+# or prove unreliable, the thread polls. Every commit is detected within ``SILENCE`` seconds.
+
+POLL_INTERVAL = 0.025
+"""Seconds between checks for commits while writes are frequent or the system doesn't report them."""
+SILENCE = 1.0
+"""Maximum seconds between checks for commits, and how long polling continues after a reported write."""
+_FIRST_PAUSE = 0.001
+
+
+class ChangeWatch:
+    """Watches for commits from the first ``changed`` call until ``stop``, using a cross-thread connection."""
+
+    def __init__(self, connection: sqlite3.Connection, wal: str) -> None:
+        self._connection = connection
+        self._wal = wal
+        self._seen = -1
+        self._stopping = False
+        self._writes: FileWrites | None = None
+        self._changed = asyncio.Event()
+        self._notified = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._thread: threading.Thread | None = None
+
+    async def changed(self) -> bool:
+        """Wait until another connection has committed since the last call, and return False.
+
+        Return True instead if ``tell`` was called.
+        """
+        if self._thread is None:
+            self._loop = asyncio.get_running_loop()
+            self._writes = watch_writes(self._wal)
+            self._thread = threading.Thread(target=self._watch, name="effectlog-sqlite-watch", daemon=True)
+            self._thread.start()
+        await self._changed.wait()
+        self._changed.clear()
+        told, self._notified = self._notified, False
+        return told
+
+    def tell(self) -> None:
+        """Make ``changed`` return True without a commit. Thread-safe."""
+        self._notified = True
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._loop is not None:
+            with contextlib.suppress(RuntimeError):  # The event loop is already closed.
+                self._loop.call_soon_threadsafe(self._changed.set)
+
+    def stop(self) -> None:
+        """Stop the watcher thread. This is quick: the thread blocks for at most one polling interval."""
+        self._stopping = True
+        if self._writes is not None:
+            self._writes.stop()
+        if self._thread is not None:
+            self._thread.join()
+        if self._writes is not None:
+            self._writes.close()
+        self._connection.close()
+
+    def _watch(self) -> None:
+        self._look()
+        listening = self._writes is not None
+        while not self._stopping:
+            # Poll with sleep(): waiting on a threading.Event would double the cost of each check.
+            if listening and self._writes is not None:
+                listening = self._listen(self._writes)
+            else:
+                time.sleep(POLL_INTERVAL)
+                self._look()
+
+    def _listen(self, writes: FileWrites) -> bool:
+        """Wait for a write and check for its commit. Return False if a commit went unreported."""
+        writes.wait(SILENCE)
+        if writes.any():
+            self._look_for_commits(writes)
+            return True
+        # Writes precede their commit, so a commit with no reported write means that reports are unreliable. A
+        # disk slower than SILENCE causes a false alarm, which only costs extra polling.
+        return not self._look() or writes.any()
+
+    def _look_for_commits(self, writes: FileWrites) -> None:
+        """Poll until the writes stop, because any write may belong to a commit that isn't visible yet."""
+        pause, written = _FIRST_PAUSE, time.monotonic()
+        while not self._stopping and time.monotonic() - written < SILENCE:
+            self._look()
+            if pause < POLL_INTERVAL:
+                time.sleep(pause)
+                pause *= 2
+                continue
+            writes.wait(POLL_INTERVAL)
+            if writes.any():
+                pause, written = _FIRST_PAUSE, time.monotonic()
+
+    def _look(self) -> bool:
+        """Check ``data_version`` once. If it changed, wake the waiting caller and return True."""
+        version = at_work(data_version, self._connection)
+        if version == self._seen:
+            return False
+        self._seen = version
+        self._wake()
+        return True
+
+
+def data_version(connection: sqlite3.Connection) -> int:
+    """Return a number that changes when another connection commits, but not when this one does."""
+    try:
+        (version,) = connection.execute("PRAGMA data_version").fetchone()
+    except sqlite3.Error:
+        return -2  # The next store operation will raise the error.
+    return int(version)

@@ -1,0 +1,331 @@
+"""Validates, configures, migrates and backs up the SQLite database file."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import math
+import os
+import re
+import sqlite3
+import time
+from pathlib import Path
+from typing import Any
+
+from effectlog.errors import ConfigurationError, StoreRefused
+from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
+from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, HEADER, FileGuard
+from effectlog.store.sqlite.liveness import has_live_owner
+
+# --- Detects whether a folder is on a file system that other machines may share -----------------------------
+
+MOUNT_TABLE = Path("/proc/self/mountinfo")
+
+# SQLite's locks and shared memory can't be trusted between hosts
+# (https://sqlite.org/wal.html: "WAL does not work over a network filesystem").
+_SHARED = frozenset(
+    {"nfs", "nfs4", "cifs", "smb3", "smbfs", "9p", "virtiofs", "afs", "ceph", "lustre", "gpfs", "glusterfs"}
+    | {"beegfs", "fhgfs", "orangefs", "pvfs2", "wekafs", "panfs", "coda", "vboxsf", "vmhgfs", "prl_fs"}
+)
+# FUSE drivers that store files locally. Most other FUSE drivers mount a server or a bucket. FUSE mounts of a
+# block device, such as an NTFS disk, have the separate type "fuseblk".
+_LOCAL_FUSE = frozenset(
+    {"fuse-overlayfs", "unionfs", "unionfs-fuse", "mergerfs", "mhddfs", "shfs", "bindfs", "portal"}
+    | {"gocryptfs", "cryfs", "encfs", "securefs", "veracrypt"}
+    | {
+        "ntfs",
+        "ntfs-3g",
+        "lowntfs-3g",
+        "exfat",
+        "ext2",
+        "ext4",
+        "fuse2fs",
+        "fuse-ext2",
+        "apfs-fuse",
+        "zfs-fuse",
+    }
+)
+
+
+def shared_file_system(folder: Path) -> str | None:
+    """Return the folder's file system type if other machines may share it, or None if it is local.
+
+    Unknown FUSE drivers count as shared. Without a mount table, as on macOS, every folder counts as local.
+    """
+    kind = _file_system_of(folder)
+    if kind is None:
+        return None
+    name, _, program = kind.partition(".")
+    shared = program not in _LOCAL_FUSE if name == "fuse" else kind in _SHARED
+    return kind if shared else None
+
+
+def _file_system_of(folder: Path) -> str | None:
+    try:
+        table = os.fsdecode(MOUNT_TABLE.read_bytes())
+    except OSError:
+        return None
+    best: tuple[int, str | None] = (-1, None)
+    target = os.path.realpath(folder)
+    for line in filter(
+        None, table.split("\n")
+    ):  # A mount path may contain characters that splitlines() treats as line breaks.
+        fields, _, tail = line.partition(" - ")
+        mount = _unescaped(fields.split(" ")[4])
+        inside = target == mount or target.startswith(mount.rstrip("/") + "/")
+        if inside and len(mount) >= best[0]:
+            best = (len(mount), tail.split(" ")[0])
+    return best[1]
+
+
+def _unescaped(name: str) -> str:
+    """Decode the octal escapes that the kernel uses for space, tab, newline and backslash."""
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), name)
+
+
+# --- Validates, configures, migrates and backs up the SQLite database file ----------------------------------
+
+OLDEST_SQLITE = (3, 38, 0)
+"""The first SQLite version with the ``->>`` operator, which the store's SQL uses."""
+_WITHOUT_RESET_BUG = (3, 51, 3)
+_FIXED_SINCE: dict[tuple[int, ...], int] = {(3, 44): 6, (3, 50): 7}
+"""The first patch release with the WAL-reset fix, for each older SQLite series that received it."""
+
+
+def reset_bug(version: tuple[int, ...] = sqlite3.sqlite_version_info) -> str:
+    """Describe how the WAL-reset bug (https://sqlite.org/changes.html) affects this SQLite version.
+
+    A distribution may have fixed its build without changing the version number.
+    """
+    mended = ".".join(map(str, _WITHOUT_RESET_BUG))
+    if version >= _WITHOUT_RESET_BUG or version[2] >= _FIXED_SINCE.get(version[:2], math.inf):
+        return "not in this version"
+    if HAS_OFD_LOCKS:
+        return f"effectlog's commits avoid it; update to {mended} if other code also writes to this file"
+    return f"can lose commits if several processes use this file; update to {mended}"
+
+
+def check_path(path: str) -> None:
+    """Raise StoreRefused if the path is unsafe or unusable for a store. Call before SQLite opens it."""
+    if "\0" in path:
+        raise StoreRefused(f"{path!r} is not a valid path: it has a NUL character; choose another path")
+    try:
+        _check_place(Path(path).absolute())
+    except OSError as error:  # For example, the file name is too long.
+        raise StoreRefused(f"{path} can't hold a store ({error.strerror}); choose another path") from error
+
+
+def _check_place(file: Path) -> None:
+    folder = file.parent
+    if not folder.is_dir():
+        hint = "; '~' is not expanded automatically: use Path.expanduser" if "~" in file.parts else ""
+        raise StoreRefused(f"{file}: the folder {folder} does not exist; create it first{hint}")
+    if file.is_dir():
+        raise StoreRefused(f"{file} is a folder; name a file in it, such as {file / 'effectlog.db'}")
+    if (file_system := shared_file_system(folder)) is not None:
+        raise StoreRefused(
+            f"{file} is on a network or shared file system ({file_system}), where SQLite's locks don't work "
+            "across machines; use a local disk, or PostgreSQL for several machines"
+        )
+    for place in (folder, file):
+        if place.exists() and not _writable(place):
+            raise StoreRefused(f"{place} is read-only; make it writable, or choose another path")
+
+
+def guarded(path: str) -> FileGuard:
+    """Open or create the file and return its guard. Raise StoreRefused if it isn't a SQLite database."""
+    try:
+        guard = FileGuard(path)
+        start = guard.first_bytes()
+    except OSError as error:
+        raise StoreRefused(f"{path} can't be read ({error.strerror}); make it readable") from error
+    if start and not start.startswith(HEADER):
+        guard.release()
+        raise StoreRefused(f"{path} is not an SQLite database; choose another path")
+    return guard
+
+
+def roll_back_journal(path: str) -> None:
+    """Let SQLite roll back an interrupted change of journal mode.
+
+    The rollback locks the whole file, so its connection must be closed before ``FileGuard`` takes its locks.
+    If the rollback journal is still in use, another process is creating the store right now.
+    """
+    if Path(f"{path}-journal").exists():
+        with contextlib.closing(_existing(path)) as connection, contextlib.suppress(sqlite3.OperationalError):
+            connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
+
+
+def _existing(path: str) -> sqlite3.Connection:
+    return sqlite3.connect(f"{Path(path).as_uri()}?mode=rw", uri=True, timeout=0, isolation_level=None)
+
+
+def tidy(path: str) -> None:
+    """Checkpoint and delete the WAL, unless another connection has the database open.
+
+    Use a new connection: an older one has lost its locks if any code closed a descriptor of the file.
+    """
+    with (
+        contextlib.suppress(sqlite3.Error),
+        contextlib.closing(_existing(path)) as connection,
+    ):
+        connection.execute("PRAGMA fullfsync = ON")
+        connection.execute("SELECT 1 FROM sqlite_schema").fetchone()
+
+
+def _writable(place: Path) -> bool:
+    # Check the mode bits too, because os.access() reports even read-only files as writable for root.
+    return os.access(place, os.W_OK) and place.stat().st_mode & 0o222 != 0
+
+
+def prepare(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
+    """Configure the connection for durable commits and migrate the schema.
+
+    Runs on the connection's thread. Returns the names of the migrations that were applied.
+    """
+    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
+        raise StoreRefused(
+            f"{name} needs SQLite {'.'.join(map(str, OLDEST_SQLITE))} or newer and this Python has "
+            f"{sqlite3.sqlite_version}; use a newer Python, or PostgreSQL"
+        )
+    ((journal,),) = _wait_for(connection, "PRAGMA journal_mode = WAL")
+    if journal not in ("wal", "memory"):
+        raise StoreRefused(f"{name}: SQLite can't use its write-ahead log there (it uses '{journal}')")
+    connection.execute("PRAGMA synchronous = FULL")
+    connection.execute("PRAGMA fullfsync = ON")  # Only macOS needs this for a sync to reach the disk.
+    connection.execute("PRAGMA foreign_keys = ON")
+    if not missing_migrations("sqlite", _applied(connection), name):
+        return ()  # Skip the write lock, so that a store locked by another connection can still be read.
+    _wait_for(connection, "BEGIN IMMEDIATE")
+    try:
+        migrated = _migrate(connection, name)
+        connection.execute("COMMIT")
+    except BaseException:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+        raise
+    return migrated
+
+
+def _wait_for(connection: sqlite3.Connection, statement: str) -> list[Any]:
+    """Execute a statement, retrying while the file is locked, for example by a process that migrates it.
+
+    SQLite doesn't apply its busy timeout when it switches to WAL mode.
+    """
+    (wait_ms,) = connection.execute("PRAGMA busy_timeout").fetchone()
+    deadline = time.monotonic() + max(wait_ms / 1000, 30.0)
+    while True:
+        try:
+            return connection.execute(statement).fetchall()
+        except sqlite3.OperationalError as error:
+            if "locked" not in str(error) or time.monotonic() > deadline:
+                raise
+            time.sleep(0.01)
+
+
+def _applied(connection: sqlite3.Connection) -> dict[int, str]:
+    table = "SELECT 1 FROM sqlite_schema WHERE name = 'effectlog_migrations'"
+    if not connection.execute(table).fetchall():
+        return {}
+    return dict(connection.execute("SELECT number, name FROM effectlog_migrations").fetchall())
+
+
+def _migrate(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
+    migrated: list[str] = []
+    connection.execute(
+        "CREATE TABLE IF NOT EXISTS effectlog_migrations (number INTEGER PRIMARY KEY, name TEXT NOT NULL, "
+        "applied_at REAL NOT NULL, mark TEXT)"
+    )
+    if is_early(_applied(connection)):
+        file = "SELECT file FROM pragma_database_list WHERE name = 'main'"
+        (path,) = connection.execute(file).fetchone()
+        if has_live_owner(path):
+            raise in_use(name)
+    # Recompute the list each time, because one migration can make the next unnecessary.
+    while missing := missing_migrations("sqlite", _applied(connection), name):
+        migration = missing[0]
+        for statement in _split(migration.script):
+            connection.execute(statement)
+        connection.execute(
+            "INSERT INTO effectlog_migrations (number, name, applied_at) VALUES (?, ?, ?)",
+            (migration.number, migration.name, time.time()),
+        )
+        migrated.append(migration.name)
+    return tuple(migrated)
+
+
+def _split(script: str) -> list[str]:
+    """Split a script into statements, because ``executescript`` would commit the open transaction."""
+    statements, current = [], ""
+    for line in script.splitlines(keepends=True):
+        current += line
+        if sqlite3.complete_statement(current):
+            statements.append(current)
+            current = ""
+    return statements
+
+
+def make_reader(connection: sqlite3.Connection) -> None:
+    connection.execute("PRAGMA query_only = ON")
+
+
+def back_up(connection: sqlite3.Connection, target: str) -> None:
+    """Copy a consistent snapshot of the database to a new file, and sync the copy to disk.
+
+    Raises ConfigurationError if the target exists, so that an open store is never overwritten.
+    """
+    partial = Path(f"{target}.partial")
+    for file in (Path(target), partial):
+        if file.exists():
+            raise ConfigurationError(
+                f"{file} exists, and a backup needs a new file; choose another path, or move the file"
+            )
+    partial.touch(mode=0o600, exist_ok=False)
+    try:
+        with contextlib.closing(sqlite3.connect(partial)) as copy:
+            copy.execute("PRAGMA fullfsync = ON")
+            connection.backup(copy)  # Copy in one step: concurrent writes restart a stepwise backup.
+            copy.execute("PRAGMA journal_mode = DELETE")  # Make the backup a single file, with no WAL.
+        with partial.open("rb+") as written:
+            os.fsync(written.fileno())
+        partial.rename(target)
+    except BaseException:
+        partial.unlink(missing_ok=True)
+        raise
+    _sync_folder(Path(target))
+
+
+def _sync_folder(file: Path) -> None:
+    """Sync the parent folder, so that the file's new name survives a power failure.
+
+    If the sync fails, delete the file and raise OSError.
+    """
+    if os.name == "nt":
+        return  # Windows can't open a folder, and its file system journal keeps changes in order.
+    folder = os.open(file.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP):  # Some file systems can't sync a folder.
+            file.unlink(missing_ok=True)
+            raise
+    finally:
+        os.close(folder)
+
+
+def size(path: str) -> int:
+    try:
+        return Path(path).stat().st_size
+    except OSError:
+        return 0
+
+
+# --- Provides test helpers for disposable SQLite stores -----------------------------------------------------
+
+
+def let_time_pass(path: str, seconds: float) -> None:
+    """Backdate all stored waits by ``seconds``, so that every process sees that time as elapsed."""
+    sql = statements("sqlite")
+    with contextlib.closing(sqlite3.connect(path, timeout=30.0)) as connection, connection:
+        connection.execute(sql["age_runs"], {"seconds": seconds})
+        connection.execute(sql["age_marks"], {"seconds": seconds})

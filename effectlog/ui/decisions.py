@@ -1,0 +1,174 @@
+"""The pages on which a person resolves a doubt or answers a question."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from starlette.exceptions import HTTPException
+from starlette.responses import RedirectResponse
+
+from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInDoubt
+from effectlog.keys import operation_id
+from effectlog.model import Applied, NotApplied
+from effectlog.runs.doubts import compared, doubt_record, expected, like_earlier
+from effectlog.runs.resolve import decision, effect_of
+from effectlog.store.rows import StoredDoubt
+from effectlog.ui.access import (
+    WITH_A_VALUE,
+    Action,
+    FormError,
+    Visitor,
+    agreed,
+    digest,
+    fields,
+    json_value,
+    number,
+)
+from effectlog.ui.render import page
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from starlette.requests import Request
+    from starlette.responses import Response
+
+    from effectlog.log import EffectLog
+    from effectlog.store.rows import EffectRow, StoredRun
+
+
+# --- The paginated list of effects in doubt -----------------------------------------------------------------
+
+_PAGE = 50
+
+
+async def doubts(request: Request) -> Response:
+    """List all effects in doubt, oldest first, including those that the next attempt will resolve."""
+    visitor = Visitor(request)
+    await visitor.require(Action.LOOK)
+    log: EffectLog = request.app.state.log
+    given = request.query_params
+    found = await log.list_doubts(
+        limit=_PAGE,
+        destination=given.get("destination") or None,
+        effect=given.get("effect") or None,
+        after=given.get("after") or None,
+    )
+    return page(
+        request,
+        "doubts.html",
+        doubts=found,
+        given=given,
+        more=len(found) == _PAGE,
+        may_resolve=await visitor.may_each(Action.RESOLVE, [doubt.effect.name for doubt in found]),
+    )
+
+
+# --- The form for resolving a doubt, which ties the decision to the state that was displayed ----------------
+
+
+async def resolve(request: Request) -> Response:
+    """Show a doubt and its choices on GET, and record the visitor's decision on POST."""
+    log: EffectLog = request.app.state.log
+    visitor = Visitor(request)
+    stored = await visitor.run(request.path_params["run_id"])
+    form: dict[str, str] | None = None
+    link: Mapping[str, str] = request.query_params
+    if request.method == "POST" and not link:  # A script may name the effect in the body, not the URL.
+        if not await visitor.may(Action.LOOK, stored.row.task):
+            await visitor.require_of(stored, Action.RESOLVE, "")  # A script may have only this permission.
+        form = link = await fields(request, largest=WITH_A_VALUE)
+    row = _named(stored, link)
+    if row is None:
+        await visitor.require_of(stored, Action.LOOK, stored.row.task)
+        raise HTTPException(404, f"Run {stored.row.id} has no such effect.")
+    who = await visitor.require_of(stored, Action.RESOLVE, row.name)
+    record = await log.run_service.record_of(stored)
+    effect = next(effect for effect in record.effects if effect.key == row.key)
+    doubt = doubt_record(StoredDoubt(stored.row, row), log.run_service) if effect.in_doubt else None
+    example = (await expected(log.run_service, record.task, effect.name)).example
+    shown: dict[str, Any] = {
+        "run": record,
+        "effect": effect,
+        "doubt": doubt,
+        "who": who,
+        "example": example,
+        "unlike": "",
+    }
+    if request.method != "POST":
+        return page(request, "resolve.html", told="", given={}, **shown)
+    if form is None:
+        form = await fields(request, largest=WITH_A_VALUE)
+    requests, typed = int(number(form, "requests")), form.get("value", "").strip()
+    try:
+        answer = await like_earlier(log.run_service, record.id, effect.key, _answer(form))
+        decided = decision(answer, who, form.get("evidence") or None, requests)
+        look = None if agreed(form, typed) else compared(log.run_service, decided.answer, _refuse)
+        await log.run_service.resolve(record.id, effect.key, decided, look=look)
+    except FormError as error:
+        shown["unlike"] = digest(typed) if isinstance(error, _UnlikeEarlierError) else ""
+        return page(
+            request, "resolve.html", status=422, told=f"{error} Nothing was decided.", given=form, **shown
+        )
+    except (NotInDoubt, ActionRefused, DecodingError, EncodingError) as error:
+        return page(request, "resolve.html", status=409, told=str(error), given=form, **shown)
+    return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)
+
+
+def _named(run: StoredRun, link: Mapping[str, str]) -> EffectRow | None:
+    """Return the effect that the URL identifies by its first operation id or, in older links, by its key."""
+    wanted = link.get("effect")
+    if wanted is None:
+        return effect_of(run, link.get("key", ""))
+    return next((row for row in run.effects if operation_id(run.row.id, row.key) == wanted), None)
+
+
+class _UnlikeEarlierError(FormError):
+    """The entered result looks unlike the effect's earlier results, so the visitor must confirm it."""
+
+
+def _refuse(told: str) -> None:
+    raise _UnlikeEarlierError(f"Check the result: {told}.")
+
+
+def _answer(form: Mapping[str, str]) -> Applied | NotApplied:
+    match form.get("choice"):
+        case "applied":
+            return Applied(json_value(form.get("value", "")))
+        case "not_applied":
+            return NotApplied()
+        case "new_operation":
+            return NotApplied(new_operation=True)
+    raise FormError("Choose what happened.")
+
+
+# --- The approval form, which ties an answer to the exact question that was displayed -----------------------
+
+
+async def answer(request: Request) -> Response:
+    """Show the full question on GET, and record the approval or rejection on POST."""
+    log: EffectLog = request.app.state.log
+    visitor = Visitor(request)
+    stored = await visitor.run(request.path_params["run_id"])
+    record = await log.run_service.record_of(stored)
+    asked = request.path_params["question_id"]
+    question = next((question for question in record.questions if question.id == asked), None)
+    if question is None:
+        await visitor.require_of(stored, Action.LOOK, record.task)
+        raise HTTPException(404, f"Run {record.id} has no such question.")
+    who = await visitor.require_of(stored, Action.APPROVE, question.effect)
+    shown: dict[str, Any] = {"run": record, "question": question, "who": who}
+    if request.method != "POST":
+        return page(request, "answer.html", late="", **shown)
+    form = await fields(request)
+    try:
+        match form.get("answer"):
+            case "approve":
+                await log.approve(record.id, question.effect_key, by=who, question=question.id)
+            case "reject":
+                reason = form.get("reason") or None
+                await log.reject(record.id, question.effect_key, by=who, reason=reason, question=question.id)
+            case _:
+                raise HTTPException(422, "Choose Approve or Reject. Nothing was decided.")
+    except ActionRefused as error:
+        return page(request, "answer.html", status=409, late=str(error), **shown)
+    return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)
