@@ -13,7 +13,7 @@ from effectlog.store import commands as c
 from effectlog.store.rules.late_outcomes import is_late_outcome
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Sequence
+    from collections.abc import Coroutine
 
 T = TypeVar("T")
 
@@ -94,15 +94,6 @@ def _has_to_be_awaited() -> ConfigurationError:
 
 def no_transaction() -> ConfigurationError:
     return ConfigurationError("the connection is in no transaction for effectlog to join; begin one first")
-
-
-def check_commands(commands: Sequence[c.Command]) -> None:
-    for command in commands:
-        sent = isinstance(command, c.AnswerQuestion) or (
-            isinstance(command, c.Mark | c.SettleEffect) and command.fence is None
-        )
-        if not sent and not isinstance(command, (c.CreateRuns, c.FinishEffect)):
-            raise ConfigurationError(f"{type(command).__name__} can't be part of a caller's transaction")
 
 
 def is_stale(outcome: c.Outcome) -> bool:

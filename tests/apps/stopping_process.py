@@ -37,7 +37,8 @@ def stop() -> None:
     signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
 
 
-async def stopping_fetch(self: Batch, statement: str, *args: Any) -> list[Any]:
+async def stopping_fetch(self: Batch, statement: str, *args: Any, **named: Any) -> list[Any]:
+    args = (*args, *named.values())
     if statement != STATEMENT or not armed or not args[0]:
         return await fetch(self, statement, *args)
     if HOW == "prepared":

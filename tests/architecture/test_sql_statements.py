@@ -12,6 +12,7 @@ from effectlog.store.sql.statements import statements
 
 STORE = Path(effectlog.store.__file__).parent
 DIALECTS = sorted(folder.name for folder in STORE.iterdir() if (folder / "statements.sql").exists())
+RUN_A_STATEMENT = {"_rows", "fetch", "fetch_rows", "_fetch_for", "write", "write_rows"}
 
 
 def strings_in(dialect: str) -> set[str]:
@@ -22,14 +23,18 @@ def strings_in(dialect: str) -> set[str]:
 
 
 def names_asked_for(dialect: str) -> set[str]:
-    """The constants in ``SQL["name"]``."""
+    """The constants in ``SQL["name"]``, ``fetch("name")`` and the like, shared code included."""
     found = set()
-    for file in (STORE / dialect).rglob("*.py"):
+    for file in (*(STORE / dialect).rglob("*.py"), *(STORE / "sql").rglob("*.py")):
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8"))):
             match node:
                 case ast.Subscript(value=ast.Name(id="SQL"), slice=ast.Constant(value=str(name))):
                     found.add(name)
-                case ast.Call(func=ast.Attribute(attr="_rows"), args=[ast.Constant(value=str(name)), *_]):
+                case ast.Call(
+                    func=ast.Attribute(attr=called) | ast.Name(id=called),
+                    args=[ast.Constant(value=str(name)), *_]
+                    | [ast.Name(id="connection"), ast.Constant(value=str(name)), *_],
+                ) if called in RUN_A_STATEMENT and name.islower():
                     found.add(name)
     return found
 

@@ -19,6 +19,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
+    from effectlog.store.sql.statements import Fetch
+
 
 @pytest.fixture
 async def store(tmp_path: Path) -> AsyncIterator[SqliteStore]:
@@ -101,20 +103,17 @@ async def test_a_cancelled_caller_leaves_no_transaction_open(store: SqliteStore,
 
 
 async def test_a_run_is_read_as_of_one_moment(store: SqliteStore, tmp_path: Path) -> None:
-    from effectlog.store.sqlite.reads import _snapshot
-
     await store.apply([create("run")])
     seen = []
 
-    def read(connection: sqlite3.Connection, path: Path) -> list[object]:
+    async def read(fetch: Fetch) -> None:
         count = "SELECT count(*) FROM effectlog_runs"
-        seen.append(connection.execute(count).fetchone())
-        with closing(sqlite3.connect(path, isolation_level=None)) as other:
+        seen.extend(await fetch(count))
+        with closing(sqlite3.connect(tmp_path / "effectlog.db", isolation_level=None)) as other:
             other.execute("DELETE FROM effectlog_runs")
-        seen.append(connection.execute(count).fetchone())
-        return []
+        seen.extend(await fetch(count))
 
-    await store._read(_snapshot, read, tmp_path / "effectlog.db")
+    await store._snapshot(read)
     assert seen == [(1,), (1,)]
     assert await store.get("run") is None, "the reader holds on to a moment that is over"
 

@@ -21,8 +21,9 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from effectlog.model import AttemptOutcome, EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
+from effectlog.store.sql.reads import load_whole
 from effectlog.store.sqlite import database_file
-from effectlog.store.sqlite.transaction import RunningRuns, apply_batch, load_runs
+from effectlog.store.sqlite.transaction import RunningRuns, apply_batch, read_on
 from effectlog.testing.clock import MovableClock
 
 if TYPE_CHECKING:
@@ -132,7 +133,7 @@ class Interleavings(RuleBasedStateMachine):
 
     def stored(self) -> StoredRun:
         if self.read is None:
-            (self.read,) = load_runs(self.processes[0][0], [RUN])
+            (self.read,) = read_on(self.processes[0][0], load_whole, [RUN])
         return self.read
 
     def effect(self, key: str) -> EffectRow | None:

@@ -12,13 +12,7 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import ConfigurationError, EffectLogError, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.caller_transactions import (
-    check_commands,
-    driver_connection,
-    is_stale,
-    no_connection,
-    no_transaction,
-)
+from effectlog.store.caller_transactions import driver_connection, is_stale, no_connection, no_transaction
 from effectlog.store.postgres import commits
 from effectlog.store.postgres.commits import has_standby
 from effectlog.store.postgres.connection import (
@@ -33,6 +27,7 @@ from effectlog.store.postgres.connection import (
     which_database,
 )
 from effectlog.store.postgres.transaction import Batch, BlockedError, SetAside, apply_batch
+from effectlog.store.sql.transaction import check_commands
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -165,8 +160,8 @@ async def _apply(
     for tries in range(1, _TRIES + 1):
         await connection.fetch("SAVEPOINT effectlog")
         try:
-            batch = Batch(connection, sql, schema, locking=locking)
-            outcomes = await apply_batch(batch, commands, SetAside(), verify_dead=False)
+            batch = Batch(connection, sql, schema, SetAside(), locking=locking)
+            outcomes = await apply_batch(batch, commands, verify_dead=False)
         except (LostRaceError, BlockedError) as error:
             await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
             if tries == _TRIES:

@@ -97,6 +97,7 @@ class TransactionState:
 
 
 Unit: TypeAlias = Callable[[Connection, TransactionState], Awaitable[T]]
+Read: TypeAlias = Callable[[Connection], Awaitable[T]]
 
 
 class _NotLandedError(Exception):
@@ -119,10 +120,14 @@ class Transactions:
         """The pids of backends that may still be running a transaction that this process abandoned."""
         self._writers: list[Writer] = []
 
-    async def read(self, pool: Pool, work: Unit[T], *, one_statement: bool, limit: float | None = None) -> T:
+    async def read(self, pool: Pool, work: Read[T], *, limit: float | None = None, bare: bool = False) -> T:
         """Run read-only ``work`` in one snapshot, with the same retries as ``run``."""
-        bare = one_statement and not self.pooled
         return await self._again(pool, lambda: self._read(pool, work, limit, bare=bare))
+
+    async def fetch(self, pool: Pool, statement: str, *args: Any) -> list[Any]:
+        """Return the rows of one read-only statement."""
+        query = self._sql[statement]
+        return await self.read(pool, lambda lent: lent.fetch(query, *args), bare=not self.pooled)
 
     async def run(self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
         """Run ``work`` in a transaction of at most ``limit`` seconds, and commit it durably.
@@ -147,13 +152,13 @@ class Transactions:
             pause = min(pause * 2, _LONGEST_PAUSE)
         raise AssertionError  # The loop always returns or raises.
 
-    async def _read(self, pool: Pool, work: Unit[T], limit: float | None, *, bare: bool) -> T:
+    async def _read(self, pool: Pool, work: Read[T], limit: float | None, *, bare: bool) -> T:
         async with pool.lend(limit=limit) as connection:
             if bare:  # A single statement has its own snapshot, and takes one round trip instead of three.
-                return await work(connection, TransactionState())
+                return await work(connection)
             await connection.execute(self._sql["begin_read"])
             try:
-                return await work(connection, TransactionState())
+                return await work(connection)
             finally:
                 await _roll_back(connection)
 
@@ -402,9 +407,8 @@ _NOT_READING = 10.0
 class Stalled:
     """Finds and terminates stalled transactions."""
 
-    def __init__(self, commits: Transactions, sql: Mapping[str, str]) -> None:
+    def __init__(self, commits: Transactions) -> None:
         self._commits = commits
-        self._sql = sql
         self._next_look = 0.0
 
     async def end_holders(self, pool: Pool, run_ids: Iterable[str]) -> bool:
@@ -424,26 +428,17 @@ class Stalled:
 
     async def waits_for_standby(self, pool: Pool) -> bool:
         """Whether a commit on this database waits for a synchronous standby, as far as this role can see."""
-
-        async def work(connection: Connection, _: TransactionState) -> bool:
-            ((count,),) = await connection.fetch(self._sql["count_standby_waits"])
-            return bool(count)
-
         try:
-            return await self._commits.read(pool, work, one_statement=True)
+            return bool((await self._commits.fetch(pool, "count_standby_waits"))[0][0])
         except Exception as error:
             logger.debug("effectlog: can't check for commits awaiting a standby: %s", type(error).__name__)
             return False
 
     async def _end(self, pool: Pool, seconds: float, names: list[str], runs: list[str] | None) -> bool:
         """Terminate matching transactions. If the query fails or is unsupported, rely on server timeouts."""
-
-        async def work(connection: Connection, _: TransactionState) -> int:
-            rows = await connection.fetch(self._sql["end_stalled"], names, seconds, _NOT_READING, runs)
-            return sum(ended for (ended,) in rows)
-
         try:
-            ended = await self._commits.read(pool, work, one_statement=True)
+            rows = await self._commits.fetch(pool, "end_stalled", names, seconds, _NOT_READING, runs)
+            ended: int = sum(row[0] for row in rows)
         except Exception as error:
             logger.debug("effectlog: can't check for stalled transactions: %s", type(error).__name__)
             return False

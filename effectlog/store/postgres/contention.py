@@ -69,7 +69,7 @@ class Applier:
         self._clock = clock
         self.known = KnownRuns(clock.wall)
         self._freed = freed
-        self._stalled = Stalled(commits, sql)
+        self._stalled = Stalled(commits)
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         outcomes = await self._apply_known(commands)
@@ -150,10 +150,8 @@ class Applier:
             if not (aside.starts or self._may_start()) and any(map(is_start, commands)):
                 raise SessionLostError
             aside.claims = not self._may_start()
-            batch = Batch(connection, self._sql, self._schema)
-            outcomes = await apply_batch(
-                batch, commands, aside, verify_dead=self._liveness.session is not None
-            )
+            batch = Batch(connection, self._sql, self._schema, aside)
+            outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
             state.wrote = batch.wrote
             if not state.wrote and any(map(tells, outcomes)):
                 state.wrote = await has_standby(connection, self._sql)

@@ -14,10 +14,11 @@ from msgspec.structs import replace
 
 from effectlog.model import RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.transaction import COLUMNS, LEASE_CLOCK
+from effectlog.store.postgres.transaction import LEASE_CLOCK
 from effectlog.store.rules.execute import execute
 from effectlog.store.rules.rate_limits import at_once
 from effectlog.store.rules.working_set import WorkingSet, needs
+from effectlog.store.sql.row_mapping import COLUMNS
 from effectlog.store.sql.statements import columns_in
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ import contextlib
 import os
 import secrets
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.errors import StoreClosed
@@ -33,15 +34,16 @@ from effectlog.store.postgres.connection import (
 )
 from effectlog.store.postgres.contention import Applier
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
-from effectlog.store.postgres.reads import PostgresReads, load_whole
-from effectlog.store.postgres.schema import check_rights
-from effectlog.store.postgres.transaction import Batch, SetAside, apply_batch
+from effectlog.store.postgres.schema import check_rights, claim_lock_key
+from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
 from effectlog.store.postgres_url import checked_schema, parse_url
 from effectlog.store.probe import DryRunStore
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
 from effectlog.validation import seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Coroutine, Sequence
     from concurrent.futures import Future
     from contextlib import AbstractAsyncContextManager
 
@@ -49,48 +51,23 @@ if TYPE_CHECKING:
     from effectlog.store import commands as c
     from effectlog.store.postgres.connection import Database
     from effectlog.store.probe import DryRunTarget
-    from effectlog.store.rows import StoredRun
+    from effectlog.store.rows import RunEnd, RunRow
+    from effectlog.store.sql.statements import Fetch
 
 T = TypeVar("T")
-
-# --- Runs the store's startup check in a PostgreSQL transaction that is rolled back -------------------------
-
-
-async def dry_run(
-    connection: Connection,
-    sql: Mapping[str, str],
-    schema: str,
-    clock: Clock,
-    use: Callable[[DryRunTarget], Awaitable[T]],
-) -> T:
-    """Run ``use`` in a transaction and roll it back, so that no other connection sees the writes."""
-
-    async def apply(commands: Sequence[c.Command]) -> list[c.Outcome]:
-        return await apply_batch(Batch(connection, sql, schema), commands, SetAside(), verify_dead=False)
-
-    async def fetch(statement: str, *args: Any) -> list[Any]:
-        return await connection.fetch(sql[statement], *args)
-
-    async def load(run_ids: Sequence[str]) -> list[StoredRun]:
-        return await load_whole(fetch, run_ids)
-
-    await connection.execute(sql["begin_plain"])
-    try:
-        return await use(DryRunStore(clock, apply, load))
-    finally:
-        await connection.execute("ROLLBACK")
-
-
-# --- The PostgreSQL store, shared by processes on many machines that all use the server's clock -------------
 
 POLL_INTERVAL = 0.5
 """Seconds after which ``changed`` returns even without a notification."""
 _LONG_AGO = 30 * 86400.0
 _IDENTIFY_INTERVAL = 1.0
 """Minimum seconds between checks of which database a new connection has reached."""
+_LONG_READ = 60.0
+"""Timeout in seconds for the health queries of ``effectlog doctor``, which are slow on a large store."""
+_OPENED_AGAIN = 2.0
+"""Seconds within which a broken liveness session normally reconnects."""
 
 
-class PostgresStore(PostgresReads):
+class PostgresStore(SqlReads):
     """A store in one schema of a PostgreSQL database, version 14 or newer.
 
     Args:
@@ -107,6 +84,9 @@ class PostgresStore(PostgresReads):
 
     Each duration may also be a timedelta. Raises ConfigurationError for an invalid URL or schema name.
     """
+
+    _placeholder = "${}"
+    _names_from = tuple
 
     def __init__(
         self,
@@ -331,7 +311,17 @@ class PostgresStore(PostgresReads):
 
     async def _dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
         async with apart(self._url) as connection:
-            return await dry_run(connection, self._sql, self._schema, self._clock, use)
+
+            async def apply(commands: Sequence[c.Command]) -> list[c.Outcome]:
+                batch = Batch(connection, self._sql, self._schema, SetAside())
+                return await apply_batch(batch, commands, verify_dead=False)
+
+            fetch = partial(self._fetch, connection)
+            await connection.execute(self._sql["begin_plain"])
+            try:
+                return await use(DryRunStore(self._clock, apply, partial(load_whole, fetch)))
+            finally:
+                await connection.execute("ROLLBACK")
 
     async def apply_within(self, transaction: Any, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands in the caller's transaction, so that they commit or roll back with it.
@@ -384,17 +374,77 @@ class PostgresStore(PostgresReads):
                 await self._news.wait()
         self._news.clear()
 
-    async def _read(
-        self,
-        use: Callable[[Connection], Awaitable[T]],
-        *,
-        one_statement: bool = False,
-        limit: float | None = None,
-    ) -> T:
+    async def _read(self, use: Callable[[Connection], Awaitable[T]], limit: float | None = None) -> T:
+        """Run ``use`` in one snapshot, retrying if the connection breaks."""
+        return await self._call(self._commits.read(self._users, use, limit=limit))
 
-        async def work(connection: Connection, _: TransactionState) -> T:
-            return await use(connection)
+    async def _fetch(self, connection: Connection, statement: str, *args: Any, **named: Any) -> list[Any]:
+        return await connection.fetch(self._sql.get(statement, statement), *args, *named.values())
 
-        return await self._call(
-            self._commits.read(self._users, work, one_statement=one_statement, limit=limit)
+    async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        return await self._call(self._commits.fetch(self._users, statement, *args, *named.values()))
+
+    async def _snapshot(self, read: Callable[[Fetch], Awaitable[T]], limit: float | None = None) -> T:
+        return await self._read(lambda lent: read(partial(self._fetch, lent)), limit=limit)
+
+    async def _next_due(self, tasks: list[str], most: int) -> tuple[Any, ...]:
+        return tuple((await self._rows("next_due", tasks, most))[0])
+
+    def _age(self, column: float | None) -> float:
+        return max(0.0, column or 0.0)  # The server has computed the age.
+
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        pattern = f"%{'%'.join(key.replace(' ', ''))}%"
+        return [row[0] for row in await self._rows("keys_like", pattern, key, blanks)]
+
+    async def ends(self, run_ids: Sequence[str]) -> dict[str, RunEnd | None]:
+        rows = await self._rows("load_ends", list(run_ids))
+        if rows and rows[0][6]:
+            await self.confirm()
+        return {row[0]: row_mapping.end_from(row) for row in rows}
+
+    async def lapsed(self, dead_owners: frozenset[str]) -> list[RunRow]:
+        rows = await self._rows("lapsed", LEASE_CLOCK, sorted(dead_owners))
+        return list(row_mapping.readable(row_mapping.run_from, rows))
+
+    async def next_lapse(self) -> float | None:
+        ((seconds,),) = await self._rows("next_lapse", LEASE_CLOCK)
+        return None if seconds is None else float(seconds)
+
+    async def health(self) -> dict[str, object]:
+        about: dict[str, object] = {"store": self.name, "schema": self._schema, "pooler": self._pooled}
+        about |= await self._snapshot(_health_facts, limit=_LONG_READ)
+        about["turns_of_strangers"] = await self._turns_of_strangers()
+        return about | {"without_session": await self._without_session()}
+
+    async def _turns_of_strangers(self) -> list[dict[str, object]]:
+        """Return sessions of non-worker roles that block a task's claims by holding its advisory lock."""
+        tasks = sorted({task for worker in await self.workers() for task in worker.tasks})
+        rows = await self._rows(
+            "turns_of_strangers", tasks, [claim_lock_key(self._schema, task) for task in tasks]
         )
+        return [{"task": row[0], "pid": row[1], "role": row[2]} for row in rows]
+
+    async def _without_session(self) -> list[str]:
+        """Return workers that aren't known to be dead but stay without a session, so can't start work."""
+        seen = await self._sessionless()
+        seen -= await self.liveness.dead(seen)
+        if seen:
+            await asyncio.sleep(_OPENED_AGAIN)
+            seen &= await self._sessionless()
+        return sorted(seen)
+
+    async def _sessionless(self) -> frozenset[str]:
+        return frozenset(row[0] for row in await self._rows("workers_without_session"))
+
+
+async def _health_facts(fetch: Fetch) -> dict[str, object]:
+    """Return the server's version, the store's counts and size, and old transactions that may block runs."""
+    old = await fetch("open_transactions")
+    return {
+        "postgresql": (await fetch("SHOW server_version"))[0][0],
+        **await health_counts(fetch),
+        "bytes": (await fetch("table_bytes"))[0][0],
+        "open_transactions": [{"pid": row[0], "application": row[1], "seconds": row[2]} for row in old],
+        "clock": LEASE_CLOCK,
+    }

@@ -5,8 +5,6 @@ from __future__ import annotations
 import math
 from contextlib import suppress
 from functools import wraps
-from itertools import groupby
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -175,10 +173,6 @@ def attempt_end(row: AttemptRow) -> Columns:
     return (row.ended_at, outcome, *_error_columns(row.error), row.run_id, row.number)
 
 
-def trace_update(traced: tuple[str, int, str]) -> Columns:
-    return traced
-
-
 @_reading("an effect")
 def effect_from(row: Sequence[Any]) -> EffectRow:
     effect = _effect_from(row)
@@ -240,14 +234,14 @@ def _request_columns(effect: EffectRow) -> Columns:
         effect.key,
         effect.name,
         effect.operation_id,
-        _text(effect.fingerprints),
+        _encode(effect.fingerprints).decode(),
         str(effect.policy),
         str(effect.state),
         effect.version,
         effect.generation,
         effect.requests,
         effect.open_requests,
-        _text(effect.executing),
+        _encode(effect.executing).decode(),
         effect.attempt,
         *((clock.wall, clock.boot, clock.boot_id) if clock else (None, None, None)),
         effect.started_at,
@@ -310,10 +304,6 @@ def mark_from(row: Sequence[Any]) -> MarkRow:
 
 def mark_columns(mark: MarkRow) -> Columns:
     return (mark.run_id, str(mark.kind), mark.key, mark.value, mark.at, mark.by, mark.evidence)
-
-
-def mark_ids(wanted: Iterable[MarkId]) -> list[tuple[str, str, str]]:
-    return list(map(mark_id_columns, wanted))
 
 
 def mark_id_columns(identity: MarkId) -> tuple[str, str, str]:
@@ -388,6 +378,29 @@ def _error_columns(error: ErrorInfo | None) -> Columns:
     return (None, None, None) if error is None else (error.type, error.message, error.traceback)
 
 
+COLUMNS: Mapping[str, Callable[[Any], Columns]] = {
+    "insert_key": key_insert,
+    "insert_run": run_insert,
+    "insert_attempt": attempt_insert,
+    "insert_mark": mark_columns,
+    "remove_mark": mark_id_columns,
+    "forget_waits": tuple,
+    "insert_wait": tuple,
+    "note_look": tuple,
+    "note_trace": tuple,
+    "end_attempt": attempt_end,
+    "save_effect": effect_columns,
+    "update_run": run_update,
+    "remove_schedule": lambda task: (task,),
+    "insert_schedule": schedule_columns,
+    "update_schedule": schedule_columns,
+    "save_limit": limit_columns,
+    "remove_limit": lambda name: (name,),
+    "use_migration": lambda name: (name,),
+}
+"""For each statement that ``WorkingSet.pending`` names, the function that converts a row to its columns."""
+
+
 # --- Assembles runs from their database rows, for claims and for reads --------------------------------------
 # An unreadable part of a run is skipped and noted in the run's ``damage``, so other runs are unaffected.
 
@@ -435,25 +448,6 @@ def summaries(
     return [found[run_id] for run_id in run_ids if run_id in found]
 
 
-def with_sizes(runs: list[StoredSummary], sizes: Mapping[str, int]) -> list[StoredSummary]:
-    """Set each summary's ``size`` to the number of bytes in the complete run."""
-    for run in runs:
-        run.size = sizes[run.row.id]
-    return runs
-
-
-def waiting_for_others(runs: Iterable[StoredRun | StoredSummary]) -> list[str]:
-    """Return the ids of runs that await other runs. Usually there are none, which saves a query."""
-    return [run.row.id for run in runs if run.row.waiting and run.row.waiting.kind is MarkKind.RESULT]
-
-
-def note_awaited(runs: Iterable[StoredRun | StoredSummary], waits: Iterable[Sequence[str]]) -> None:
-    """Set each run's ``awaited`` from (run id, awaited run id) rows that are sorted by run id."""
-    awaited = {run_id: tuple(row[1] for row in rows) for run_id, rows in groupby(waits, itemgetter(0))}
-    for run in runs:
-        run.awaited = awaited.get(run.row.id, ())
-
-
 def _summary_from(row: Sequence[Any]) -> StoredSummary:
     created_at, idempotency_key, correlation_id, parent_id, worker, started_at, *counts, key_busy = row[-10:]
     run, damage = _row_and_damage(row[:-10])
@@ -483,11 +477,6 @@ def stored_doubts(runs: Iterable[Sequence[Any]], effects: Iterable[Sequence[Any]
         for effect in readable(effect_from, effects)
         if effect.run_id in found
     ]
-
-
-def with_marks(payloads: Iterable[Sequence[Any]]) -> list[str]:
-    """Return the ids of runs that have marks. Most runs have none, so their marks aren't queried."""
-    return [payload[0] for payload in payloads if payload[11]]
 
 
 def _add_history(

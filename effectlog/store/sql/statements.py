@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Awaitable, Callable
 from functools import cache
 from importlib import resources
 from operator import attrgetter
@@ -11,10 +12,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from effectlog.errors import StoreRefused
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping
 
     from effectlog.store.protocol import RunFilter
 
+Fetch = Callable[..., Awaitable[list[Any]]]
+"""``fetch(statement, *args, **named)`` runs a statement, given by name or as SQL, and returns all its rows.
+
+A list is one array parameter. SQLite binds keywords by name. PostgreSQL numbers them, so their order matters.
+"""
 
 # --- Reads the named statements of a dialect's ``statements.sql`` -------------------------------------------
 # Statements share column lists and other fragments through includes. ``-- include: run_columns`` defines a

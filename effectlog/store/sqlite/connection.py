@@ -93,17 +93,19 @@ class _Gate:
         self._at_work = 0
         self._forking = False
 
-    def __enter__(self) -> None:
+    def call(self, function: Callable[..., T], *args: Any) -> T:
+        """Call the function, delaying any fork until it returns."""
         with self._changed:
             while self._forking:
                 self._changed.wait()
             self._at_work += 1
-
-    def __exit__(self, *_: object) -> None:
-        with self._changed:
-            self._at_work -= 1
-            if self._forking:
-                self._changed.notify_all()
+        try:
+            return function(*args)
+        finally:
+            with self._changed:
+                self._at_work -= 1
+                if self._forking:
+                    self._changed.notify_all()  # type: ignore[unreachable]  # another thread sets the flag
 
     def close(self) -> None:
         """Block new SQLite calls and wait for the running calls to finish."""
@@ -118,15 +120,10 @@ class _Gate:
 
 
 _gate = _Gate()
+at_work = _gate.call
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset)
-
-
-def at_work(function: Callable[..., T], *args: Any) -> T:
-    """Call the function, delaying any fork until it returns."""
-    with _gate:
-        return function(*args)
 
 
 # --- Runs submitted functions in order on the one thread that uses a SQLite connection ----------------------

@@ -236,17 +236,17 @@ class FileGuard:
         except FileNotFoundError:
             raise self._gone(f"{self._path}-shm") from None
         self._index.lock(*_INDEX_IN_USE)
-        self._wal = _identity(f"{self._path}-wal")
+        (self._wal,) = _identities(f"{self._path}-wal")
         if self._wal is None:
             raise self._gone(f"{self._path}-wal")
         self.check()
 
     def check(self) -> None:
         """Raise StoreError if the database or WAL was removed or replaced. Called around every commit."""
-        database = self._database.descriptor
-        if _identity(self._path) != _identity(database):
+        at_path, held, wal = _identities(self._path, self._database.descriptor, f"{self._path}-wal")
+        if at_path != held:
             raise self._gone(self._path)
-        if _identity(f"{self._path}-wal") != self._wal:
+        if wal != self._wal:
             raise self._gone(f"{self._path}-wal")
 
     def written_here(self) -> bytes | None:
@@ -266,9 +266,11 @@ class FileGuard:
         forced to append to the WAL instead. This method never blocks.
         """
         index = self._index
-        if index is None or not HAS_OFD_LOCKS or not _is_copied(index.descriptor):
+        if index is None or not HAS_OFD_LOCKS:
             return _NOTHING
-        return _checkpoints_kept_off(index)
+        # A writer restarts the WAL only if the whole WAL has been checkpointed.
+        frames, copied = _PROGRESS.unpack(os.pread(index.descriptor, _PROGRESS.size, 0))
+        return _checkpoints_kept_off(index) if frames and frames == copied else _NOTHING
 
     def _gone(self, path: str) -> StoreError:
         self.broken = True
@@ -312,12 +314,6 @@ def _checkpoints_kept_off(index: _HeldFile) -> Iterator[None]:
             index.try_lock(fcntl.F_UNLCK, held, 1)
 
 
-def _is_copied(index: int) -> bool:
-    """Whether the whole WAL has been checkpointed, so that the next writer will restart the WAL."""
-    frames, copied = _PROGRESS.unpack(os.pread(index, _PROGRESS.size, 0))
-    return bool(frames) and frames == copied
-
-
 def _any_transaction() -> bool:
     """Whether this process has a SQLite transaction open on any file. macOS offers no per-file check."""
     for found in gc.get_objects():
@@ -328,23 +324,16 @@ def _any_transaction() -> bool:
     return False
 
 
-def blocking_checkpoints(guard: FileGuard | None) -> contextlib.AbstractContextManager[None]:
-    """Call ``guard.blocking_checkpoints``, unless the store is in memory and has no guard."""
-    return _NOTHING if guard is None else guard.blocking_checkpoints()
-
-
-def check_not_moved(guard: FileGuard | None) -> None:
-    """Call ``guard.check``, unless the store is in memory and has no guard."""
-    if guard is not None:
-        guard.check()
-
-
-def _identity(path: str | int) -> tuple[int, int] | None:
-    try:
-        found = os.stat(path)  # noqa: PTH116 - runs for every commit; Path.stat takes twice as long
-    except OSError:
-        return None
-    return found.st_dev, found.st_ino
+def _identities(*files: str | int) -> list[tuple[int, int] | None]:
+    """Return the device and inode of each path or descriptor, or None if the file is missing."""
+    identities: list[tuple[int, int] | None] = []
+    for file in files:
+        try:
+            found = os.stat(file)  # noqa: PTH116 - runs for every commit; Path.stat takes twice as long
+            identities.append((found.st_dev, found.st_ino))
+        except OSError:
+            identities.append(None)
+    return identities
 
 
 def real_path(path: str | os.PathLike[str]) -> str:

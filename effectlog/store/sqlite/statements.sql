@@ -412,7 +412,7 @@ ON CONFLICT (event, task) DO UPDATE SET
 -- name: load_subscriptions
 SELECT event, task, parameter, concurrency_key, aliases FROM effectlog_subscriptions WHERE event = ? ORDER BY task;
 
--- name: load_schedules
+-- name: read_schedules
 SELECT {schedule_columns}, (SELECT r.state FROM effectlog_runs AS r WHERE r.id = last_run)
 FROM effectlog_schedules ORDER BY task;
 

@@ -17,20 +17,29 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog.clock import Clock, SystemClock, TellsOfMoves
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError, StoreRefused
 from effectlog.store.caller_transactions import (
-    check_commands,
     driver_connection,
     no_connection,
     refuse_awaited,
     without_waiting,
 )
 from effectlog.store.probe import DryRunStore
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
+from effectlog.store.sql.transaction import check_commands
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite import transaction as transactions
 from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, data_version, translated
-from effectlog.store.sqlite.file_guard import FileGuard, blocking_checkpoints, check_not_moved, real_path
+from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
-from effectlog.store.sqlite.reads import SqliteReads, fetch
-from effectlog.store.sqlite.transaction import SQL, RunningRuns, apply_batch, load_runs, perform
+from effectlog.store.sqlite.transaction import (
+    SQL,
+    Batch,
+    RunningRuns,
+    apply_batch,
+    fetch_rows,
+    read_on,
+    run_now,
+)
 from effectlog.validation import seconds
 
 if TYPE_CHECKING:
@@ -40,17 +49,18 @@ if TYPE_CHECKING:
     from effectlog.store.commands import Command, Outcome
     from effectlog.store.probe import DryRunTarget
     from effectlog.store.protocol import Apply, Liveness
-    from effectlog.store.rows import StoredRun
+    from effectlog.store.rows import RunEnd, RunRow
+    from effectlog.store.sql.statements import Fetch
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 _SOON = 1.0
 """Seconds by which ``changed`` delays its return after a commit made by this store itself."""
+_DRIVER_ERRORS = (sqlite3.Error, ValueError, OverflowError)
 _inherited: list[object] = []
 
 
-class SqliteStore(SqliteReads):
+class SqliteStore(SqlReads):
     """A store in a local SQLite file, or in memory (``":memory:"``, discarded when the log closes).
 
     Args:
@@ -59,6 +69,10 @@ class SqliteStore(SqliteReads):
         clock: replaces the machine's clocks, for tests.
         busy_timeout: seconds (or a timedelta) to wait for another process's write before a call fails.
     """
+
+    _sql = SQL
+    _placeholder = "?"
+    _names_from = staticmethod(row_mapping.names_from)
 
     def __init__(
         self, path: str | os.PathLike[str], *, clock: Clock | None = None, busy_timeout: Duration = 5.0
@@ -81,6 +95,11 @@ class SqliteStore(SqliteReads):
         self._lent = 0
         """The number of transactions that effects currently have open."""
         self._pid = os.getpid()
+
+    @property
+    def name(self) -> str:
+        """The store's URL."""
+        return f"sqlite:///{self._path}"
 
     @property
     def clock(self) -> Clock:
@@ -162,7 +181,7 @@ class SqliteStore(SqliteReads):
         """Convert driver errors raised in the block to StoreError."""
         try:
             yield
-        except (sqlite3.Error, ValueError, OverflowError) as error:
+        except _DRIVER_ERRORS as error:
             raise translated(error, self.name) from error
 
     def _opened(self, connection: ConnectionThread | None) -> ConnectionThread:
@@ -183,11 +202,11 @@ class SqliteStore(SqliteReads):
 
     def _apply(self, connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
         guard = self._guard
-        check_not_moved(guard)
+        if guard is not None:
+            guard.check()
         outcomes = apply_batch(connection, self._clock, self._live, guard, commands)
-        check_not_moved(
-            guard
-        )  # Don't report success if the batch was written to a file that has been deleted or replaced.
+        if guard is not None:
+            guard.check()  # Don't report success for a write to a file that has been deleted or replaced.
         return outcomes
 
     def hand_over(self, work: Callable[[Apply], None]) -> None:
@@ -196,24 +215,28 @@ class SqliteStore(SqliteReads):
         writer.hand_over(lambda connection: work(partial(self._apply_here, connection)))
 
     def _apply_here(self, connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
-        with self._translating():
+        try:
             return at_work(self._apply, connection, commands)
+        except _DRIVER_ERRORS as error:
+            raise translated(error, self.name) from error
 
     async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
         """Run ``use`` in a transaction that holds the file's write lock and is then rolled back."""
 
-        async def apply(commands: Sequence[Command]) -> list[Outcome]:
-            return await self._call(self._writer, perform, self._clock, RunningRuns(), commands)
+        def perform(connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
+            return run_now(Batch(connection, self._clock, RunningRuns()).apply(commands))
 
-        async def load(run_ids: Sequence[str]) -> list[StoredRun]:
-            return await self._call(self._writer, load_runs, run_ids)
+        def call(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:
+            return self._call(self._writer, function, *args)
 
         try:
-            await self._call(self._writer, fetch, "BEGIN IMMEDIATE", ())
-            return await use(DryRunStore(self._clock, apply, load))
+            await call(fetch_rows, "BEGIN IMMEDIATE")
+            return await use(
+                DryRunStore(self._clock, partial(call, perform), partial(call, read_on, load_whole))
+            )
         finally:
             # The rollback is queued immediately, so it runs even if the caller is cancelled.
-            await self._call(self._writer, _roll_back)
+            await call(_roll_back)
 
     async def apply_within(self, transaction: Any, commands: Sequence[Command]) -> list[Outcome]:
         """Apply the commands in the caller's transaction, so that they commit or roll back with it.
@@ -241,7 +264,7 @@ class SqliteStore(SqliteReads):
 
     def _apply_borrowed(self, connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
         try:
-            return at_work(transactions.apply, connection, self._path, self._clock, commands)
+            return at_work(transactions.apply_within, connection, self._path, self._clock, commands)
         except sqlite3.Error as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
                 raise StoreError(
@@ -266,7 +289,8 @@ class SqliteStore(SqliteReads):
         with contextlib.ExitStack() as stack:
             try:
                 opened = stack.enter_context(transactions.transaction(self._connection))
-                stack.enter_context(blocking_checkpoints(self._guard))
+                if self._guard is not None:
+                    stack.enter_context(self._guard.blocking_checkpoints())
             except sqlite3.Error as error:
                 raise translated(error, self.name) from error
             self._lent += 1
@@ -286,9 +310,6 @@ class SqliteStore(SqliteReads):
         if guard is None or writer is None or self._lent or writer.in_transaction:
             return None
         return guard.written_here()
-
-    async def _read(self, function: Callable[..., T], *args: Any) -> T:
-        return await self._call(self._reader or self._writer, function, *args)
 
     async def changed(self) -> None:
         """Return when another connection commits, or one second after a commit by this store.
@@ -333,7 +354,71 @@ class SqliteStore(SqliteReads):
             ) from error
 
     async def set_mark(self, mark: str) -> None:
-        await self._call(self._writer, fetch, SQL["save_mark"], (mark,))
+        await self._call(self._writer, fetch_rows, "save_mark", mark)
+
+    async def _read(self, function: Callable[..., T], *args: Any) -> T:
+        return await self._call(self._reader or self._writer, function, *args)
+
+    async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        return await self._read(partial(fetch_rows, **named), statement, *args)
+
+    async def _snapshot(self, read: Callable[[Fetch], Awaitable[T]]) -> T:
+        return await self._read(_in_snapshot, read)
+
+    async def _next_due(self, tasks: list[str], most: int) -> tuple[Any, ...]:
+        def read(connection: sqlite3.Connection, now: float) -> tuple[Any, ...]:
+            ((due, next_at),) = fetch_rows(connection, "next_due", tasks=tasks, now=now)
+            run_ids = [row[0] for row in fetch_rows(connection, "to_look_at", most)]
+            return due, None if next_at is None else next_at - now, run_ids
+
+        if (guard := self._guard) is not None:
+            guard.check()  # Otherwise an idle worker would keep polling a file that was deleted or replaced.
+        return await self._read(read, self._clock.wall())
+
+    def _age(self, column: float | None) -> float:
+        return 0.0 if column is None else max(0.0, self._clock.wall() - column)
+
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        # A matching key has a blank where it first differs from ``key``, so scan only those index prefixes.
+        starts = [
+            key[:at] + blank for at in range(len(key) + 1) for blank in blanks if blank != key[at : at + 1]
+        ]
+        return [row[0] for row in await self._rows("keys_that_begin", starts)]
+
+    async def ends(self, run_ids: Sequence[str]) -> dict[str, RunEnd | None]:
+        return {row[0]: row_mapping.end_from(row) for row in await self._rows("load_ends", list(run_ids))}
+
+    async def lapsed(self, dead_owners: frozenset[str]) -> list[RunRow]:
+        clock = self._clock
+        rows = await self._rows(
+            "lapsed", clock=clock.identity, now=clock.monotonic(), dead_owners=list(dead_owners)
+        )
+        return list(row_mapping.readable(row_mapping.run_from, rows))
+
+    async def next_lapse(self) -> float | None:
+        now = self._clock.monotonic()
+        ((ends,),) = await self._rows("next_lapse", clock=self._clock.identity, now=now)
+        return None if ends is None else ends - now
+
+    async def health(self) -> dict[str, object]:
+        return {
+            "store": self.name,
+            "sqlite": sqlite3.sqlite_version,
+            "wal_reset_bug": database_file.reset_bug(),
+            **await health_counts(self._rows),
+            "bytes": database_file.size(self._path),
+            "wal_bytes": database_file.size(f"{self._path}-wal"),
+            "clock": self._clock.identity,
+        }
+
+
+def _in_snapshot(connection: sqlite3.Connection, read: Callable[[Fetch], Awaitable[T]]) -> T:
+    """Call ``read`` in one consistent snapshot, and release the snapshot immediately afterwards."""
+    connection.execute("BEGIN")
+    try:
+        return read_on(connection, read)
+    finally:
+        connection.execute("COMMIT")
 
 
 def _roll_back(connection: sqlite3.Connection) -> None:

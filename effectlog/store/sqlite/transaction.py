@@ -1,7 +1,7 @@
-"""Applies a batch of commands in one SQLite transaction.
+"""Applies commands in a SQLite transaction: the store's own, a caller's or an effect's.
 
-A batch loads rows, calls the rules and writes the changes back. All steps from ``BEGIN IMMEDIATE`` to
-``COMMIT`` run in one call on the writer's thread, so a cancelled caller can't leave a transaction open.
+In the store's own transaction, all steps from ``BEGIN IMMEDIATE`` to ``COMMIT`` run in one call on the
+writer's thread, so a cancelled caller can't leave a transaction open.
 """
 
 from __future__ import annotations
@@ -19,52 +19,205 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog.clock import WALL_CLOCK
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import RunState
-from effectlog.store import commands as c
 from effectlog.store.caller_transactions import is_stale, no_transaction
-from effectlog.store.rules import claims, rate_limits
-from effectlog.store.rules import runs as run_rules
-from effectlog.store.rules.execute import execute
-from effectlog.store.rules.working_set import RowsNeeded, WorkingSet, mark_id, needs
+from effectlog.store.rules import claims
+from effectlog.store.rules.working_set import RowsNeeded, WorkingSet
 from effectlog.store.sql import row_mapping
-from effectlog.store.sql.row_mapping import (
-    claimed_runs,
-    note_awaited,
-    summaries,
-    waiting_for_others,
-    whole_runs,
-    with_marks,
-)
+from effectlog.store.sql.row_mapping import COLUMNS, Columns
 from effectlog.store.sql.statements import statements
+from effectlog.store.sql.transaction import SqlBatch
 from effectlog.store.sqlite.connection import UNSTORABLE, translated
-from effectlog.store.sqlite.file_guard import blocking_checkpoints
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
     from effectlog.clock import Clock
-    from effectlog.store.rows import EffectRow, NewRun, RunRow, StoredRun, StoredSummary
-    from effectlog.store.rules.working_set import EffectId
+    from effectlog.store import commands as c
+    from effectlog.store.rows import EffectRow, RunRow, StoredRun
     from effectlog.store.sqlite.file_guard import FileGuard
 
-R = TypeVar("R", "StoredRun", "StoredSummary")
 T = TypeVar("T")
 
-# --- Writes many rows with few SQL statements ---------------------------------------------------------------
-# ``sqlite3`` releases the GIL at every statement step and then competes for it with threads that run user
-# code. A hundred single-row statements therefore cost far more than one statement with a hundred rows.
-
+SQL = statements("sqlite")
+_CLOCKS_DIFFER = 1.0
+"""Tolerance in seconds between a run's age on the wall clock and its age on the boot clock."""
 _CHUNKS = (64, 32, 16, 8, 4, 2, 1)
 """Row counts per statement. There are few sizes, so that the prepared statements stay cached."""
 _ROW = re.compile(r"VALUES (\((?:\?|, |[^()?])*\))")
 
 
-def write_rows(connection: sqlite3.Connection, statement: str, rows: Sequence[tuple[Any, ...]]) -> None:
-    """Execute the statement for all rows, repeating its ``VALUES (…)`` tuple to write them in chunks."""
-    at = 0
-    for size in _CHUNKS:
-        while len(rows) - at >= size:
-            connection.execute(_for_rows(statement, size), tuple(chain.from_iterable(rows[at : at + size])))
-            at += size
+def apply_batch(
+    connection: sqlite3.Connection,
+    clock: Clock,
+    live: RunningRuns,
+    guard: FileGuard | None,
+    commands: Sequence[c.Command],
+) -> list[c.Outcome]:
+    """Apply the commands atomically, in one durable transaction."""
+    connection.execute("BEGIN IMMEDIATE")
+    try:
+        with guard.blocking_checkpoints() if guard else contextlib.nullcontext():
+            outcomes = run_now(Batch(connection, clock, live).apply(commands))
+            connection.execute("COMMIT")
+    except BaseException:
+        live.forget()
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+        raise
+    return outcomes
+
+
+class Batch(SqlBatch):
+    """A batch in the connection's open transaction. The file's write lock makes row locks unnecessary."""
+
+    def __init__(self, connection: sqlite3.Connection, clock: Clock, live: RunningRuns) -> None:
+        self._connection = connection
+        self._clock = clock
+        self._live = live
+        live.check(connection)
+        # Read the clocks after taking the write lock, so that waiting for the lock doesn't extend a lease.
+        self.working_set = WorkingSet(
+            now=clock.wall(), lease_now=clock.monotonic(), lease_clock=clock.identity
+        )
+
+    async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        return fetch_rows(self._connection, statement, *args, **named)
+
+    def arrays(self, rows: Iterable[Columns]) -> Iterable[Any]:
+        return (list(rows),)
+
+    async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
+        """Write the rows in chunks, by repeating the statement's ``VALUES (…)`` tuple.
+
+        ``sqlite3`` releases the GIL at every statement step and then competes for it with threads that run
+        user code. A hundred single-row statements therefore cost far more than one with a hundred rows.
+        """
+        at = 0
+        for size in _CHUNKS:
+            while len(rows) - at >= size:
+                values = tuple(chain.from_iterable(rows[at : at + size]))
+                self._connection.execute(_for_rows(SQL[statement], size), values)
+                at += size
+
+    async def write_pending(self, statement: str, rows: Sequence[Any]) -> None:
+        columns = COLUMNS[statement]
+        if statement == "save_effect":
+            await self._write_effects(rows)
+        elif statement in ("insert_run", "update_run"):
+            await self.write_rows(statement, [(*columns(run), run.waits_since) for run in rows])
+        else:
+            await self.write_rows(statement, list(map(columns, rows)))
+
+    async def _write_effects(self, effects: Iterable[EffectRow]) -> None:
+        """Write the effects. For a start or a completion, write only the columns that can have changed."""
+        writes: dict[str, list[Columns]] = {"insert_effect": [], "complete_effect": [], "save_effect": []}
+        only_completed = self.working_set.changed_effects
+        for effect in effects:
+            if effect.version == 1:
+                writes["insert_effect"].append(row_mapping.effect_insert(effect))
+            elif only_completed[effect.run_id, effect.key]:
+                writes["complete_effect"].append(row_mapping.effect_completion(effect))
+            else:
+                writes["save_effect"].append(row_mapping.effect_columns(effect))
+        for statement, rows in writes.items():
+            if rows:
+                await self.write_rows(statement, rows)
+
+    async def flushed(self) -> None:
+        if self.working_set.changed_runs:
+            await self._note_ends(self.working_set.just_ended())
+        self._live.written(self.working_set)
+
+    async def _note_ends(self, run_ids: Iterable[str]) -> None:
+        """Delete these ended runs' own waits, and flag the runs that await them for another check."""
+        if ended := [(run_id,) for run_id in run_ids]:
+            await self.write_rows("forget_waits", ended)
+            await self.write_rows("note_end", ended)
+
+    async def load_runs(self, wanted: RowsNeeded) -> None:
+        self._live.fill(self.working_set, wanted)
+        if wanted.runs:
+            rows = await self.fetch("load_runs", list(wanted.runs))
+            for run in row_mapping.readable(row_mapping.run_from, rows):
+                self.working_set.runs[run.id] = run
+
+    async def schedule_rows(self, _: RowsNeeded) -> list[Any]:
+        return await self.fetch("read_schedules")
+
+    async def limit_rows(self, wanted: Mapping[str, bool]) -> list[Any]:
+        return await self.fetch("load_limits", list(wanted))
+
+    async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
+        tasks, now = list(query.names), self.working_set.now
+        found = await self.fetch("claimable", tasks=tasks, now=now, limit=query.limit)
+        if query.suspects:
+            found += await self.fetch("claimable_suspect", tasks=tasks, now=now, limit=1)
+        return found
+
+    async def load_candidates(self, run_ids: set[str]) -> None:
+        await self.load(RowsNeeded(runs=run_ids))
+
+    async def take_undamaged(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
+        try:
+            with _savepoint(self._connection):
+                stored = await self.take(command, found)
+        except UNSTORABLE:
+            claims.forget_claim(self.working_set, found)
+            self._live.forget()
+            stored = [run for run_id in found for run in await self._take_alone(command, run_id)]
+        self._live.claimed(stored)
+        return stored
+
+    async def _take_alone(self, command: c.Claim, run_id: str) -> list[StoredRun]:
+        try:
+            with _savepoint(self._connection):
+                return await self.take(command, [run_id])
+        except UNSTORABLE as error:
+            reason = claims.give_up_damaged(self.working_set, run_id, error)
+            await self.write("fail_damaged", self.working_set.now, reason, run_id)
+            await self._note_ends([run_id])
+            return []
+
+    async def purgeable(self, command: c.Purge, /, **conditions: Any) -> list[Any]:
+        booted = None if self._clock.identity == WALL_CLOCK else self._clock.identity
+        ended_by_boot = self._clock.boot() - command.older_than + _CLOCKS_DIFFER
+        rows = await self.fetch("purgeable", **conditions, booted=booted, ended_by_boot=ended_by_boot)
+        self._live.removed(row[0] for row in rows)
+        return rows
+
+    async def clock_set_back(self, _: float) -> None:
+        await self.write("go_by_clock_set_back", now=self.working_set.now)
+
+
+def fetch_rows(connection: sqlite3.Connection, statement: str, *args: Any, **named: Any) -> list[Any]:
+    """Run a statement like ``Fetch``, but blocking."""
+    values = {name: _bound(value) for name, value in named.items()} or tuple(map(_bound, args))
+    # Fetch all rows first: a statement left unfinished by an unreadable row would hold its snapshot open.
+    return connection.execute(SQL.get(statement, statement), values).fetchall()
+
+
+def _bound(value: Any) -> Any:
+    """Encode a list as a JSON array, which ``json_each`` takes as a single SQL parameter."""
+    return json.dumps(value) if isinstance(value, list) else value
+
+
+def read_on(connection: sqlite3.Connection, read: Callable[..., Awaitable[T]], *args: Any) -> T:
+    """Return the result of ``read(fetch, *args)``, with a ``Fetch`` that uses this connection."""
+
+    async def fetch(statement: str, *values: Any, **named: Any) -> list[Any]:
+        return fetch_rows(connection, statement, *values, **named)
+
+    return run_now(read(fetch, *args))
+
+
+def run_now(steps: Awaitable[T]) -> T:
+    """Run steps that await only SQLite statements, which block and never suspend."""
+    try:
+        next(steps.__await__())
+    except StopIteration as done:
+        result: T = done.value
+        return result
+    raise AssertionError  # The steps awaited something else.
 
 
 @cache
@@ -72,11 +225,8 @@ def _for_rows(statement: str, rows: int) -> str:
     return _ROW.sub(lambda row: "VALUES " + ", ".join([row[1]] * rows), statement, count=1)
 
 
-# --- Provides a context manager for SQLite savepoints -------------------------------------------------------
-
-
 @contextlib.contextmanager
-def savepoint(connection: sqlite3.Connection) -> Iterator[Callable[[], None]]:
+def _savepoint(connection: sqlite3.Connection) -> Iterator[Callable[[], None]]:
     """Roll back the block's writes if it raises. Yield a function that rolls them back explicitly.
 
     The rollback is skipped if SQLite has aborted the whole transaction, for example on a full disk.
@@ -130,20 +280,19 @@ class RunningRuns:
 
     def fill(self, working_set: WorkingSet, wanted: RowsNeeded) -> None:
         """Add the cached rows to the working set, and remove them from ``wanted``."""
-        known = [run_id for run_id in wanted.runs if run_id in self._runs]
-        for run_id in known:
+        for run_id in self._runs.keys() & wanted.runs:
             working_set.runs[run_id] = self._runs[run_id].run
-        wanted.runs.difference_update(known)
-        for run_id, key in [wanted_id for wanted_id in wanted.effects if wanted_id[0] in self._runs]:
-            effect = self._runs[run_id].effects.get(key)
-            if effect is not None:
-                working_set.effects[run_id, key] = effect
-            wanted.effects.discard((run_id, key))
-        for run_id in [run_id for run_id in wanted.unsettled_of if run_id in self._runs]:
+            wanted.runs.remove(run_id)
+        for run_id, key in list(wanted.effects):
+            if live := self._runs.get(run_id):
+                if key in live.effects:
+                    working_set.effects[run_id, key] = live.effects[key]
+                wanted.effects.remove((run_id, key))
+        for run_id in self._runs.keys() & wanted.unsettled_of:
             for key, effect in self._runs[run_id].effects.items():
                 if effect.unsettled:
                     working_set.effects[run_id, key] = effect
-            wanted.unsettled_of.discard(run_id)
+            wanted.unsettled_of.remove(run_id)
 
     def claimed(self, runs: list[StoredRun]) -> None:
         """Cache newly claimed runs. The rows are copied, because the caller passes the originals on."""
@@ -171,361 +320,21 @@ class RunningRuns:
             self._runs.pop(run_id, None)
 
 
-# --- Applies a batch of commands in one SQLite transaction --------------------------------------------------
-
-SQL = statements("sqlite")
-_CLOCKS_DIFFER = 1.0
-"""Tolerance in seconds between a run's age on the wall clock and its age on the boot clock."""
-
-
-def apply_batch(
-    connection: sqlite3.Connection,
-    clock: Clock,
-    live: RunningRuns,
-    guard: FileGuard | None,
-    commands: Sequence[c.Command],
-) -> list[c.Outcome]:
-    """Apply the commands atomically, in one durable transaction."""
-    connection.execute("BEGIN IMMEDIATE")
-    try:
-        with blocking_checkpoints(guard):
-            outcomes = perform(connection, clock, live, commands)
-            connection.execute("COMMIT")
-    except BaseException:
-        live.forget()
-        if connection.in_transaction:
-            connection.execute("ROLLBACK")
-        raise
-    return outcomes
-
-
-def perform(
-    connection: sqlite3.Connection, clock: Clock, live: RunningRuns, commands: Sequence[c.Command]
-) -> list[c.Outcome]:
-    """Perform the commands in the connection's open transaction."""
-    live.check(connection)
-    wanted = needs(commands)
-    # Read the clocks after taking the write lock, so that waiting for the lock doesn't extend a lease.
-    working_set = WorkingSet(now=clock.wall(), lease_now=clock.monotonic(), lease_clock=clock.identity)
-    live.fill(working_set, wanted)
-    _load(connection, working_set, wanted)
-    outcomes = [_perform(connection, clock, working_set, live, command) for command in commands]
-    _flush(connection, working_set, live)
-    return outcomes
-
-
-def _perform(
-    connection: sqlite3.Connection,
-    clock: Clock,
-    working_set: WorkingSet,
-    live: RunningRuns,
-    command: c.Command,
-) -> c.Outcome:
-    match command:
-        case c.Claim():
-            return _claim(connection, working_set, live, command)
-        case c.Purge():
-            return _purge(connection, clock, working_set, live, command)
-        case c.DealPlaces():
-            if interval := rate_limits.dealt_at(working_set, command):
-                wanted = {"name": command.name, "now": working_set.now, "interval": interval}
-                connection.execute(SQL["deal_places"], wanted)
-                last = connection.execute(SQL["last_places"], {"name": command.name}).fetchall()
-                rate_limits.put_last_places(working_set, command, last)
-        case c.Subscribe():
-            rows = [row_mapping.subscription_insert(subscription) for subscription in command.subscriptions]
-            connection.execute(SQL["remove_subscriptions"], (as_json(command.tasks),))
-            _write(connection, "save_subscription", rows)
-        case c.ReportWorker():
-            beaten = connection.execute(SQL["last_beat"], (command.owner,)).fetchone()
-            if beaten is not None and beaten[0] > working_set.now:
-                connection.execute(SQL["go_by_clock_set_back"], {"now": working_set.now})
-            row = (command.owner, command.worker, command.host, command.pid, command.concurrency)
-            connection.execute(
-                SQL["save_worker"], (*row, working_set.now, command.claimed_at, as_json(command.tasks))
-            )
-        case c.RemoveWorker():
-            connection.execute(SQL["remove_worker"], (command.owner,))
-        case _:
-            return execute(working_set, command)
-    return c.Done()
-
-
-def _load(connection: sqlite3.Connection, working_set: WorkingSet, wanted: RowsNeeded) -> None:
-    if wanted.runs:
-        for run in row_mapping.readable(row_mapping.run_from, _rows(connection, "load_runs", wanted.runs)):
-            working_set.runs[run.id] = run
-    if wanted.effects:
-        for row in _rows(connection, "load_effects", wanted.effects):
-            working_set.effects[row[0], row[1]] = row_mapping.effect_from(row)
-    unsettled_of = working_set.need_unsettled(wanted)
-    if unsettled_of:
-        rows = _rows(connection, "load_unsettled", unsettled_of)
-        for effect in row_mapping.readable(row_mapping.effect_from, rows):
-            working_set.effects.setdefault((effect.run_id, effect.key), effect)
-    if wanted.marks:
-        for row in _rows(connection, "load_awaited_marks", row_mapping.mark_ids(wanted.marks)):
-            mark = row_mapping.mark_from(row)
-            working_set.marks[mark_id(mark)] = mark
-    if asked := working_set.asked():
-        for row in _rows(connection, "load_questions", asked):
-            mark = row_mapping.mark_from(row)
-            working_set.marks[mark_id(mark)] = mark
-    if wanted.ticks or wanted.schedules:
-        for row in connection.execute(SQL["load_schedules"]).fetchall():
-            working_set.schedules[row[0]] = row_mapping.schedule_from(row)
-    if wanted.awaited_by or wanted.ends:
-        _load_ends(connection, working_set, wanted)
-    if wanted.limits:
-        for row in _rows(connection, "load_limits", wanted.limits):
-            working_set.limits[row[0]] = row_mapping.limit_from(row)
-    if wanted.keys:
-        for row in _rows(connection, "load_keys", wanted.keys):
-            working_set.keys[row[0], row[1]] = row_mapping.key_from(row)
-
-
-def _load_ends(connection: sqlite3.Connection, working_set: WorkingSet, wanted: RowsNeeded) -> None:
-    """Load which runs each waiting run awaits, and whether the awaited runs have ended."""
-    working_set.await_ends(_rows(connection, "load_waits", wanted.awaited_by) if wanted.awaited_by else ())
-    asked = wanted.ends.union(*working_set.awaited_by.values())
-    working_set.ends |= {row[0]: bool(row[1]) for row in _rows(connection, "load_whether_ended", asked)}
-
-
-def _rows(connection: sqlite3.Connection, statement: str, wanted: Iterable[Any]) -> list[Any]:
-    # Fetch all rows first: a statement left unfinished by an unreadable row would hold its snapshot open.
-    return connection.execute(SQL[statement], (as_json(wanted),)).fetchall()
-
-
-def _flush(connection: sqlite3.Connection, working_set: WorkingSet, live: RunningRuns) -> None:
-    for statement, rows in working_set.pending():
-        if statement == "save_effect":
-            _write_effects(connection, working_set.changed_effects, rows)
-        else:
-            _write(connection, statement, list(map(_COLUMNS[statement], rows)))
-    _write(connection, "note_decider", working_set.noted_deciders())
-    _note_ends(connection, working_set.just_ended())
-    live.written(working_set)
-    working_set.clear_changes()
-
-
-def _note_ends(connection: sqlite3.Connection, run_ids: Iterable[str]) -> None:
-    """Delete these ended runs' own waits, and flag the runs that await them for another check."""
-    ended = [(run_id,) for run_id in run_ids]
-    _write(connection, "forget_waits", ended)
-    _write(connection, "note_end", ended)
-
-
-def _new_run(run: NewRun) -> row_mapping.Columns:
-    return (*row_mapping.run_insert(run), run.waits_since)
-
-
-def _changed_run(run: RunRow) -> row_mapping.Columns:
-    return (*row_mapping.run_update(run), run.waits_since)
-
-
-_COLUMNS: Mapping[str, Callable[[Any], row_mapping.Columns]] = {
-    "insert_key": row_mapping.key_insert,
-    "insert_run": _new_run,
-    "insert_attempt": row_mapping.attempt_insert,
-    "insert_mark": row_mapping.mark_columns,
-    "remove_mark": row_mapping.mark_id_columns,
-    "forget_waits": tuple,
-    "insert_wait": tuple,
-    "note_look": tuple,
-    "note_trace": row_mapping.trace_update,
-    "end_attempt": row_mapping.attempt_end,
-    "update_run": _changed_run,
-    "remove_schedule": lambda task: (task,),
-    "insert_schedule": row_mapping.schedule_columns,
-    "update_schedule": row_mapping.schedule_columns,
-    "save_limit": row_mapping.limit_columns,
-    "remove_limit": lambda name: (name,),
-    "use_migration": lambda name: (name,),
-}
-
-
-def _write_effects(
-    connection: sqlite3.Connection, only_completed: Mapping[EffectId, bool], effects: Iterable[EffectRow]
-) -> None:
-    """Write the effects. For a start or a completion, write only the columns that can have changed."""
-    begun, completed, other = [], [], []
-    for effect in effects:
-        if effect.version == 1:
-            begun.append(row_mapping.effect_insert(effect))
-        elif only_completed[effect.run_id, effect.key]:
-            completed.append(row_mapping.effect_completion(effect))
-        else:
-            other.append(row_mapping.effect_columns(effect))
-    _write(connection, "insert_effect", begun)
-    _write(connection, "complete_effect", completed)
-    _write(connection, "save_effect", other)
-
-
-def _write(connection: sqlite3.Connection, name: str, rows: Sequence[row_mapping.Columns]) -> None:
-    write_rows(connection, SQL[name], rows)
-
-
-def _claim(
-    connection: sqlite3.Connection, working_set: WorkingSet, live: RunningRuns, command: c.Claim
-) -> c.Outcome:
-    # The queries below must see the changes made by earlier commands in the batch.
-    _flush(connection, working_set, live)
-    found = _candidates(connection, working_set, command)
-    try:
-        with savepoint(connection):
-            stored = _take(connection, working_set, live, command, found)
-    except UNSTORABLE:
-        stored = _take_individually(connection, working_set, live, command, found)
-    live.claimed(stored)
-    return c.Claimed(tuple(stored), working_set.now)
-
-
-def _take(
-    connection: sqlite3.Connection,
-    working_set: WorkingSet,
-    live: RunningRuns,
-    command: c.Claim,
-    found: list[str],
-) -> list[StoredRun]:
-    _load(connection, working_set, RowsNeeded(runs=set(found) - set(working_set.runs)))
-    if len(begun := claims.with_history(working_set, found)) > 1:
-        found = claims.readable_at_once(found, dict(_rows(connection, "count_records", begun)))
-    claimed = run_rules.claim(working_set, command, found)
-    first = [attempt for attempt in working_set.begun if attempt.number == 1]
-    _flush(connection, working_set, live)
-    payloads = _rows(connection, "load_payloads", [run.id for run in claimed]) if claimed else []
-    # Before its first attempt, a run has no history to load except signals.
-    again = [run.id for run in claimed if run.attempt > 1]
-    history = [_rows(connection, part, again) if again else [] for part in ("load_attempts", "load_journal")]
-    marked = with_marks(payloads)
-    history.append(_rows(connection, "load_marks", marked) if marked else [])
-    return claimed_runs(claimed, first, payloads, *history)
-
-
-def _take_individually(
-    connection: sqlite3.Connection,
-    working_set: WorkingSet,
-    live: RunningRuns,
-    command: c.Claim,
-    found: list[str],
-) -> list[StoredRun]:
-    """Claim the runs one at a time, so that a row that violates a constraint fails only its own run."""
-    claims.forget_claim(working_set, found)
-    live.forget()
-    stored: list[StoredRun] = []
-    for run_id in found:
-        try:
-            with savepoint(connection):
-                stored += _take(connection, working_set, live, command, [run_id])
-        except UNSTORABLE as error:
-            reason = claims.give_up_damaged(working_set, run_id, error)
-            connection.execute(SQL["fail_damaged"], (working_set.now, reason, run_id))
-            _note_ends(connection, [run_id])
-    return stored
-
-
-def _candidates(connection: sqlite3.Connection, working_set: WorkingSet, command: c.Claim) -> list[str]:
-    search = claims.candidates(command)
-    try:
-        question = next(search)
-        while True:
-            question = search.send(_run_claim_query(connection, working_set.now, question))
-    except StopIteration as done:
-        found: list[str] = done.value
-        return found
-
-
-def _run_claim_query(
-    connection: sqlite3.Connection, now: float, question: claims.Question
-) -> list[claims.Row]:
-    names = as_json(question.names)
-    match question:
-        case claims.CountRunning():
-            rows = connection.execute(SQL["count_running"], (names,))
-        case claims.BusyKey():
-            rows = connection.execute(SQL["busy_key"], {"tasks": names, "run_id": question.run_id})
-        case claims.FindDue():
-            wanted = {"tasks": names, "now": now, "limit": question.limit}
-            found = connection.execute(SQL["claimable"], wanted).fetchall()
-            if question.suspects:
-                found += connection.execute(SQL["claimable_suspect"], wanted | {"limit": 1}).fetchall()
-            return found
-        case claims.FindDueKeyed():
-            keyed = {"tasks": names, "now": now, "limit": question.limit, "suspects": question.suspects}
-            rows = connection.execute(SQL["claimable_keyed"], keyed)
-    return rows.fetchall()
-
-
-def _purge(
-    connection: sqlite3.Connection,
-    clock: Clock,
-    working_set: WorkingSet,
-    live: RunningRuns,
-    command: c.Purge,
-) -> c.Outcome:
-    _flush(connection, working_set, live)
-    wanted = {
-        "ended_by": working_set.now - command.older_than,
-        "states": as_json(state.value for state in command.states),
-        "limit": command.limit,
-        "only": None if command.run_ids is None else as_json(command.run_ids),
-        "booted": None if clock.identity == WALL_CLOCK else clock.identity,
-        "ended_by_boot": clock.boot() - command.older_than + _CLOCKS_DIFFER,
-    }
-    removed = working_set.purged(connection.execute(SQL["purgeable"], wanted).fetchall())
-    ids = as_json(removed.runs)
-    for statement in ("purge_effects", "purge_attempts", "purge_marks", "purge_runs"):
-        connection.execute(SQL[statement], (ids,))
-    connection.execute(SQL["purge_keys"], (as_json(removed.keys),))
-    live.removed(removed.runs)
-    _load(connection, working_set, RowsNeeded(keys=removed.keys_to_load))
-    return c.Purged(len(removed.runs))
-
-
-def load_runs(connection: sqlite3.Connection, run_ids: Sequence[str]) -> list[StoredRun]:
-    """Load runs with their full history, in the order of ``run_ids``. Skip unknown ids."""
-    if not run_ids:
-        return []
-    parts = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
-    return _with_awaited(
-        connection, whole_runs(run_ids, *(_rows(connection, part, run_ids) for part in parts))
-    )
-
-
-def load_summaries(connection: sqlite3.Connection, run_ids: Sequence[str]) -> list[StoredSummary]:
-    """Load run summaries in the order of ``run_ids``. Skip unknown ids."""
-    if not run_ids:
-        return []
-    rows, unsettled = (_rows(connection, part, run_ids) for part in ("load_summaries", "list_unsettled"))
-    return _with_awaited(connection, summaries(run_ids, rows, unsettled))
-
-
-def _with_awaited(connection: sqlite3.Connection, runs: list[R]) -> list[R]:
-    if waiting := waiting_for_others(runs):
-        note_awaited(runs, _rows(connection, "load_waits", waiting))
-    return runs
-
-
-def as_json(values: Iterable[Any]) -> str:
-    """Encode the values as a JSON array, which ``json_each`` takes as a single SQL parameter."""
-    return json.dumps(list(values))
-
-
 # --- Applies commands in a caller's SQLite transaction, and opens transactions for effects ------------------
 # On the caller's connection, the store never commits, and rolls back only to its own savepoint. The commands
 # are stored if and only if the caller's transaction commits.
 
 
-def apply(
+def apply_within(
     connection: sqlite3.Connection, path: str, clock: Clock, commands: Sequence[c.Command]
 ) -> list[c.Outcome]:
     """Apply the commands in the open transaction. Undo all of them if any outcome is refused or late."""
     factories = connection.row_factory, connection.text_factory
     connection.row_factory, connection.text_factory = None, str
     try:
-        _check(connection, path)
-        with savepoint(connection) as undo:
-            outcomes = perform(connection, clock, RunningRuns(), commands)
+        _check_joinable(connection, path)
+        with _savepoint(connection) as undo:
+            outcomes = run_now(Batch(connection, clock, RunningRuns()).apply(commands))
             if any(map(is_stale, outcomes)):
                 undo()
             return outcomes
@@ -533,7 +342,7 @@ def apply(
         connection.row_factory, connection.text_factory = factories
 
 
-def _check(connection: sqlite3.Connection, path: str) -> None:
+def _check_joinable(connection: sqlite3.Connection, path: str) -> None:
     file = next(row[2] for row in connection.execute("PRAGMA database_list") if row[1] == "main")
     if not file or path == ":memory:" or not Path(file).samefile(path):
         raise ConfigurationError(

@@ -16,12 +16,11 @@ from support.postgres_commands import psql
 from support.released_builds import SECOND, environment_of
 
 from effectlog import EffectLog, StoreRefused, durable_task
-from effectlog.store.postgres import transaction as postgres_apply
 from effectlog.store.probe import prove
-from effectlog.store.sql import statements
+from effectlog.store.rules.execute import execute
+from effectlog.store.sql import statements, transaction
 from effectlog.store.sql.statements import Migration
 from effectlog.store.sqlite import SqliteStore
-from effectlog.store.sqlite import transaction as sqlite_apply
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -97,14 +96,12 @@ def plant(patch: pytest.MonkeyPatch, *names: str) -> None:
 
 def use(patch: pytest.MonkeyPatch, name: str) -> None:
     """A build whose every command uses what that migration is for."""
-    for module in (sqlite_apply, postgres_apply):
-        execute = module.execute
 
-        def using(working_set: Any, command: Any, execute: Any = execute) -> Any:
-            working_set.used_migrations.add(name)
-            return execute(working_set, command)
+    def using(working_set: Any, command: Any) -> Any:
+        working_set.used_migrations.add(name)
+        return execute(working_set, command)
 
-        patch.setattr(module, "execute", using)
+    patch.setattr(transaction, "execute", using)
 
 
 async def test_a_store_of_the_earlier_build_is_opened_without_a_write(tmp_path: Path) -> None:

@@ -1,0 +1,217 @@
+"""Implements the read-only queries that are the same in every SQL dialect."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec.structs import replace
+
+from effectlog.model import MarkKind, RunState
+from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
+from effectlog.store.rows import FIRST_PLACE
+from effectlog.store.sql import row_mapping
+from effectlog.store.sql.statements import Fetch, count_runs, find_runs
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+    from effectlog.store.commands import Subscription
+    from effectlog.store.rows import (
+        EffectRow,
+        LimitRow,
+        MarkRow,
+        Place,
+        ScheduleRow,
+        StoredDoubt,
+        StoredRun,
+        StoredSummary,
+    )
+
+T = TypeVar("T")
+R = TypeVar("R", "StoredRun", "StoredSummary")
+
+
+class SqlReads:
+    """A SQL store's read methods. The store provides the attributes and the first four methods."""
+
+    _sql: Mapping[str, str]
+    _placeholder: str
+    """The format of a statement's nth parameter."""
+    _names_from: Callable[[Any], tuple[str, ...]]
+    """Decodes a column that holds a list of names."""
+
+    async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        """Run a single named statement. ``Fetch`` describes the parameters."""
+        raise NotImplementedError
+
+    async def _snapshot(self, read: Callable[[Fetch], Awaitable[T]]) -> T:
+        """Run ``read`` in one consistent snapshot. It may be repeated, and must await only its ``Fetch``."""
+        raise NotImplementedError
+
+    async def _next_due(self, tasks: list[str], most: int) -> tuple[Any, ...]:
+        """Return the fields of ``Due``, with at most ``most`` run ids."""
+        raise NotImplementedError
+
+    def _age(self, column: float | None) -> float:
+        """Convert a time column of the backlog's statements to an age in seconds."""
+        raise NotImplementedError
+
+    async def get(self, run_id: str) -> StoredRun | None:
+        found = await self._snapshot(lambda fetch: load_whole(fetch, [run_id]))
+        return found[0] if found else None
+
+    async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
+        return await self._snapshot(lambda fetch: load_whole(fetch, run_ids))
+
+    async def summary(self, run_id: str) -> StoredSummary | None:
+        found = await self._snapshot(lambda fetch: _load_summaries(fetch, [run_id]))
+        return found[0] if found else None
+
+    async def find(self, query: RunFilter) -> list[StoredSummary]:
+        async def read(fetch: Fetch) -> list[StoredSummary]:
+            return await _load_summaries(fetch, await self._find_ids(fetch, query))
+
+        return await self._snapshot(read)
+
+    async def find_whole(self, query: RunFilter, most: int) -> list[StoredRun] | list[StoredSummary]:
+        async def read(fetch: Fetch) -> list[StoredRun] | list[StoredSummary]:
+            run_ids = await self._find_ids(fetch, query)
+            sizes = dict(await fetch("measure_runs", run_ids=run_ids))
+            if sum(sizes.values()) <= most:
+                return await load_whole(fetch, run_ids)
+            return [replace(run, size=sizes[run.row.id]) for run in await _load_summaries(fetch, run_ids)]
+
+        return await self._snapshot(read)
+
+    async def _find_ids(self, fetch: Fetch, query: RunFilter) -> list[str]:
+        before = None
+        if query.before is not None:
+            places = await fetch("place_in_list", run_id=query.before)
+            if not places:
+                return []
+            before = places[0]
+        statement, values = find_runs(self._sql, query, before, self._placeholder.format)
+        return [row[0] for row in await fetch(statement, *values)]
+
+    async def count(self, query: RunFilter) -> int:
+        statement, values = count_runs(self._sql, query, self._placeholder.format)
+        ((found,),) = await self._snapshot(lambda fetch: fetch(statement, *values))
+        return int(found)
+
+    async def unsettled(
+        self, limit: int, *, after: Place | None = None, operation_id: str | None = None
+    ) -> list[StoredDoubt]:
+        place = dict(zip(("since", "run_id", "effect_key"), after or FIRST_PLACE, strict=True))
+
+        async def read(fetch: Fetch) -> list[StoredDoubt]:
+            effects = await fetch("find_unsettled", **place, operation_id=operation_id, limit=limit)
+            runs = await fetch("load_runs", sorted({effect[0] for effect in effects}))
+            return row_mapping.stored_doubts(runs, effects)
+
+        return await self._snapshot(read)
+
+    async def outcomes(
+        self, limit: int, since: float, until: float, *, after: tuple[str, str] = ("", "")
+    ) -> list[EffectRow]:
+        run_id, key = after
+        rows = await self._rows(
+            "find_outcomes", run_id=run_id, effect_key=key, since=since, until=until, limit=limit
+        )
+        return list(row_mapping.readable(row_mapping.effect_from, rows))
+
+    async def failures(self, limit: int) -> list[FailureRow]:
+        return [FailureRow(*row) for row in await self._rows("newest_failures", limit)]
+
+    async def ids_with(self, part: str, limit: int) -> list[str]:
+        return [row[0] for row in await self._rows("ids_with", part=part, limit=limit)]
+
+    async def task_names(self) -> list[str]:
+        return [row[0] for row in await self._rows("task_names")]
+
+    async def states(self, run_ids: Sequence[str]) -> dict[str, RunState]:
+        return {row[0]: RunState(row[1]) for row in await self._rows("read_states", list(run_ids))}
+
+    async def due(self, tasks: Sequence[str]) -> Due:
+        due, next_in, to_wake = await self._next_due(list(tasks), TO_WAKE)
+        return Due(bool(due), next_in, tuple(to_wake))
+
+    async def owners(self) -> dict[str, str]:
+        return dict(await self._rows("load_owners"))
+
+    async def subscriptions(self, event: str) -> list[Subscription]:
+        return [row_mapping.subscription_from(row) for row in await self._rows("load_subscriptions", event)]
+
+    async def schedules(self) -> list[ScheduleRow]:
+        return [row_mapping.schedule_from(row) for row in await self._rows("read_schedules")]
+
+    async def limits(self) -> list[LimitRow]:
+        return [row_mapping.limit_from(row) for row in await self._rows("read_limits")]
+
+    async def workers(self) -> list[WorkerRow]:
+        rows = await self._rows("load_workers")
+        return [replace(WorkerRow(*row), tasks=self._names_from(row[-1])) for row in rows]
+
+    async def questions(self) -> list[MarkRow]:
+        return list(row_mapping.readable(row_mapping.mark_from, await self._rows("unanswered")))
+
+    async def dead_letters(self, since: float) -> dict[str, int]:
+        return {row[0]: row[1] for row in await self._rows("count_dead_letters", since)}
+
+    async def backlog(self) -> Backlog:
+        states = dict(await self._rows("count_open_states"))
+        tasks = await self._rows("backlog_by_task")
+        ((oldest_doubt, doubts),) = await self._rows("doubts_left")
+        return Backlog(
+            states,
+            {task: self._age(due) for task, due, _ in tasks},
+            {task: failed for task, _, failed in tasks},
+            doubts,
+            self._age(oldest_doubt),
+        )
+
+    async def parked(self) -> dict[str, int]:
+        return dict(await self._rows("count_waits"))
+
+    async def mark(self) -> str | None:
+        rows = await self._rows("load_mark")
+        return str(rows[0][0]) if rows and rows[0][0] is not None else None
+
+
+async def health_counts(fetch: Fetch) -> dict[str, object]:
+    """Return the part of ``health`` that counts runs, and the start of the oldest effect in doubt."""
+    pending = await fetch("count_pending_tasks")
+    return {
+        "states": dict(await fetch("count_states")),
+        "waiting": dict(await fetch("count_waits")),
+        "waiting_tasks": dict(await fetch("count_waiting_tasks")),
+        "pending": [{"task": task, "count": count, "due_at": due_at} for task, count, due_at in pending],
+        "oldest_doubt_at": (await fetch("oldest_doubt"))[0][0],
+    }
+
+
+async def load_whole(fetch: Fetch, run_ids: Sequence[str]) -> list[StoredRun]:
+    """Load runs with their full history, in the order of ``run_ids``. Skip unknown ids."""
+    if not run_ids:
+        return []
+    parts = ("load_runs", "load_payloads", "load_attempts", "load_journal", "load_marks")
+    found = row_mapping.whole_runs(run_ids, *[await fetch(part, list(run_ids)) for part in parts])
+    return await _with_awaited(fetch, found)
+
+
+async def _load_summaries(fetch: Fetch, run_ids: list[str]) -> list[StoredSummary]:
+    """Load run summaries in the order of ``run_ids``. Skip unknown ids."""
+    if not run_ids:
+        return []
+    rows, unsettled = await fetch("load_summaries", run_ids), await fetch("list_unsettled", run_ids)
+    return await _with_awaited(fetch, row_mapping.summaries(run_ids, rows, unsettled))
+
+
+async def _with_awaited(fetch: Fetch, runs: list[R]) -> list[R]:
+    """Set ``awaited`` for the runs that await other runs. Usually there are none, which saves a query."""
+    waiting = {run.row.id: run for run in runs if run.row.waiting and run.row.waiting.kind is MarkKind.RESULT}
+    if waiting:
+        for run_id, rows in groupby(await fetch("load_waits", list(waiting)), itemgetter(0)):
+            waiting[run_id].awaited = tuple(row[1] for row in rows)
+    return runs

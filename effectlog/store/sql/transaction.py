@@ -1,0 +1,279 @@
+"""Applies a batch of commands in one SQL transaction: load the rows, call the rules, write back.
+
+The steps are coroutines so that every dialect can share them. With a blocking driver they never suspend, and
+run without an event loop.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from operator import attrgetter
+from typing import TYPE_CHECKING, Any
+
+from effectlog.errors import ConfigurationError
+from effectlog.store import commands as c
+from effectlog.store.rules import claims, rate_limits
+from effectlog.store.rules import runs as run_rules
+from effectlog.store.rules.execute import execute
+from effectlog.store.rules.working_set import mark_id, needs
+from effectlog.store.sql import row_mapping
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping, Sequence
+
+    from effectlog.store.rows import EffectRow, StoredRun
+    from effectlog.store.rules.working_set import IdempotencyKey, RowsNeeded, WorkingSet
+    from effectlog.store.sql.row_mapping import Columns
+
+
+class SqlBatch(ABC):
+    """One transaction's working set, and the steps that fill and flush it. Each dialect has a subclass."""
+
+    working_set: WorkingSet
+    news = False
+    """Whether other processes may be waiting for a change of this batch, for a dialect that notifies them."""
+
+    async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        """Apply the commands in order. The caller begins and ends the transaction."""
+        await self.load(needs(commands))
+        outcomes = []
+        for command in commands:
+            outcome = await self._perform(command)
+            outcomes.append(outcome)
+        await self.flush()
+        return outcomes
+
+    async def _perform(self, command: c.Command) -> c.Outcome:
+        now = self.working_set.now
+        match command:
+            case c.Claim():
+                return await self.claim(command)
+            case c.Purge():
+                return await self._purge(command)
+            case c.DealPlaces():
+                if interval := rate_limits.dealt_at(self.working_set, command):
+                    await self.write("deal_places", name=command.name, now=now, interval=interval)
+                    last = await self.fetch("last_places", name=command.name)
+                    rate_limits.put_last_places(self.working_set, command, last)
+                    self.news = True
+            case c.Subscribe():
+                rows = {(s.event, s.task): row_mapping.subscription_insert(s) for s in command.subscriptions}
+                await self.write("remove_subscriptions", list(command.tasks))
+                if rows:
+                    await self.write_rows("save_subscription", list(rows.values()))
+            case c.ReportWorker():
+                for (beat_at,) in await self.fetch("last_beat", command.owner):
+                    if beat_at > now:
+                        await self.clock_set_back(beat_at)
+                row = (command.owner, command.worker, command.host, command.pid, command.concurrency)
+                await self.write("save_worker", *row, now, command.claimed_at, list(command.tasks))
+            case c.RemoveWorker():
+                await self.write("remove_worker", command.owner)
+            case _:
+                return execute(self.working_set, command)
+        return c.Done()
+
+    async def load(self, wanted: RowsNeeded) -> None:
+        """Load the wanted rows. In a dialect with row locks, the order of these steps is the lock order."""
+        working_set = self.working_set
+        await self.load_runs(wanted)
+        if wanted.marks:
+            marks = map(row_mapping.mark_id_columns, wanted.marks)
+            self._keep_marks(await self.fetch("load_awaited_marks", *self.arrays(marks)))
+        if any(map(attrgetter("asked"), working_set.runs.values())):
+            self._keep_marks(await self.fetch("load_questions", working_set.asked()))
+        if wanted.effects:
+            rows = await self.fetch("load_effects", *self.arrays(wanted.effects))
+            self._keep_effects(map(row_mapping.effect_from, rows))
+        if unsettled_of := working_set.need_unsettled(wanted):
+            rows = await self.fetch("load_unsettled", sorted(unsettled_of))
+            self._keep_effects(row_mapping.readable(row_mapping.effect_from, rows))
+        if wanted.awaited_by or wanted.ends:
+            await self._load_ends(wanted)
+        if wanted.keys:
+            await self._load_keys(wanted.keys)
+        if wanted.schedules or wanted.ticks:
+            for row in await self.schedule_rows(wanted):
+                working_set.schedules[row[0]] = row_mapping.schedule_from(row)
+        if wanted.limits:
+            for row in await self.limit_rows(wanted.limits):
+                working_set.limits[row[0]] = row_mapping.limit_from(row)
+
+    def _keep_marks(self, rows: Iterable[Columns]) -> None:
+        for mark in map(row_mapping.mark_from, rows):
+            self.working_set.marks[mark_id(mark)] = mark
+
+    def _keep_effects(self, effects: Iterable[EffectRow]) -> None:
+        for effect in effects:
+            self.working_set.effects.setdefault((effect.run_id, effect.key), effect)
+
+    async def _load_ends(self, wanted: RowsNeeded) -> None:
+        """Load whether the awaited runs have ended, and keep them from changing until the commit."""
+        self.working_set.await_ends(await self._fetch_for("load_waits", sorted(wanted.awaited_by)))
+        awaited = sorted(wanted.ends.union(*self.working_set.awaited_by.values()))
+        for run_id, ended in await self.fetch("load_whether_ended", awaited):
+            if ended is not None:
+                self.working_set.ends[run_id] = bool(ended)
+
+    async def _load_keys(self, keys: Iterable[IdempotencyKey]) -> None:
+        for row in await self.fetch("load_keys", *self.arrays(keys)):
+            self.working_set.keys[row[0], row[1]] = row_mapping.key_from(row)
+
+    async def _fetch_for(self, statement: str, run_ids: list[str]) -> list[Any]:
+        return await self.fetch(statement, run_ids) if run_ids else []
+
+    async def flush(self) -> None:
+        """Write the working set's pending changes, so that later queries in the transaction see them."""
+        for statement, rows in self.working_set.pending():
+            await self.write_pending(statement, rows)
+        if self.working_set.deciders:
+            await self.write_rows("note_decider", self.working_set.noted_deciders())
+        await self.flushed()
+        self.working_set.clear_changes()
+
+    async def claim(self, command: c.Claim) -> c.Outcome:
+        await self.flush()
+        stored = await self.take_undamaged(command, await self._candidates(command))
+        return c.Claimed(tuple(stored), self.working_set.now)
+
+    async def _candidates(self, command: c.Claim) -> list[str]:
+        search = claims.candidates(command)
+        try:
+            query = next(search)
+            while True:
+                query = search.send(await self._run_claim_query(query))
+        except StopIteration as done:
+            found: list[str] = done.value
+            return found
+
+    async def _run_claim_query(self, query: claims.Question) -> list[claims.Row]:
+        tasks, now = list(query.names), self.working_set.now
+        match query:
+            case claims.CountRunning():
+                return await self.fetch("count_running", tasks)
+            case claims.BusyKey():
+                return await self.fetch("busy_key", tasks=tasks, run_id=query.run_id)
+            case claims.FindDue():
+                return await self.claimable(query)
+            case claims.FindDueKeyed(_, limit, suspects):
+                return await self.fetch(
+                    "claimable_keyed", tasks=tasks, now=now, limit=limit, suspects=suspects
+                )
+
+    async def take(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
+        """Claim the candidates that the rules accept, and return them with their history."""
+        working_set = self.working_set
+        if missing := set(found) - working_set.runs.keys():
+            await self.load_candidates(missing)
+        if len(begun := claims.with_history(working_set, found)) > 1:
+            found = claims.readable_at_once(found, dict(await self.fetch("count_records", begun)))
+        claimed = run_rules.claim(working_set, command, found)
+        first = [attempt for attempt in working_set.begun if attempt.number == 1]
+        await self.flush()
+        payloads = await self._fetch_for("load_payloads", [run.id for run in claimed])
+        # Before its first attempt, a run has no history to load except signals. Most runs have no marks.
+        again = [run.id for run in claimed if run.attempt > 1]
+        attempts = await self._fetch_for("load_attempts", again)
+        effects = await self._fetch_for("load_journal", again)
+        marks = await self._fetch_for("load_marks", [run_id for run_id, *_, marked in payloads if marked])
+        return row_mapping.claimed_runs(claimed, first, payloads, attempts, effects, marks)
+
+    async def _purge(self, command: c.Purge) -> c.Outcome:
+        await self.flush()
+        rows = await self.purgeable(
+            command,
+            ended_by=self.working_set.now - command.older_than,
+            states=[state.value for state in command.states],
+            limit=command.limit,
+            only=None if command.run_ids is None else list(command.run_ids),
+        )
+        if not rows:
+            return c.Purged(0)
+        removed = self.working_set.purged(rows)
+        for statement in ("purge_effects", "purge_attempts", "purge_marks", "purge_runs"):
+            await self.write(statement, removed.runs)
+        if removed.keys:
+            await self.write("purge_keys", *self.arrays(sorted(removed.keys)))
+        if removed.keys_to_load:
+            await self._load_keys(removed.keys_to_load)
+        return c.Purged(len(removed.runs))
+
+    # --- Provided by a dialect ------------------------------------------------------------------------------
+
+    @abstractmethod
+    async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        """Run a statement and return its rows. ``Fetch`` describes the parameters."""
+
+    async def write(self, statement: str, *args: Any, **named: Any) -> None:
+        """Run a statement that changes rows. No later step needs its response."""
+        await self.fetch(statement, *args, **named)
+
+    @abstractmethod
+    def arrays(self, rows: Iterable[Columns]) -> Iterable[Any]:
+        """Return the parameters that pass one or more rows to a single statement."""
+
+    @abstractmethod
+    async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
+        """Write one or more rows with as few statements as possible."""
+
+    @abstractmethod
+    async def write_pending(self, statement: str, rows: Sequence[Any]) -> None:
+        """Write one item of ``WorkingSet.pending``."""
+
+    @abstractmethod
+    async def flushed(self) -> None:
+        """Act on the changes just written, before the working set clears them."""
+
+    @abstractmethod
+    async def load_runs(self, wanted: RowsNeeded) -> None:
+        """Lock and load the wanted runs. Remove any other rows that this supplies from ``wanted``."""
+
+    @abstractmethod
+    async def schedule_rows(self, wanted: RowsNeeded, /) -> list[Any]:
+        """Lock and return the wanted schedules."""
+
+    @abstractmethod
+    async def limit_rows(self, wanted: Mapping[str, bool]) -> list[Any]:
+        """Lock and return the wanted rate limits."""
+
+    @abstractmethod
+    async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
+        """Return the due runs that the query describes."""
+
+    @abstractmethod
+    async def load_candidates(self, run_ids: set[str]) -> None:
+        """Lock and load the runs that a claim has found."""
+
+    @abstractmethod
+    async def take_undamaged(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
+        """Call ``take`` in such a way that a row that violates a constraint fails only its own run."""
+
+    @abstractmethod
+    async def purgeable(self, command: c.Purge, /, **conditions: Any) -> list[Any]:
+        """Lock and return the runs to purge, as (id, scope, idempotency key)."""
+
+    @abstractmethod
+    async def clock_set_back(self, beat_at: float, /) -> None:
+        """Correct the runs' due times, because a worker's last heartbeat is in the future."""
+
+
+def marked_run(command: c.Command) -> str | None:
+    """Return the id of the run that the command parks or sends a signal, question or answer to."""
+    match command:
+        case c.EndAttempt(wait=c.Wait()) | c.Ask():
+            return command.fence.run_id
+        case c.EndAttempt() if command.asks:
+            return command.fence.run_id
+        case c.Mark(fence=None) | c.AnswerQuestion():
+            return command.run_id
+        case _:
+            return None
+
+
+def check_commands(commands: Sequence[c.Command]) -> None:
+    for command in commands:
+        sent = isinstance(command, c.AnswerQuestion) or (
+            isinstance(command, c.Mark | c.SettleEffect) and command.fence is None
+        )
+        if not sent and not isinstance(command, (c.CreateRuns, c.FinishEffect)):
+            raise ConfigurationError(f"{type(command).__name__} can't be part of a caller's transaction")
