@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from exploration.ledger import outcome_key, perform_on
 from exploration.mutable import MUTABLE
-from exploration.mutants import Mutant, mutants_of
+from exploration.mutants import Mutant, mutants_of, name_of
 from exploration.scopes import DEFAULT, OPEN, QUICK
 from exploration.search import Search
 from exploration.survivors import why_it_survives
@@ -63,7 +63,7 @@ def all_mutants(modules: tuple[str, ...] = ()) -> Iterator[Mutant]:
 def mutants_named(names: Iterable[str]) -> dict[str, Mutant]:
     """The mutants of these names; compiling all the others would take longer than catching these."""
     wanted = set(names)
-    functions = [f for f in MUTABLE if any(name.startswith(f"{f.__qualname__}:") for name in wanted)]
+    functions = [f for f in MUTABLE if any(name.startswith(f"{name_of(f)}:") for name in wanted)]
     return {mutant.name: mutant for function in functions for mutant in mutants_of(function, wanted)}
 
 
@@ -180,17 +180,18 @@ def main(seconds: float, *modules: str) -> None:
     end, mutants = time.monotonic() + seconds, list(all_mutants(modules))
     print(f"{len(mutants)} mutants", flush=True)
     for mutant in mutants:
+        name = f"{mutant.name}\t{mutant.change}"
         if time.monotonic() > end:
-            print(f"not hunted\t{mutant.name}")
+            print(f"not hunted\t{name}")
             continue
         match hunt(mutant):
             case Caught(scope, promise, trace):
-                print(f"caught\t{scope}\t{mutant.name}\t{promise}\t{len(trace)}", flush=True)
+                print(f"caught\t{scope}\t{name}\t{promise}\t{len(trace)}", flush=True)
             case differs:
-                why = why_it_survives(mutant.name) or "nobody knows why: a promise is missing"
-                print(
-                    f"survives\t{mutant.name}\t{why}" if differs else f"the same\t{mutant.name}", flush=True
+                why = (
+                    why_it_survives(mutant.function.__qualname__) or "nobody knows why: a promise is missing"
                 )
+                print(f"survives\t{name}\t{why}" if differs else f"the same\t{name}", flush=True)
 
 
 if __name__ == "__main__":

@@ -11,7 +11,8 @@ from __future__ import annotations
 import ast
 import contextlib
 import inspect
-from functools import cache
+from collections import Counter
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -39,6 +40,9 @@ class Mutant(NamedTuple):
     function: FunctionType
     code: CodeType
     name: str
+    """The function and the operator, such as ``runs.claim: skip if 2``."""
+    change: str
+    """The source before and after, for reports."""
 
     @contextlib.contextmanager
     def planted(self) -> Iterator[None]:
@@ -56,15 +60,25 @@ def mutants_of(function: Any, only: Container[str] | None = None) -> Iterator[Mu
     assert module is not None
     outermost = _function(ast.parse(_source(module)), name.partition(".")[0])
     tree = ast.Module([outermost], [])  # The rest of the module would only take time to compile.
-    for before, change, undo in list(_changes(_function(tree, name))):
-        mutant = f"{name}: {before} → {change()}"
-        try:
-            if only is None or mutant in only:
-                code = _code(compile(ast.fix_missing_locations(tree), "<mutant>", "exec"), name)
-                if code.co_freevars == function.__code__.co_freevars:
-                    yield Mutant(function, code, mutant)
-        finally:
-            undo()
+    changes = sorted(_changes(_function(tree, name)), key=lambda c: (c.old.lineno, c.old.col_offset))
+    total, seen = Counter(change.operator for change in changes), Counter[str]()
+    for operator, old, new, put in changes:
+        seen[operator] += 1
+        mutant = f"{name_of(function)}: {operator}" + (f" {seen[operator]}" if total[operator] > 1 else "")
+        if only is None or mutant in only:
+            put(new)
+            code = _code(compile(ast.fix_missing_locations(tree), "<mutant>", "exec"), name)
+            put(old)
+            if code.co_freevars == function.__code__.co_freevars:
+                yield Mutant(function, code, mutant, f"{_text(old)} → {_text(new)}")
+
+
+def name_of(function: Any) -> str:
+    return f"{function.__module__.rpartition('.')[2]}.{function.__qualname__}"
+
+
+def _text(node: ast.AST) -> str:
+    return "nothing" if isinstance(node, ast.Pass) else ast.unparse(node).splitlines()[0]
 
 
 @cache
@@ -93,54 +107,43 @@ def _code(code: CodeType, qualname: str) -> CodeType:
     raise LookupError(qualname)
 
 
-Change = tuple[str, "Callable[[], str]", "Callable[[], None]"]
-"""What is there as text, an action on the tree that returns what it puts there, and how to undo it."""
+class _Change(NamedTuple):
+    operator: str
+    old: Any
+    new: Any
+    put: Callable[[Any], None]
+    """Puts a node where ``old`` is in the tree."""
 
 
-def _changes(function: ast.AST) -> Iterator[Change]:
+def _changes(function: ast.AST) -> Iterator[_Change]:
     for parent in ast.walk(function):
         for field, value in ast.iter_fields(parent):
             if isinstance(value, list):
-                for index, node in enumerate(value):
-                    yield from _of_node(node, _setter(value, index), isinstance(node, ast.stmt))
-            elif isinstance(value, ast.AST):
-                yield from _of_node(value, _attribute(parent, field), False)
+                places = [(node, partial(value.__setitem__, index)) for index, node in enumerate(value)]
+            else:
+                places = [(value, partial(setattr, parent, field))]
+            for node, put in places:
+                yield from (_Change(operator, node, new, put) for operator, new in _mutations(node))
 
 
-def _setter(values: list[Any], index: int) -> Callable[[Any], None]:
-    def put(node: Any) -> None:
-        values[index] = node
-
-    return put
-
-
-def _attribute(parent: Any, field: str) -> Callable[[Any], None]:
-    return lambda node: setattr(parent, field, node)
-
-
-def _of_node(node: Any, put: Callable[[Any], None], is_statement: bool) -> Iterator[Change]:
-    def to(new: Any) -> tuple[Callable[[], str], Callable[[], None]]:
-        def change() -> str:
-            put(new)
-            return "nothing" if isinstance(new, ast.Pass) else ast.unparse(new).splitlines()[0]
-
-        return change, lambda: put(node)
-
-    text = ast.unparse(node).splitlines()[0] if isinstance(node, ast.expr | ast.stmt) else ""
+def _mutations(node: Any) -> Iterator[tuple[str, ast.AST]]:
+    """Each operator that applies to the node, with the node's replacement."""
     match node:
         case ast.Compare(left, [op], comparators) if type(op) in _TURNED:
-            yield text, *to(ast.Compare(left, [_TURNED[type(op)]()], comparators))
+            yield "turn comparison", ast.Compare(left, [_TURNED[type(op)]()], comparators)
         case ast.BoolOp(op, values):
             for index in range(len(values)):
                 rest = [*values[:index], *values[index + 1 :]]
-                yield text, *to(rest[0] if len(rest) == 1 else ast.BoolOp(op, rest))
+                yield "drop operand", rest[0] if len(rest) == 1 else ast.BoolOp(op, rest)
         case ast.UnaryOp(ast.Not(), operand):
-            yield text, *to(operand)
+            yield "drop not", operand
         case ast.If(_, body, orelse):
-            yield text, *to(ast.If(ast.Constant(False), body, orelse))
+            yield "skip if", ast.If(ast.Constant(False), body, orelse)
         case ast.Return(ast.Constant(bool() as value)):
-            yield text, *to(ast.Return(ast.Constant(not value)))
-        case ast.Expr(ast.Call()) | ast.AugAssign() | ast.Assign([ast.Attribute()]) if is_statement:
-            yield text, *to(ast.Pass())
+            yield "turn result", ast.Return(ast.Constant(not value))
+        case ast.Expr(ast.Call()):
+            yield "drop call", ast.Pass()
+        case ast.AugAssign() | ast.Assign([ast.Attribute()]):
+            yield "drop assignment", ast.Pass()
         case _:
             pass

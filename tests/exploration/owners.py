@@ -369,7 +369,7 @@ class OwnerState(NamedTuple):
     snapshot: Any
     history: tuple[Any, ...]
     waits_for: str
-    """What the generator has yielded: ``commit invoke sleep reread ask askdead choice``, or ``over``."""
+    """What the generator has yielded: ``commit invoke sleep reread ask finddead choice``, or ``over``."""
     stop_reason: StopReason | None
     trusts: bool
     asked: frozenset[str]

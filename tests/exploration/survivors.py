@@ -63,9 +63,8 @@ _WHY = {
 }
 
 
-def why_it_survives(mutant: str) -> str:
-    """The reason for a mutant of this name; empty where nobody has given one."""
-    function = mutant.partition(":")[0]
+def why_it_survives(function: str) -> str:
+    """The reason for a mutant of this function; empty where nobody has given one."""
     return next((reason for reason, functions in _WHY.items() if function in functions), "")
 
 

@@ -34,5 +34,5 @@ def test_a_planted_fault_is_caught(name: str, scope: str, mutants: dict[str, Mut
     caught = caught_in(mutants[name], scope) or caught_in(
         mutants[name], scope, most_states=FAR // 2, progress=True
     )
-    assert caught is not None, f"{name} survives"
-    print(f"{name}\n{caught.promise}:\n  " + "\n  ".join(caught.trace))
+    assert caught is not None, f"{name} survives: {mutants[name].change}"
+    print(f"{name}: {mutants[name].change}\n{caught.promise}:\n  " + "\n  ".join(caught.trace))
