@@ -22,8 +22,7 @@ from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.model import MarkKind
 from effectlog.printable import shell_word
 from effectlog.store import commands as c
-from effectlog.store.rules.marks import name_of_signal
-from effectlog.store.rules.parking import FOREVER
+from effectlog.store.rules.waiting import FOREVER, name_of_signal
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

@@ -20,11 +20,10 @@ from effectlog.effects import waits as waits_module
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import late_outcomes as evidence_rules
-from effectlog.store.rules import marks as mark_rules
-from effectlog.store.rules import parking as parking_rules
 from effectlog.store.rules import questions as question_rules
 from effectlog.store.rules import rate_limits as limit_rules
 from effectlog.store.rules import runs as run_rules
+from effectlog.store.rules import waiting as waiting_rules
 from effectlog.store.rules.working_set import WorkingSet
 from effectlog.worker import outcome as outcome_module
 from effectlog.worker.takeover import expire
@@ -34,7 +33,6 @@ MUTABLE: list[Any] = [
     WorkingSet.owns,
     WorkingSet.change_effect,
     effect_rules.start,
-    effect_rules._begin_request,
     effect_rules.note_outcome,
     effect_rules._already_recorded,
     effect_rules._record,
@@ -55,28 +53,26 @@ MUTABLE: list[Any] = [
     run_rules.mark_releasing,
     run_rules.end_attempt,
     run_rules._may_end,
-    run_rules._settle_by_evidence,
     run_rules._end_requests,
-    run_rules._must_hold,
-    run_rules._held_until,
-    run_rules.undecided,
-    run_rules.needs_decision,
-    run_rules.resume_if_decided,
+    waiting_rules._must_hold,
+    waiting_rules._held_until,
+    waiting_rules._undecided,
+    waiting_rules._needs_decision,
+    waiting_rules.resume_if_decided,
     run_rules._close_attempt,
     run_rules._count,
     run_rules.cancel,
     run_rules.retry,
-    run_rules.wake,
-    mark_rules.mark,
-    mark_rules._refusal,
-    mark_rules._not_over,
-    mark_rules._new_mark,
-    mark_rules._wake_if_awaited,
-    parking_rules.parked,
-    parking_rules.end_of_timer,
-    parking_rules._parked_for_look_up,
-    parking_rules.is_open,
-    parking_rules.resumes_soon,
+    waiting_rules.rest,
+    waiting_rules.resume,
+    waiting_rules.mark,
+    waiting_rules._refusal,
+    waiting_rules._not_over,
+    waiting_rules._new_mark,
+    waiting_rules._parked,
+    waiting_rules._end_of_timer,
+    waiting_rules._is_unsettled,
+    waiting_rules._resumes_soon,
     approval_rules.is_unapproved,
     approval_rules.ask,
     approval_rules._put,

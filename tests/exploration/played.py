@@ -29,8 +29,8 @@ from msgspec.structs import astuple, replace
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
-from effectlog.store.rules.parking import FOREVER
 from effectlog.store.rules.questions import id_of
+from effectlog.store.rules.waiting import FOREVER
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

@@ -11,8 +11,8 @@ from exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rules.parking import FOREVER
 from effectlog.store.rules.questions import question_of, verdict_of
+from effectlog.store.rules.waiting import FOREVER
 
 
 def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:

@@ -8,6 +8,8 @@ The states of a run:
        └── expired, released
     failed, cancelled ──retry──▶ pending
 
+``waiting`` says why a run is held or parked, and what resumes it.
+
 The states of an effect:
 
     (none) ──start──▶ started ──completed──▶ completed

@@ -25,7 +25,7 @@ from effectlog.store.rules.questions import (
     question_of,
     standing,
 )
-from effectlog.store.rules.runs import resume_if_decided
+from effectlog.store.rules.waiting import resume_if_decided
 
 if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, MarkRow, RunRow
@@ -34,10 +34,7 @@ if TYPE_CHECKING:
 
 def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: EffectRow | None) -> bool:
     """Whether the request needs an approval and no person has approved this exact request."""
-    run = working_set.runs[command.fence.run_id]
-    if command.question is None and not run.asked:
-        return False
-    stands, asked = standing(working_set, run.id, command.key, effect)
+    stands, asked = standing(working_set, command.fence.run_id, command.key, effect)
     if stands is ApprovalStatus.APPROVED and asked is not None and command.question is not None:
         return bool(differing(question_of(asked), command.question))
     needed = stands is not ApprovalStatus.UNASKED or command.question is not None

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
-from effectlog.store.rules.runs import wake
+from effectlog.store.rules.waiting import resume
 
 if TYPE_CHECKING:
     from effectlog.store.rules.working_set import WorkingSet
@@ -27,7 +27,7 @@ def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
         return c.Refused(c.Refusal.NOT_FOUND)
     waits = run.waiting is not None and run.waiting.kind is MarkKind.RESULT
     if waits and command.in_ring:
-        wake(working_set, run)
+        resume(working_set, run)
         return c.RunMoved(RunState.PENDING)
     ended = [working_set.has_ended(awaited) for awaited in working_set.awaited_by.get(run.id, ())]
     if waits and None in ended:
@@ -35,5 +35,5 @@ def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
     working_set.seen_waits.append((run.id,))
     if not waits or not all(ended):
         return c.RunMoved(run.state, changed=False)
-    wake(working_set, run)
+    resume(working_set, run)
     return c.RunMoved(RunState.PENDING)

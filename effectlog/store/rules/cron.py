@@ -12,7 +12,7 @@ from datetime import UTC, datetime, tzinfo
 from typing import TYPE_CHECKING, NamedTuple
 
 from effectlog.errors import ConfigurationError
-from effectlog.store.rules.parking import FOREVER
+from effectlog.store.rules.waiting import FOREVER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -2,11 +2,13 @@
 
 Each effect key has at most one completed record. A request starts only with a valid fence and the current row
 version. An outcome that arrives too late for its attempt is kept as evidence, and settles the effect only if
-no other attempt is executing the effect.
+no other attempt is executing the effect. Rows are returned as copies, because the store may cache and keep
+changing the originals.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from typing import TYPE_CHECKING
 
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
@@ -26,7 +28,7 @@ from effectlog.store.rules.late_outcomes import (
     succeed,
 )
 from effectlog.store.rules.rate_limits import count
-from effectlog.store.rules.runs import resume_if_decided, wake
+from effectlog.store.rules.waiting import resume, resume_if_decided
 
 if TYPE_CHECKING:
     from effectlog.store.rows import RunRow
@@ -68,7 +70,7 @@ def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
     if run is None or effect is None or not working_set.owns(command.fence):
         return c.Refused(c.Refusal.NOT_OWNER, run.state if run else None)
     if effect.version != command.seen or not is_answered(effect):
-        return c.Refused(c.Refusal.CHANGED, run.state, effect.copy())
+        return c.Refused(c.Refusal.CHANGED, run.state, copy(effect))
     answer = shortened((effect.result or b"").decode(errors="replace"))
     missing = _missing_before(effect)
     add_evidence(effect, f"the answer of {effect.resolved_by} was taken back: {answer}")
@@ -82,7 +84,7 @@ def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
         effect.finished_at = None
         effect.error = command.error
     working_set.change_effect(effect)
-    return c.EffectStored(effect.copy())
+    return c.EffectStored(copy(effect))
 
 
 def _missing_before(effect: EffectRow) -> str | None:
@@ -119,27 +121,17 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     run = working_set.runs.get(command.fence.run_id)
     effect = working_set.effects.get((command.fence.run_id, command.key))
     if run is None or not working_set.owns(command.fence):
-        return c.Refused(c.Refusal.NOT_OWNER, run.state if run else None, _shown(effect))
+        return c.Refused(c.Refusal.NOT_OWNER, run.state if run else None, copy(effect))
     if run.cancel_requested:
-        return c.Refused(c.Refusal.CANCELLING, run.state, _shown(effect))
+        return c.Refused(c.Refusal.CANCELLING, run.state, copy(effect))
     if (effect.version if effect else 0) != command.seen or (effect is not None and effect.settled_for_good):
-        return c.Refused(c.Refusal.CHANGED, run.state, _shown(effect))
-    if is_unapproved(working_set, command, effect):
-        return c.Refused(c.Refusal.UNAPPROVED, run.state, _shown(effect))
+        return c.Refused(c.Refusal.CHANGED, run.state, copy(effect))
+    if (command.question is not None or run.asked) and is_unapproved(working_set, command, effect):
+        return c.Refused(c.Refusal.UNAPPROVED, run.state, copy(effect))
     if command.limit is not None:
         turn = count(working_set, command.limit, urgent=effect is not None and effect.unsettled)
         if turn is not None:
-            return c.Refused(c.Refusal.LATER, run.state, _shown(effect), turn=turn)
-    return c.EffectStored(_begin_request(working_set, effect, command).copy())
-
-
-def _shown(effect: EffectRow | None) -> EffectRow | None:
-    """Copy a row for an outcome, because the store may cache and keep changing the original."""
-    return None if effect is None else effect.copy()
-
-
-def _begin_request(working_set: WorkingSet, effect: EffectRow | None, command: c.StartEffect) -> EffectRow:
-    """Count the request as open and as executed by this attempt."""
+            return c.Refused(c.Refusal.LATER, run.state, copy(effect), turn=turn)
     if effect is None:
         effect = EffectRow(
             run_id=command.fence.run_id,
@@ -165,7 +157,7 @@ def _begin_request(working_set: WorkingSet, effect: EffectRow | None, command: c
     effect.finished_at = None
     effect.error = None
     working_set.change_effect(effect)
-    return effect
+    return c.EffectStored(copy(effect))
 
 
 def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
@@ -179,7 +171,7 @@ def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
     if run is None or effect is None:
         return c.Refused(c.Refusal.NOT_FOUND)
     late = note_outcome(working_set, run, effect, command)
-    return c.EffectStored(effect.copy(), late=late)
+    return c.EffectStored(copy(effect), late=late)
 
 
 def note_outcome(working_set: WorkingSet, run: RunRow, effect: EffectRow, command: c.FinishEffect) -> bool:
@@ -292,7 +284,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
         return c.Refused(c.Refusal.NOT_FOUND, run.state if run else None)
     refusal = _settle_refusal(working_set, run, effect, command)
     if refusal is not None:
-        return c.Refused(refusal, run.state, effect.copy())
+        return c.Refused(refusal, run.state, copy(effect))
     credit(effect, command.by)
     if effect.value_missing:
         add_evidence(effect, value_was_missing(effect.result_error))
@@ -307,7 +299,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
     working_set.change_effect(effect)
     working_set.note_decider(run, "resolved", command.key, command.trace)
     resume_if_decided(working_set, run)
-    return c.EffectStored(effect.copy())
+    return c.EffectStored(copy(effect))
 
 
 def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
@@ -329,15 +321,15 @@ def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
     elif run.state.ended or executing_now(run, effect):
         refusal = c.Refusal.WRONG_STATE
     if refusal is not None:
-        return c.Refused(refusal, run.state, effect.copy())
+        return c.Refused(refusal, run.state, copy(effect))
     effect.policy = Policy.LOOK_UP
     working_set.change_effect(effect)
     asked = f"{LOOK_AGAIN_PREFIX}{command.seen}:{effect.key}"  # The row version makes this key unique.
     working_set.add_mark(MarkRow(run.id, MarkKind.DOUBT, asked, None, working_set.now))
     if run.state is RunState.HELD or run.waits_for_doubt:
         run.crashes = 0
-        wake(working_set, run)
-    return c.EffectStored(effect.copy())
+        resume(working_set, run)
+    return c.EffectStored(copy(effect))
 
 
 def _settle_refusal(

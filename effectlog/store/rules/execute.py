@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from effectlog.store import commands as c
-from effectlog.store.rules import approvals, children, effects, marks, rate_limits, runs, schedules
+from effectlog.store.rules import approvals, children, effects, rate_limits, runs, schedules, waiting
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -25,7 +25,7 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.ReopenEffect: effects.reopen,
     c.CancelRun: runs.cancel,
     c.RetryRun: runs.retry,
-    c.Mark: marks.mark,
+    c.Mark: waiting.mark,
     c.Tick: schedules.tick,
     c.PutSchedules: schedules.put,
     c.PauseSchedule: schedules.pause,

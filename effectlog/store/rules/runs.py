@@ -10,19 +10,18 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from effectlog.model import AttemptOutcome, MarkKind, Policy, RunState
+from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
-from effectlog.store.rules.late_outcomes import settle_by_late_outcome
-from effectlog.store.rules.parking import FOREVER, is_open, parked, resumes_soon
-from effectlog.store.rules.questions import make_void, open_until
-from effectlog.store.rules.working_set import KeyRow
+from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
+from effectlog.store.rules.questions import make_void
+from effectlog.store.rules.waiting import doubts_that_hold as doubts_that_hold  # noqa: PLC0414
+from effectlog.store.rules.waiting import rest, resume
+from effectlog.store.rules.working_set import KeyRow, move_run
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from effectlog.model import ErrorInfo
-    from effectlog.store.rows import EffectRow, NewRun, RunRow, WaitRow
+    from effectlog.store.rows import NewRun, RunRow
     from effectlog.store.rules.working_set import WorkingSet
 
 
@@ -152,9 +151,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     """End the attempt and decide the run's next state. ``command.state`` is the state the caller requests.
 
     - Effects that have a late outcome are settled first, so they are no longer in doubt.
-    - If an effect is in doubt and its policy is not to resend, the run is held rather than ended.
-      The run is also held after an error if a retry could only hold it again.
-    - The run resumes if the decision or event that it would wait for has already arrived.
+    - ``rest`` decides whether the run is held or parked, and until when.
     - A run that made progress before a wait has its error and crash counts reset.
     - A run with a cancellation request is cancelled, unless it has succeeded.
     - If the owner died while releasing the run, the attempt counts as released rather than crashed.
@@ -169,38 +166,21 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     outcome, state = command.outcome, command.state
     if outcome is AttemptOutcome.EXPIRED and run.releasing:
         outcome, state = AttemptOutcome.RELEASED, RunState.PENDING
-    _settle_by_evidence(working_set, run)
     _end_requests(working_set, run, command.dead_owners)
-    _hold(working_set, run, command.holds)
-    held_until = _held_until(working_set, run, command)
-    if _must_hold(working_set, run, command, outcome, state) and not resumes_soon(
-        working_set, run.id, command.wait
-    ):
-        state, held_until = RunState.HELD, FOREVER
-        outcome = outcome if outcome is AttemptOutcome.EXPIRED else AttemptOutcome.HELD
-    elif state is RunState.HELD and held_until is None:
-        state = RunState.PENDING  # The decision arrived while the attempt was ending.
-    waiting = None if command.wait is None else parked(working_set, run.id, command.wait)
-    if state is RunState.WAITING and waiting is None:
-        state = RunState.PENDING
+    state, outcome, due_at, waiting = rest(working_set, run, command, outcome, state)
     if run.cancel_requested and state is not RunState.SUCCEEDED:
-        state = RunState.CANCELLED
+        state, due_at = RunState.CANCELLED, None
     _close_attempt(working_set, run, outcome, command.error)
     _count(run, outcome)
     if outcome is AttemptOutcome.WAITED and command.got_on:
         run.errors = run.crashes = 0
-    if command.delay > 0 or (state is RunState.PENDING and not _keeps_its_place(run, outcome)):
+    if due_at is not None:
+        run.due_at = due_at
+    elif command.delay > 0 or (state is RunState.PENDING and not _keeps_its_place(run, outcome)):
         run.due_at = working_set.now + command.delay
     elif state is RunState.PENDING:
         run.due_at = min(run.due_at, working_set.now)  # The clock may have been set back.
-    if state is RunState.WAITING and waiting is not None:
-        run.due_at = FOREVER if waiting.until is None else waiting.until
-    if state is RunState.HELD and held_until is not None:
-        looked_up = (
-            command.state is RunState.HELD and command.delay > 0
-        )  # Otherwise the delay is the backoff after an error.
-        run.due_at = min(held_until, working_set.now + command.delay) if looked_up else held_until
-    _move(working_set, run, state, error=command.error, result=command.result, waiting=waiting)
+    move_run(working_set, run, state, error=command.error, result=command.result, waiting=waiting)
     if state is RunState.FAILED and command.on_dead is not None:
         child = command.on_dead
         if (child.scope or "", child.idempotency_key or "") not in working_set.keys:
@@ -219,93 +199,18 @@ def _may_end(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> boo
     )
 
 
-def _settle_by_evidence(working_set: WorkingSet, run: RunRow) -> None:
-    """Settle the effects that have a late outcome, now that no attempt is executing them."""
+def _end_requests(working_set: WorkingSet, run: RunRow, dead_owners: frozenset[str]) -> None:
+    """Settle the effects that have a late outcome, and mark a dead owner's requests as ended."""
     for effect in list(working_set.unsettled(run.id)):
         if effect.late_attempt is not None:
             settle_by_late_outcome(working_set, effect)
             working_set.change_effect(effect)
-
-
-def _end_requests(working_set: WorkingSet, run: RunRow, dead_owners: frozenset[str]) -> None:
-    """Mark a dead owner's requests as ended. An owner whose lease merely expired may still be sending."""
     if run.owner not in dead_owners:
-        return
+        return  # An owner whose lease merely expired may still be sending.
     for effect in list(working_set.unsettled(run.id)):
         if run.attempt in effect.executing:
-            effect.executing = tuple(number for number in effect.executing if number != run.attempt)
+            effect.executing = returned(effect.executing, run.attempt)
             working_set.change_effect(effect)
-
-
-def _hold(working_set: WorkingSet, run: RunRow, keys: tuple[str, ...]) -> None:
-    """Make these effects wait for a decision, even if their declared policy is to resend."""
-    for effect in list(working_set.unsettled(run.id)):
-        if effect.key in keys and effect.policy is not Policy.HOLD:
-            effect.policy = Policy.HOLD
-            working_set.change_effect(effect)
-
-
-def _must_hold(
-    working_set: WorkingSet, run: RunRow, command: c.EndAttempt, outcome: AttemptOutcome, state: RunState
-) -> bool:
-    """Whether an effect in doubt must hold the run instead of letting it end or retry pointlessly.
-
-    The run is also held rather than parked, because a wait can take days and an operator must know now.
-    """
-    if state in (RunState.SUCCEEDED, RunState.FAILED, RunState.WAITING):
-        return undecided(working_set, run.id)
-    raised = state is RunState.PENDING and outcome in (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT)
-    return raised and not command.side_by_side and needs_decision(working_set, run.id)
-
-
-def _held_until(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> float | None:
-    """Return when the hold expires (the earliest question expiry), or None if nothing holds the run.
-
-    Any single answer resumes the run, because a concurrent call may need only that answer.
-    """
-    unsettled = {effect.key for effect in working_set.unsettled(run.id)}
-    if not unsettled.issuperset(command.holds):
-        return None
-    if command.asks:
-        return open_until(working_set, run.id, command.asks, FOREVER)
-    return FOREVER if needs_decision(working_set, run.id) else None
-
-
-def undecided(working_set: WorkingSet, run_id: str) -> bool:
-    """Whether the run has an effect in doubt whose policy is not to resend."""
-    return any(effect.policy is not Policy.RESEND for effect in working_set.unsettled(run_id))
-
-
-def needs_decision(working_set: WorkingSet, run_id: str) -> bool:
-    """Whether the run has an effect in doubt that no further attempt or look-up would settle."""
-    return any(effect.policy is Policy.HOLD for effect in working_set.unsettled(run_id))
-
-
-def doubts_that_hold(effects: Iterable[EffectRow], *, asked: bool) -> list[str]:
-    """Return the keys of the effects in doubt that hold a run. ``asked`` means a question also holds it.
-
-    Resendable effects never hold a run. An effect awaiting a look-up holds it only if it would otherwise end.
-    """
-    doubts = [effect for effect in effects if effect.unsettled and effect.policy is not Policy.RESEND]
-    for_a_person = [effect.key for effect in doubts if effect.policy is Policy.HOLD]
-    return for_a_person if for_a_person or asked else [effect.key for effect in doubts]
-
-
-def resume_if_decided(working_set: WorkingSet, run: RunRow) -> None:
-    """Resume a run after a decision, if the run is held or is waiting for the effect just resolved."""
-    if run.waiting is not None and run.waits_for_doubt:
-        if not is_open(working_set, run.id, run.waiting.key):
-            wake(working_set, run)
-        return
-    if run.state is RunState.HELD:
-        run.due_at = working_set.now
-        run.crashes = 0  # After a decision, the run gets at least one more attempt.
-        _move(working_set, run, RunState.PENDING)
-
-
-def wake(working_set: WorkingSet, run: RunRow) -> None:
-    run.due_at = working_set.now
-    _move(working_set, run, RunState.PENDING)
 
 
 def _close_attempt(
@@ -340,27 +245,6 @@ def _keeps_its_place(run: RunRow, outcome: AttemptOutcome) -> bool:
     return outcome is AttemptOutcome.RELEASED or (outcome is AttemptOutcome.EXPIRED and not crashed_before)
 
 
-def _move(
-    working_set: WorkingSet,
-    run: RunRow,
-    state: RunState,
-    *,
-    error: ErrorInfo | None = None,
-    result: bytes | None = None,
-    waiting: WaitRow | None = None,
-) -> None:
-    """Set the run's state, and set or clear its error, result, timestamps and wait to match."""
-    run.state = state
-    run.error = error if state is not RunState.SUCCEEDED else None
-    run.result = result if state is RunState.SUCCEEDED else None
-    run.finished_at = working_set.now if state.ended else None
-    run.waits_since = working_set.now if state is RunState.PENDING else None
-    run.waiting = waiting if state is RunState.WAITING else None
-    if state.ended:
-        run.cancel_requested = False
-    working_set.change_run(run)
-
-
 def cancel(working_set: WorkingSet, command: c.CancelRun) -> c.Outcome:
     """Cancel a run immediately if it has no live owner. Otherwise request that the owner stop the attempt.
 
@@ -378,10 +262,9 @@ def cancel(working_set: WorkingSet, command: c.CancelRun) -> c.Outcome:
             run.cancel_requested = True
             working_set.change_run(run)
             return c.RunMoved(RunState.RUNNING)
-        _settle_by_evidence(working_set, run)
         _end_requests(working_set, run, command.dead_owners)
         _close_attempt(working_set, run, AttemptOutcome.EXPIRED if lapsed else AttemptOutcome.CANCELLED, None)
-    _move(working_set, run, RunState.CANCELLED, error=run.error)
+    move_run(working_set, run, RunState.CANCELLED, error=run.error)
     return c.RunMoved(RunState.CANCELLED)
 
 
@@ -399,7 +282,6 @@ def retry(working_set: WorkingSet, command: c.RetryRun) -> c.Outcome:
         lapsed = working_set.lapsed(run, command.dead_owners)
         if not lapsed and not command.force:
             return c.Refused(c.Refusal.OWNER_ALIVE, run.state)
-        _settle_by_evidence(working_set, run)
         _end_requests(working_set, run, command.dead_owners)
         _close_attempt(working_set, run, AttemptOutcome.EXPIRED if lapsed else AttemptOutcome.CANCELLED, None)
     elif run.state not in (RunState.FAILED, RunState.CANCELLED):
@@ -408,6 +290,5 @@ def retry(working_set: WorkingSet, command: c.RetryRun) -> c.Outcome:
         make_void(working_set, run)
     run.errors = run.crashes = 0
     run.cancel_requested = False
-    run.due_at = working_set.now
-    _move(working_set, run, RunState.PENDING)
+    resume(working_set, run)
     return c.RunMoved(RunState.PENDING)

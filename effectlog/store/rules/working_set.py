@@ -15,7 +15,17 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from effectlog.store.rows import AttemptRow, EffectRow, LimitRow, MarkRow, NewRun, RunRow, ScheduleRow
+    from effectlog.model import ErrorInfo
+    from effectlog.store.rows import (
+        AttemptRow,
+        EffectRow,
+        LimitRow,
+        MarkRow,
+        NewRun,
+        RunRow,
+        ScheduleRow,
+        WaitRow,
+    )
 
 IdempotencyKey = tuple[str, str]
 """(scope, key)"""
@@ -161,25 +171,20 @@ class WorkingSet(Struct):
 
         These are separate from ``pending`` so that a third-party store can skip them and lose only links.
         """
+        if not self.deciders:
+            return []
         return [(*attempt, dumps(found)) for attempt, found in sorted(self.deciders.items())]
 
     def clear_changes(self) -> None:
         """Clear the pending writes after they were written or the transaction was rolled back."""
-        for pending in (self.changed_runs, self.changed_effects, self.new_schedules):
-            pending.clear()
-        for names in (
-            self.changed_schedules,
-            self.removed_schedules,
-            self.changed_limits,
-            self.removed_limits,
-            self.used_migrations,
+        for pending in (
+            *(self.new_runs, self.new_keys, self.changed_runs, self.changed_effects),
+            *(self.begun, self.ended, self.traced, self.deciders),
+            *(self.new_marks, self.removed_marks, self.new_waits, self.seen_waits),
+            *(self.new_schedules, self.changed_schedules, self.removed_schedules),
+            *(self.changed_limits, self.removed_limits, self.used_migrations),
         ):
-            names.clear()
-        self.deciders.clear()
-        for rows in (self.new_runs, self.new_keys, self.begun, self.ended, self.traced, self.new_marks):
-            rows.clear()
-        for waits in (self.new_waits, self.seen_waits, self.removed_marks):
-            waits.clear()
+            pending.clear()
 
     def purged(self, rows: Iterable[tuple[str, str, str | None]]) -> Purged:
         """Drop purged runs, given as (id, scope, idempotency key), from the working set.
@@ -203,10 +208,11 @@ class WorkingSet(Struct):
         Held runs and runs parked on an effect in doubt are included, because their unsettled effects can
         determine whether an outcome or a decision resumes them.
         """
-        resumable = {
-            run.id for run in self.runs.values() if run.state is RunState.HELD or run.waits_for_doubt
-        }
-        return wanted.unsettled_of | resumable
+        found = set(wanted.unsettled_of)
+        for run in self.runs.values():
+            if run.state is RunState.HELD or (run.waiting is not None and run.waits_for_doubt):
+                found.add(run.id)
+        return found
 
     def asked(self) -> list[str]:
         """Return the loaded runs that ever asked for approval, whose questions and answers must be loaded."""
@@ -250,6 +256,8 @@ class WorkingSet(Struct):
         return self.ends.get(run_id) if run is None else run.state.ended
 
     def just_ended(self) -> list[str]:
+        if not self.changed_runs:
+            return []
         return sorted(run_id for run_id in self.changed_runs if self.runs[run_id].state.ended)
 
     def change_run(self, run: RunRow) -> None:
@@ -309,12 +317,33 @@ class WorkingSet(Struct):
                 yield effect
 
 
+def move_run(
+    working_set: WorkingSet,
+    run: RunRow,
+    state: RunState,
+    *,
+    error: ErrorInfo | None = None,
+    result: bytes | None = None,
+    waiting: WaitRow | None = None,
+) -> None:
+    """Set the run's state, and set or clear its error, result, timestamps and wait to match."""
+    run.state = state
+    run.error = error if state is not RunState.SUCCEEDED else None
+    run.result = result if state is RunState.SUCCEEDED else None
+    run.finished_at = working_set.now if state.ended else None
+    run.waits_since = working_set.now if state is RunState.PENDING else None
+    run.waiting = waiting if state is RunState.WAITING else None
+    if state.ended:
+        run.cancel_requested = False
+    working_set.change_run(run)
+
+
 def mark_id(mark: MarkRow) -> MarkId:
     """Return a mark's identity. It includes the kind, so a signal can't end a sleep with the same key."""
     return mark.run_id, mark.kind, mark.key
 
 
-def awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
+def _awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
     """Return the ids of the marks that determine whether a wait has ended."""
     if wait.kind is MarkKind.RESULT:
         return []  # This wait depends on the awaited runs' states, not on marks.
@@ -324,11 +353,58 @@ def awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
     return found
 
 
-def needs(commands: Iterable[c.Command]) -> RowsNeeded:
+def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - one case for each command
     """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
     found = RowsNeeded()
-    for command in commands:
-        _add_needs(found, command)
+    todo = list(commands)
+    for command in todo:
+        match command:
+            case c.StartEffect() | c.FinishEffect() | c.Ask() | c.ReopenEffect():
+                found.runs.add(command.fence.run_id)
+                found.effects.add((command.fence.run_id, command.key))
+            case c.Renew():
+                found.runs.update(fence.run_id for fence in command.fences)
+            case c.EndAttempt():
+                found.runs.add(command.fence.run_id)
+                found.unsettled_of.add(command.fence.run_id)
+                if command.wait is not None:
+                    found.ends.update(command.wait.runs)
+                    found.marks.update(_awaited_marks(command.fence.run_id, command.wait))
+                if command.on_dead is not None:
+                    found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
+            case c.CreateRuns():
+                if command.fence is not None:
+                    found.runs.add(command.fence.run_id)
+                if command.idempotency_key is not None:
+                    scopes = (command.scope, *command.older_scopes)
+                    found.keys.update((scope, command.idempotency_key) for scope in scopes)
+            case c.Mark():
+                found.runs.add(command.run_id)
+                found.marks.add((command.run_id, command.kind, command.key))
+                if command.fence is None:
+                    found.woken.add(command.run_id)
+                if command.kind is MarkKind.OVER:
+                    wait = c.Wait(MarkKind.SIGNAL, command.signal or "", deadline=command.key)
+                    found.marks.update(_awaited_marks(command.run_id, wait))
+            case c.Tick():
+                found.ticks.add(command.task)
+                todo += command.runs
+            case c.PutSchedules() | c.PauseSchedule():
+                found.schedules = True
+            case c.Wake():
+                found.runs.add(command.run_id)
+                found.awaited_by.add(command.run_id)
+            case c.MarkReleasing() | c.NoteTrace():
+                found.runs.add(command.fence.run_id)
+            case c.SettleEffect() | c.LookAgain() | c.AnswerQuestion():
+                found.runs.add(command.run_id)
+                if isinstance(command, c.AnswerQuestion):
+                    found.woken.add(command.run_id)
+                found.effects.add((command.run_id, command.key))
+                found.unsettled_of.add(command.run_id)
+            case c.CancelRun() | c.RetryRun():
+                found.runs.add(command.run_id)
+                found.unsettled_of.add(command.run_id)
         match command:
             case c.StartEffect(limit=c.Limit(name, interval)) | c.CountLookUp(c.Limit(name, interval)):
                 found.limits[name] = found.limits.get(name, False) or interval > 0
@@ -336,59 +412,4 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:
                 found.limits[name] = True
             case c.DealPlaces(name) | c.ForgetLimit(name):
                 found.limits.setdefault(name, False)
-            case _:
-                pass
     return found
-
-
-def _add_needs(found: RowsNeeded, command: c.Command) -> None:
-    match command:
-        case c.StartEffect() | c.FinishEffect() | c.Ask() | c.ReopenEffect():
-            found.runs.add(command.fence.run_id)
-            found.effects.add((command.fence.run_id, command.key))
-        case c.Renew():
-            found.runs.update(fence.run_id for fence in command.fences)
-        case c.EndAttempt():
-            found.runs.add(command.fence.run_id)
-            found.unsettled_of.add(command.fence.run_id)
-            if command.wait is not None:
-                found.ends.update(command.wait.runs)
-                found.marks.update(awaited_marks(command.fence.run_id, command.wait))
-            if command.on_dead is not None:
-                found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
-        case c.CreateRuns():
-            if command.fence is not None:
-                found.runs.add(command.fence.run_id)
-            if command.idempotency_key is not None:
-                scopes = (command.scope, *command.older_scopes)
-                found.keys.update((scope, command.idempotency_key) for scope in scopes)
-        case c.Mark():
-            found.runs.add(command.run_id)
-            found.marks.add((command.run_id, command.kind, command.key))
-            if command.fence is None:
-                found.woken.add(command.run_id)
-            if command.kind is MarkKind.OVER:
-                wait = c.Wait(MarkKind.SIGNAL, command.signal or "", deadline=command.key)
-                found.marks.update(awaited_marks(command.run_id, wait))
-        case c.Tick():
-            found.ticks.add(command.task)
-            for run in command.runs:
-                _add_needs(found, run)
-        case c.PutSchedules() | c.PauseSchedule():
-            found.schedules = True
-        case c.Wake():
-            found.runs.add(command.run_id)
-            found.awaited_by.add(command.run_id)
-        case c.MarkReleasing() | c.NoteTrace():
-            found.runs.add(command.fence.run_id)
-        case c.SettleEffect() | c.LookAgain() | c.AnswerQuestion():
-            found.runs.add(command.run_id)
-            if isinstance(command, c.AnswerQuestion):
-                found.woken.add(command.run_id)
-            found.effects.add((command.run_id, command.key))
-            found.unsettled_of.add(command.run_id)
-        case c.CancelRun() | c.RetryRun():
-            found.runs.add(command.run_id)
-            found.unsettled_of.add(command.run_id)
-        case _:
-            pass
