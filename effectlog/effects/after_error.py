@@ -27,7 +27,6 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from effectlog.context import Request
     from effectlog.effects.journal import CallState
-    from effectlog.effects.sync_or_async import Operations
 
 logger = logging.getLogger("effectlog")
 
@@ -38,7 +37,9 @@ _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
 
 
-def after_error(state: CallState, error: BaseException, request: Request | None = None) -> Operations:
+async def after_error(
+    state: CallState, error: BaseException, request: Request | None = None
+) -> tuple[bool, Any]:
     """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
     if request is not None and request.refused is not None and isinstance(error, Exception):
         # The first request was sent and a second was refused. A retry would fail the same way.
@@ -48,7 +49,7 @@ def after_error(state: CallState, error: BaseException, request: Request | None 
     if verdict is Verdict.APPLIED:
         return _take_existing(state, error)
     if verdict is Verdict.IN_FLIGHT:
-        yield from _wait_out(state, error)
+        await _wait_out(state, error)
         return False, None
     if verdict is Verdict.KEY_MISUSED:
         state.finish(c.RequestOutcome.UNKNOWN, error)
@@ -66,7 +67,7 @@ def after_error(state: CallState, error: BaseException, request: Request | None 
     slowed = note_slow_down(state, error)
     if state.attempt.is_left_behind(state.call.key):
         raise error
-    yield from _before_next_try(state, error, slowed=slowed)
+    await _before_next_try(state, error, slowed=slowed)
     return False, None
 
 
@@ -142,7 +143,7 @@ def _fits(state: CallState, value: Any) -> bool:
     return True
 
 
-def _wait_out(state: CallState, error: BaseException) -> Operations:
+async def _wait_out(state: CallState, error: BaseException) -> None:
     """Wait while the destination executes another request with this key. Uses up no attempt or retry."""
     state.finish(c.RequestOutcome.UNKNOWN, error)
     if state.attempt.is_left_behind(state.call.key):
@@ -166,7 +167,7 @@ def _wait_out(state: CallState, error: BaseException) -> Operations:
         reason = f"effect {state.call.key!r} is still in flight at {destination.name}: {error}"
         state.attempt.release_when_quiet(reason, back_in=pause)
         raise state.attempt.signal() from error
-    yield Sleep(state.attempt, pause)
+    await Sleep(state.attempt, pause)
 
 
 def _misused(state: CallState, error: BaseException) -> str:
@@ -192,7 +193,7 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
     return may_be_5xx(error, seen=None if request is None else request.status)
 
 
-def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> Operations:
+async def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> None:
     """Sleep until the effect's next retry, or raise the error if the effect is not retried.
 
     If the destination ``slowed`` all callers, the retry isn't counted and the rate limit sets the delay.
@@ -211,7 +212,7 @@ def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) ->
         state.tries -= 1
         return
     asked = _requested_delay(state, error)
-    yield Sleep(state.attempt, retry.delay_after(state.tries, asked))
+    await Sleep(state.attempt, retry.delay_after(state.tries, asked))
 
 
 def _requested_delay(state: CallState, error: BaseException) -> float:

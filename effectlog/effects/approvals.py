@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from effectlog.attempt.attempt import StopReason
 from effectlog.effects.doubt import rest
 from effectlog.effects.doubt_policy import named
-from effectlog.effects.sync_or_async import Commit
+from effectlog.effects.sync_or_async import ShieldedCommit
 from effectlog.effects.waits import store_now
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.keys import Asked, OtherSecretError, fingerprints
@@ -23,11 +23,10 @@ from effectlog.store.rules.questions import differing, newest, question_of, verd
 
 if TYPE_CHECKING:
     from effectlog.effects.journal import CallState
-    from effectlog.effects.sync_or_async import Operations
     from effectlog.store.rows import MarkRow
 
 
-def ask_first(call: CallState) -> Operations:
+async def ask_first(call: CallState) -> None:
     """Make sure that a person has approved the call, if approval is required.
 
     Raises EffectHeld if no answer arrives in time, and EffectRejected if the call is rejected. Raises
@@ -43,18 +42,18 @@ def ask_first(call: CallState) -> Operations:
     attempt, key = call.attempt, call.call.key
     attempt.resting.open(key)
     attempt.resting.questions.add(key)
-    while isinstance(outcome := (yield from _ask(call, call.question)), c.MarkStored):
+    while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
         attempt.waits.learn(outcome.mark)
-        yield from rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
+        await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
     attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)
 
 
-def _ask(call: CallState, question: Question) -> Operations:
+async def _ask(call: CallState, question: Question) -> c.Outcome:
     attempt, key = call.attempt, call.call.key
     try:
-        return (yield Commit(attempt, c.Ask(attempt.fence, key, question)))
+        return await ShieldedCommit(attempt, c.Ask(attempt.fence, key, question))
     except StoreError as error:
         attempt.refuse(f"effect {key!r} needs an approval, but the question could not be stored: {error}")
         raise

@@ -31,7 +31,7 @@ from effectlog.effects.doubt import (
 )
 from effectlog.effects.journal import Answer, CallState, NeedsDecision, answer, replay
 from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_slot
-from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, run_async, run_blocking
+from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog.error_info import declared_failure, describe
 from effectlog.errors import EffectLogError, StoreError, StoreTrouble
@@ -44,7 +44,6 @@ from effectlog.user_warnings import warn
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import WaitCall
-    from effectlog.effects.sync_or_async import Operations
     from effectlog.store.rows import EffectRow
 
 logger = logging.getLogger("effectlog")
@@ -93,49 +92,41 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
     """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not isinstance(call, EffectCall):
         return waits.make(attempt, call)
-    in_time = attempt.stop_reason is None
+    steps = Call(attempt, call, in_time=attempt.stop_reason is None).run
     if not call.spec.is_async:
         began, credit = time.monotonic(), attempt.pause_credit
         try:
-            return run_blocking(attempt, perform(attempt, call, in_time=in_time))
+            return run_blocking(attempt, steps())
         finally:
             warn_if_blocking(attempt, call.spec.name, began, credit)
-    coroutine = run_async(attempt, perform(attempt, call, in_time=in_time))
+    coroutine = run_async(attempt, steps)
     attempt.unawaited[id(call)] = (call.spec.name, coroutine)  # Removed when the coroutine is awaited.
     return coroutine
-
-
-def perform(attempt: Attempt, call: EffectCall, *, in_time: bool) -> Operations:
-    """Replay an effect call from the journal, or execute it."""
-    attempt.unawaited.pop(id(call), None)
-    task = attempt.waits.note_caller()
-    while other := attempt.enter(call.key, task if call.spec.is_async else None):
-        try:
-            yield Join(other, call.key)
-        except asyncio.CancelledError:
-            if attempt.interrupted or not attempt.resting.binds(call.key):
-                raise
-            attempt.leave_resting(f"a caller of effect {call.key!r} was cancelled")  # As in ``Call.run``.
-            raise attempt.signal() from None
-    try:
-        return (yield from Call(attempt, call, in_time=in_time).run())
-    finally:
-        attempt.leave(call.key)
 
 
 class Call(CallState):
     """The steps of one effect call: read the journal, send a request, and handle the outcome."""
 
-    def run(self) -> Operations:
+    async def run(self) -> Any:
         """Return the call's result, waiting for a decision each time the effect is held."""
         attempt, key = self.attempt, self.call.key
+        attempt.unawaited.pop(id(self.call), None)
+        task = attempt.waits.note_caller()
+        while other := attempt.enter(key, task if self.spec.is_async else None):
+            try:
+                await Join(other, key)
+            except asyncio.CancelledError:
+                if attempt.interrupted or not attempt.resting.binds(key):
+                    raise
+                attempt.leave_resting(f"a caller of effect {key!r} was cancelled")  # No fallback, as below.
+                raise attempt.signal() from None
         reason = ""
         try:
             while True:
                 try:
                     if reason:
-                        yield from self._rest_in_doubt(reason)
-                    return (yield from self._result())
+                        await self._rest_in_doubt(reason)
+                    return await self._result()
                 except NeedsDecision as needed:
                     reason = str(needed)
                 except asyncio.CancelledError:
@@ -147,25 +138,26 @@ class Call(CallState):
             if attempt.stop_reason is None:
                 attempt.resting.close(key)
             attempt.resting.leave(key)
+            attempt.leave(key)
 
-    def _rest_in_doubt(self, reason: str) -> Operations:
+    async def _rest_in_doubt(self, reason: str) -> None:
         attempt, key, seen = self.attempt, self.call.key, self.effect
         attempt.resting.doubts[key] = reason
         attempt.observer.held(key, reason)
-        yield from rest(self, f"is in doubt and waits for a decision: {reason}", lambda: self.effect != seen)
+        await rest(self, f"is in doubt and waits for a decision: {reason}", lambda: self.effect != seen)
         attempt.resting.close(key)
 
-    def _result(self) -> Operations:
+    async def _result(self) -> Any:
         while True:
             if self.attempt.stop_reason is StopReason.HELD and self._answer(self.effect) is Answer.SEND:
-                yield from ask_first(self)  # Concurrent calls all ask for approval in one attempt.
+                await ask_first(self)  # Concurrent calls all ask for approval in one attempt.
             self.attempt.check_open(self.spec.name if self.in_time else None)
             effect, again = self.effect, False
             if effect is not None and not effect.unsettled:
                 self.attempt.resting.close(effect.key)
             match self._answer(effect):
                 case Answer.REPLAY if effect is not None:
-                    if effect.resolved_by is not None and (yield from take_back_unfit(self, effect)):
+                    if effect.resolved_by is not None and await take_back_unfit(self, effect):
                         continue
                     self.attempt.warn_repeated(self.call)
                     self.attempt.observer.replayed(effect)
@@ -176,9 +168,9 @@ class Call(CallState):
                     raise declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key)
                 case Answer.DOUBT if effect is not None:
                     self.attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
-                    if not (yield from self._answer_doubt(effect)):
+                    if not await self._answer_doubt(effect):
                         if self.effect is not None and self.effect.unsettled:
-                            yield from reread_effect(self, effect)
+                            await reread_effect(self, effect)
                         continue
                     again = True
             if self.spec.destination is not None:
@@ -186,18 +178,18 @@ class Call(CallState):
             if self.spec.transactional:
                 check_fits(self.spec, self.attempt.engine.store)
             self.attempt.check_way(self.call.key)
-            yield from ask_first(self)
+            await ask_first(self)
             if self.spec.timeout is not None:
-                yield from self._fit_lease(self.spec.timeout)
+                await self._fit_lease(self.spec.timeout)
             asked_at = time.monotonic()
-            if not (yield from self._start()):
+            if not await self._start():
                 continue
             if is_stale(self, asked_at):
                 self._take_back("this process was suspended, and others have used its rate limit slot")
                 continue
             if again and effect is not None:
                 self._log_resend(effect)  # Log the resend only once the rate limit has allowed it.
-            done, value = yield from self._request()
+            done, value = await self._request()
             if done:
                 return value
 
@@ -209,7 +201,7 @@ class Call(CallState):
             self.attempt.refuse(f"effect {self.call.key!r} can't be compared with its record: {error}")
             raise self.attempt.signal() from error
 
-    def _answer_doubt(self, effect: EffectRow) -> Operations:
+    async def _answer_doubt(self, effect: EffectRow) -> bool:
         """Handle an earlier request that has no outcome. Return True if it may be resent now."""
         if self.spec.policy is not Policy.LOOK_UP and look_ups_requested(self.attempt, effect):
             self.hold("an operator wants it looked up, but this release of the code declares no look-up")
@@ -220,11 +212,11 @@ class Call(CallState):
             case doubt_policy.Resend():
                 return True
             case doubt_policy.Wait(seconds):
-                yield from wait(self, effect, seconds)
+                await wait(self, effect, seconds)
             case doubt_policy.Hold(reason):
                 self.hold(reason)
             case doubt_policy.LookUp():
-                yield from look_up(self, effect)
+                await look_up(self, effect)
         return False
 
     def _log_resend(self, effect: EffectRow) -> None:
@@ -239,7 +231,7 @@ class Call(CallState):
 
     # --- a request -----------------------------------------------------------------------------
 
-    def _fit_lease(self, timeout: float) -> Operations:
+    async def _fit_lease(self, timeout: float) -> None:
         """Wait for a lease renewal if the effect's timeout is longer than the rest of the lease."""
         attempt = self.attempt
         fresh = trusted_until(0.0, attempt.runtime.lease)
@@ -249,13 +241,13 @@ class Call(CallState):
         while attempt.lease_until - time.monotonic() < needed and attempt.lease_until == seen:
             attempt.check_open()
             attempt.want_renewal()
-            yield Sleep(attempt, 0.02)
+            await Sleep(attempt, 0.02)
 
-    def _start(self) -> Operations:
+    async def _start(self) -> bool:
         """Commit the *started* record. Return False if the caller must check the journal again first."""
         effect = self.effect
         try:
-            outcome = yield Commit(self.attempt, self._start_command(effect))
+            outcome = await Commit(self.attempt, self._start_command(effect))
         except BaseException as error:
             self._not_called(error)
             if isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE:
@@ -271,7 +263,7 @@ class Call(CallState):
         if isinstance(outcome, c.Refused):
             self.attempt.relearn(self.call.key, outcome.effect)
             if outcome.turn is not None:
-                yield from wait_for_slot(self, outcome.turn)
+                await wait_for_slot(self, outcome.turn)
                 return False
             if outcome.reason is c.Refusal.CHANGED:
                 self._take_back("the store's response to its *started* record was lost")
@@ -321,7 +313,7 @@ class Call(CallState):
             limit=limit_of(self),
         )
 
-    def _request(self) -> Operations:
+    async def _request(self) -> tuple[bool, Any]:
         """Call the function once. Return (True, result), or (False, None) to check the journal again."""
         effect = self.effect
         assert effect is not None  # noqa: S101 - it was started just now
@@ -345,13 +337,13 @@ class Call(CallState):
                 self.spec.name,
                 self.attempt.observer.request(self.call, effect),
             )
-            value = yield InvokeWithin(self, invoke) if self.spec.transactional else invoke
+            value = returned(await (InvokeWithin(self, invoke) if self.spec.transactional else invoke))
             if scope.refused is not None and not self.spec.transactional:
                 raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
             if self.spec.transactional:
-                return (yield from after_rollback(self, error))
-            return (yield from after_error(self, error, scope))
+                return await after_rollback(self, error)
+            return await after_error(self, error, scope)
         return True, value if self.spec.transactional else self.complete(value)
 
     def _check_still_allowed(self, effect: EffectRow) -> None:

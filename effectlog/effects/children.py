@@ -6,14 +6,14 @@ it. A failure stays in memory until the body acts on it (see ``record_failures``
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from msgspec import Struct, json
+from msgspec import json
 
 from effectlog.attempt.attempt import post_mark
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.effects.parking import blocked, park
-from effectlog.effects.sync_or_async import Sleep
+from effectlog.effects.sync_or_async import Read, Sleep
 from effectlog.errors import ConfigurationError, RunNotFound
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
@@ -21,31 +21,31 @@ from effectlog.store.rings import ring_of
 from effectlog.store.rows import MarkRow, RunEnd
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Mapping
+    from collections.abc import Mapping
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import EndsCall
-    from effectlog.effects.sync_or_async import Operations
+    from effectlog.store.protocol import Store
 
 _LOOK = 0.1
 """Seconds between polls of the store while the run waits in the worker."""
 
 
-def wait_for_ends(attempt: Attempt, call: EndsCall) -> Operations:
+async def wait_for_ends(attempt: Attempt, call: EndsCall) -> list[RunEnd | None]:
     """Wait until all of the runs have ended and return their outcomes. Park the run meanwhile if possible."""
-    yield from _refuse_ancestors(attempt, call)
+    await _refuse_ancestors(attempt, call)
     parking = Parking(attempt)
     wanted = dict.fromkeys(call.run_ids)
     while left := tuple(run_id for run_id in wanted if attempt.waits.end_of(run_id) is None):
         attempt.check_open()
-        ends = _known(attempt, call, (yield ReadEnds(attempt, left)))
+        ends = _known(attempt, call, await ReadEnds(attempt, left))
         if len(ends) == len(left):
             _learn(attempt, ends)
         elif blocked(attempt, call.what, parking):
-            yield Sleep(attempt, _LOOK)
+            await Sleep(attempt, _LOOK)
         else:
             # Also await the runs whose failure isn't recorded yet, so that a purge can't delete them.
-            yield from _refuse_ring(attempt, call, left)
+            await _refuse_ring(attempt, call, left)
             failed = tuple(mark.key for mark in attempt.waits.failures)
             park(attempt, c.Wait(MarkKind.RESULT, left[0], runs=left + failed), parking)
     return [attempt.waits.end_of(run_id) for run_id in call.run_ids]
@@ -82,11 +82,11 @@ def _known(attempt: Attempt, call: EndsCall, ends: Mapping[str, RunEnd | None]) 
     return ended
 
 
-def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> Operations:
+async def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> None:
     """Refuse to await this run itself or one of its ancestors, because that could deadlock."""
     above = {attempt.run_id}
     if attempt.run.parent_id is not None:
-        above |= yield FindAncestors(attempt)
+        above |= await FindAncestors(attempt)
     if found := above.intersection(call.run_ids):
         (run_id, *_) = found
         who = "itself" if run_id == attempt.run_id else f"run {run_id}, which it was made by"
@@ -96,9 +96,9 @@ def _refuse_ancestors(attempt: Attempt, call: EndsCall) -> Operations:
         )
 
 
-def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> Operations:
+async def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> None:
     """Refuse a wait that completes a cycle. If two such waits race, a worker wakes one run to refuse it."""
-    ring = yield FindRing(attempt, left)
+    ring = await FindRing(attempt, left)
     if ring:
         first, *others = ring
         then = "".join(f", which waits for run {run_id}" for run_id in others)
@@ -108,54 +108,32 @@ def _refuse_ring(attempt: Attempt, call: EndsCall, left: tuple[str, ...]) -> Ope
         )
 
 
-class FindRing(Struct):
+class FindRing(Read[list[str]]):
     """Find the cycle of awaited runs, if any, that leads back to this run."""
 
-    attempt: Attempt
     awaited: tuple[str, ...]
 
-    def _find(self) -> Coroutine[Any, Any, list[str]]:
-        return ring_of(self.attempt.engine.store, self.attempt.run_id, self.awaited)
-
-    def block(self) -> list[str]:
-        return self.attempt.engine.call(self._find()).result()
-
-    async def wait(self) -> list[str]:
-        return await self.attempt.engine.read(self._find())
+    async def read(self, store: Store) -> list[str]:
+        return await ring_of(store, self.attempt.run_id, self.awaited)
 
 
-class ReadEnds(Struct):
+class ReadEnds(Read[dict[str, RunEnd | None]]):
     """Read how these runs ended. Unknown runs map to None, and unfinished runs are omitted."""
 
-    attempt: Attempt
     run_ids: tuple[str, ...]
 
-    def _read(self) -> Coroutine[Any, Any, Any]:
-        return self.attempt.engine.store.ends(self.run_ids)
-
-    def block(self) -> Any:
-        return self.attempt.engine.call(self._read()).result()
-
-    async def wait(self) -> Any:
-        return await self.attempt.engine.read(self._read())
+    async def read(self, store: Store) -> dict[str, RunEnd | None]:
+        return await store.ends(self.run_ids)
 
 
-class FindAncestors(Struct):
+class FindAncestors(Read[set[str]]):
     """Find the run that created this run, that run's parent, and so on."""
 
-    attempt: Attempt
-
-    async def _find(self) -> set[str]:
+    async def read(self, store: Store) -> set[str]:
         found: set[str] = set()
         above = self.attempt.run.parent_id
         while above is not None and above not in found:
             found.add(above)
-            parent = await self.attempt.engine.store.summary(above)
+            parent = await store.summary(above)
             above = None if parent is None else parent.parent_id
         return found
-
-    def block(self) -> set[str]:
-        return self.attempt.engine.call(self._find()).result()
-
-    async def wait(self) -> set[str]:
-        return await self.attempt.engine.read(self._find())

@@ -21,7 +21,16 @@ from effectlog.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
 from effectlog.effects.journal import as_answered
 from effectlog.effects.parking import park
 from effectlog.effects.rate_limits import count_look_up, note_slow_down
-from effectlog.effects.sync_or_async import Ask, Commit, FindDead, ReadRun, Reread, Sleep
+from effectlog.effects.sync_or_async import (
+    Ask,
+    Commit,
+    FindDead,
+    ReadRun,
+    Reread,
+    ShieldedCommit,
+    Sleep,
+    returned,
+)
 from effectlog.effects.waits import PARK_AFTER, store_now
 from effectlog.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
@@ -38,7 +47,6 @@ if TYPE_CHECKING:
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.effects.journal import CallState
-    from effectlog.effects.sync_or_async import Operations
     from effectlog.errors import EffectLogControl
     from effectlog.store.rows import EffectRow
 
@@ -70,16 +78,16 @@ _moment = msgspec.json.Decoder(_Moment).decode
 _encode = msgspec.json.Encoder().encode
 
 
-def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None) -> Operations:
+async def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None) -> None:
     """Wait for ``seconds``, or until the effect's row changes. ``park_for`` may park the run meanwhile."""
     attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
     parking = Parking(attempt, own_calls=1)
     attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
     while left > 0 and attempt.stop_reason is None:
         park_for(state, effect, left, why, parking)
-        yield Sleep(attempt, min(left, _LOOK))
+        await Sleep(attempt, min(left, _LOOK))
         left = end - time.monotonic()
-        if left > 0 and (yield from reread_effect(state, effect)):
+        if left > 0 and await reread_effect(state, effect):
             return
     if attempt.stop_reason in (StopReason.HELD, StopReason.WAITING):
         remember(state, effect)
@@ -106,10 +114,10 @@ def park_for(
         park(state.attempt, c.Wait(MarkKind.DOUBT, key, delay=left), parking)
 
 
-def reread_effect(state: CallState, effect: EffectRow) -> Operations:
+async def reread_effect(state: CallState, effect: EffectRow) -> bool:
     """Reread the effect and return whether it changed: an operator or an earlier owner may update it."""
     with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
-        state.attempt.learn((yield Reread(state.attempt, effect.key)))
+        state.attempt.learn(await Reread(state.attempt, effect.key))
     return state.effect is None or state.effect.version != effect.version
 
 
@@ -183,29 +191,29 @@ class Proof(Struct, frozen=True):
     owner_dead: bool
 
 
-def look_up(state: CallState, effect: EffectRow) -> Operations:
+async def look_up(state: CallState, effect: EffectRow) -> None:
     """Run one look-up. Then resolve the effect, wait for the next look-up, or hold the effect."""
-    if not (yield from count_look_up(state)):
+    if not await count_look_up(state):
         return
     # Check this before the look-up, because a request may arrive while the look-up runs.
-    proof = yield from _miss_conditions(state, effect)
+    proof = await _miss_conditions(state, effect)
     asked_at = time.monotonic()
-    answer = yield from _ask(state, effect)
+    answer = await _ask(state, effect)
     state.asked += 1
     state.attempt.observer.looked_up(effect, answer)
     if state.exists and isinstance(answer, NotApplied):
         answer = Unknown()  # The destination reported that the operation exists, so its index is lagging.
     match answer:
         case Applied(value):
-            yield from _settle_applied(state, effect, value)
+            await _settle_applied(state, effect, value)
         case NotApplied(new_operation):
             state.unknown_since = None
-            yield from _settle_not_applied(state, effect, proof, new_operation=new_operation)
+            await _settle_not_applied(state, effect, proof, new_operation=new_operation)
         case Unknown(retry_after):
             left = _patience_left(state, asked_at)
             asked_for = _pause(retry_after, state.spec.look_up)
             pause = doubt_policy.look_up_again(state.asked, asked_for, since=_since(state.asked_since))
-            yield from wait(state, effect, min(pause, max(0.05, left)), state.look_up_error)
+            await wait(state, effect, min(pause, max(0.05, left)), state.look_up_error)
 
 
 def _patience_left(state: CallState, asked_at: float) -> float:
@@ -241,7 +249,7 @@ def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None
         return None
 
 
-def _miss_conditions(state: CallState, effect: EffectRow) -> Operations:
+async def _miss_conditions(state: CallState, effect: EffectRow) -> Proof:
     attempt = state.attempt
     settle = state.settle(effect, otherwise=doubt_policy.DEFAULT_SETTLE)
     left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
@@ -250,7 +258,7 @@ def _miss_conditions(state: CallState, effect: EffectRow) -> Operations:
     )
     if not others:
         return Proof(left, owner_dead=True)
-    if state.dead_since is None and others == (yield FindDead(attempt, others)):
+    if state.dead_since is None and others == await FindDead(attempt, others):
         state.dead_since = time.monotonic()
     if state.dead_since is None:
         return Proof(left, owner_dead=False)
@@ -258,7 +266,7 @@ def _miss_conditions(state: CallState, effect: EffectRow) -> Operations:
     return Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
 
 
-def _ask(state: CallState, effect: EffectRow) -> Operations:
+async def _ask(state: CallState, effect: EffectRow) -> Applied | NotApplied | Unknown:
     assert state.spec.look_up is not None  # noqa: S101 - the look-up policy requires it
     assert state.spec.look_up_arguments is not None  # noqa: S101 - as above
     request, call = state.request_scope(effect), state.call
@@ -267,7 +275,7 @@ def _ask(state: CallState, effect: EffectRow) -> Operations:
     state.look_up_error = None
     try:
         args, kwargs = state.spec.look_up_arguments.arguments(call.instance, call.args, call.kwargs)
-        answer = yield Ask(request, state.spec.look_up, args, kwargs, timeout)
+        answer = returned(await Ask(request, state.spec.look_up, args, kwargs, timeout))
     except Exception as error:
         note_slow_down(state, error)
         state.look_up_error = problem = describe(error)
@@ -290,37 +298,37 @@ def _ask(state: CallState, effect: EffectRow) -> Operations:
     return answer
 
 
-def _settle_applied(state: CallState, effect: EffectRow, value: object) -> Operations:
+async def _settle_applied(state: CallState, effect: EffectRow, value: object) -> None:
     try:
         data, *_ = state.stored_form(convert(value, state.spec.returns.value))
     except (EncodingError, DecodingError) as error:
         state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
-    yield from _commit(state, effect, applied=True, result=data)
+    await _commit(state, effect, applied=True, result=data)
 
 
-def _settle_not_applied(
+async def _settle_not_applied(
     state: CallState, effect: EffectRow, proof: Proof, *, new_operation: bool
-) -> Operations:
+) -> None:
     if proof.left > 0:
         # The destination's index may be lagging, or the first request may still be in transit.
         state.asked_since = state.asked_since or time.monotonic()
         pause = doubt_policy.look_up_again(state.asked, since=_since(state.asked_since))
-        yield from wait(state, effect, min(proof.left, pause))
+        await wait(state, effect, min(proof.left, pause))
     elif not proof.owner_dead:
         state.hold("its look-up found nothing, but an earlier owner may still be alive and sending")
     else:
-        yield from _commit(state, effect, applied=False, new_operation=new_operation)
+        await _commit(state, effect, applied=False, new_operation=new_operation)
 
 
-def _commit(
+async def _commit(
     state: CallState,
     effect: EffectRow,
     *,
     applied: bool,
     result: bytes | None = None,
     new_operation: bool = False,
-) -> Operations:
-    outcome = yield Commit(
+) -> None:
+    outcome = await ShieldedCommit(
         state.attempt,
         c.SettleEffect(
             state.attempt.run_id,
@@ -351,14 +359,14 @@ _REST_POLL = 0.1
 """Seconds between checks that the attempt's other work is still making progress."""
 
 
-def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> Operations:
+async def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> None:
     """Wait for an answer to be recorded. End the attempt as held once its other work stops progressing.
 
     Raises EffectHeld, or the matching control signal if the attempt ends for another reason.
     """
     attempt, key = state.attempt, state.call.key
     attempt.resting.open(key, rests=True)
-    if (yield from _is_answered_in_place(state, is_answered)):
+    if await _is_answered_in_place(state, is_answered):
         attempt.resting.open(key)
         return
     if attempt.stop_reason is None:
@@ -366,14 +374,14 @@ def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> Operati
     raise _signal(state, why)
 
 
-def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> Operations:
+async def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> bool:
     """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
     attempt = state.attempt
     while attempt.stop_reason is None and _may_stay(state):
-        yield Sleep(attempt, _REST_POLL)
+        await Sleep(attempt, _REST_POLL)
         if attempt.resting.is_time_to_look():
             with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
-                yield ReadRun(attempt)
+                await ReadRun(attempt)
         if is_answered():
             return True
     return False
@@ -423,13 +431,13 @@ _TURN = 0.02
 """Seconds to allow for concurrent effect calls to start."""
 
 
-def take_back_unfit(call: CallState, effect: EffectRow) -> Operations:
+async def take_back_unfit(call: CallState, effect: EffectRow) -> bool:
     """Reopen the doubt if the answer doesn't fit the return type. Return False if the answer is kept."""
     problem = _problem(call, effect) if is_answered(effect) else None
     if problem is None:
         return False
     try:
-        return (yield from _take_back(call, effect, problem))
+        return await _take_back(call, effect, problem)
     except asyncio.CancelledError:
         if call.attempt.interrupted:
             raise
@@ -438,9 +446,9 @@ def take_back_unfit(call: CallState, effect: EffectRow) -> Operations:
         raise call.attempt.signal() from None
 
 
-def _take_back(call: CallState, effect: EffectRow, problem: str) -> Operations:
+async def _take_back(call: CallState, effect: EffectRow, problem: str) -> bool:
     if _followed(call.attempt, effect):
-        yield Sleep(call.attempt, _TURN)
+        await Sleep(call.attempt, _TURN)
         if _followed(call.attempt, effect):
             return False
     logger.warning(
@@ -456,7 +464,7 @@ def _take_back(call: CallState, effect: EffectRow, problem: str) -> Operations:
         extra=call.extra,
     )
     error = ErrorInfo(UNFIT_ANSWER, storable(problem[:MESSAGE_LIMIT]))
-    outcome = yield Commit(
+    outcome = await Commit(
         call.attempt, c.ReopenEffect(call.attempt.fence, effect.key, effect.version, error)
     )
     if isinstance(outcome, c.EffectStored):

@@ -19,7 +19,6 @@ from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from effectlog.effects.journal import CallState
-    from effectlog.effects.sync_or_async import Operations
 
 _SINCE = time.time()
 """Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""
@@ -44,7 +43,7 @@ def limit_of(state: CallState) -> c.Limit | None:
     return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane)
 
 
-def wait_for_slot(state: CallState, turn: c.Turn) -> Operations:
+async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
     """Wait until the call may check the rate limit again."""
     attempt, contract = state.attempt, state.spec.destination
     assert contract is not None  # noqa: S101 - only a contract has a rate limit
@@ -55,18 +54,18 @@ def wait_for_slot(state: CallState, turn: c.Turn) -> Operations:
         if left > PARK_AFTER and not blocked(attempt, what, parking):
             wait = c.Wait(MarkKind.RATE, contract.limit_name, delay=left - EARLY, lane=turn.lane)
             park(attempt, wait, parking)
-        yield Sleep(attempt, min(left, PARK_AFTER))
+        await Sleep(attempt, min(left, PARK_AFTER))
         attempt.check_open()
 
 
-def count_look_up(state: CallState) -> Operations:
+async def count_look_up(state: CallState) -> bool:
     """Count a look-up against the rate limit. Return False after a wait: the caller must then start over."""
     limit = limit_of(state)
     if limit is None:
         return True
-    outcome = yield Commit(state.attempt, c.CountLookUp(limit))
+    outcome = await Commit(state.attempt, c.CountLookUp(limit))
     if isinstance(outcome, c.Refused) and outcome.turn is not None:
-        yield from wait_for_slot(state, outcome.turn)
+        await wait_for_slot(state, outcome.turn)
         return False
     state.lane = None
     return True

@@ -1,7 +1,7 @@
-"""Defines the operations that an effect call waits for, each in a blocking and an async form.
+"""Runs the steps of an effect call or a wait, which are written once, for sync and for async callers.
 
-``Call`` yields these operations from one generator, so its logic is written only once. ``run_blocking``
-drives the generator for sync functions, and ``run_async`` drives it for async functions.
+The steps are coroutines that await only each other and an ``Operation``, never anything from asyncio.
+``run_blocking`` performs each operation on the calling thread, and ``run_async`` on the event loop.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import inspect
 import threading
 import time
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -30,35 +30,61 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from effectlog.attempt.attempt import Attempt
-    from effectlog.store.rows import EffectRow
+    from effectlog.store.protocol import Store
+    from effectlog.store.rows import EffectRow, MarkRow
+
+T = TypeVar("T")
+Steps: TypeAlias = "Coroutine[Operation[Any], Any, Any]"
 
 
-class Operation(Protocol):
-    """One step of an effect call that can either block or be awaited."""
+class Operation(Struct, Generic[T]):
+    """Something that an effect call waits for, in a blocking and an async form."""
 
-    def block(self) -> Any:
-        """Perform the operation, blocking the current thread."""
-        ...
+    shielded = False
+    """Whether it is part of an approval or a look-up, and so is useless if cancelled halfway."""
 
-    async def wait(self) -> Any:
-        """Perform the operation on the running event loop."""
-        ...
+    def block(self) -> T:
+        raise NotImplementedError
+
+    async def wait(self) -> T:
+        raise NotImplementedError
+
+    def __await__(self) -> Generator[Operation[T], T, T]:
+        return (yield self)
 
 
-Operations: TypeAlias = "Generator[Operation, Any, Any]"
+class UserCode(Operation[Any]):
+    """An operation that calls user code, which may raise StopIteration. Use ``returned(await operation)``."""
+
+    def __await__(self) -> Generator[Operation[Any], Any, Any]:
+        try:
+            return (yield self)
+        except StopIteration as error:  # An ``await`` can't raise it.
+            return _Stopped(error)
 
 
-def run_blocking(attempt: Attempt, operations: Operations) -> Any:
-    """Run the operations on the calling thread and return the generator's result."""
+class _Stopped(Struct):
+    error: StopIteration
+
+
+def returned(value: Any) -> Any:
+    """Return the result of ``UserCode``, or raise its StopIteration."""
+    if type(value) is _Stopped:
+        raise value.error
+    return value
+
+
+def run_blocking(attempt: Attempt, steps: Steps) -> Any:
+    """Run the steps on the calling thread and return their result."""
     try:
-        operation = next(operations)
+        operation = steps.send(None)
         while True:
             try:
                 value = operation.block()
             except BaseException as error:
-                operation = operations.throw(error)
+                operation = steps.throw(error)
             else:
-                operation = operations.send(value)
+                operation = steps.send(value)
     except StopIteration as end:
         return end.value
     except EffectLogControl:
@@ -70,39 +96,41 @@ def run_blocking(attempt: Attempt, operations: Operations) -> Any:
 
 
 def _stop_of_users(error: RuntimeError) -> BaseException:
-    """Unwrap a StopIteration from user code that the generator turned into a RuntimeError, if any."""
+    """Unwrap a StopIteration from user code that became a RuntimeError when it left a step or a generator."""
     cause = error.__cause__
-    return (
-        cause
-        if isinstance(cause, StopIteration) and str(error) == "generator raised StopIteration"
-        else error
-    )
+    if not isinstance(cause, StopIteration) or cause.__traceback__ is None:
+        return error
+    left_a_step = cause.__traceback__.tb_frame.f_globals.get("__name__", "").startswith("effectlog.effects.")
+    ours = left_a_step and str(error) == "coroutine raised StopIteration"
+    return cause if ours or str(error) == "generator raised StopIteration" else error
 
 
-async def run_async(attempt: Attempt, operations: Operations, begun: Operation | None = None) -> Any:
-    """Run the operations on the calling event loop and return the generator's result.
+async def run_async(attempt: Attempt, start: Callable[[], Steps], begun: Operation[Any] | None = None) -> Any:
+    """Run the steps on the calling event loop and return their result.
 
-    If the generator has already started, ``begun`` is the operation that it is waiting for.
+    The steps are created only here, so a call that never starts leaves no second coroutine unawaited. If they
+    have already started, ``begun`` is the operation that they are waiting for.
     """
+    steps = start()
     cancelled: asyncio.CancelledError | None = None
     try:
-        operation = next(operations) if begun is None else begun
+        operation = steps.send(None) if begun is None else begun
         while True:
             try:
-                if _is_inquiry(operation):
+                if operation.shielded:
                     value, cancelled = await _finish_shielded(attempt, operation, cancelled)
                 elif cancelled is not None:
                     raise cancelled
                 else:
                     value = await operation.wait()
             except CallerLeft as left:
-                attempt.go_on(run_async(attempt, operations, Begun(left.request)))
+                attempt.go_on(run_async(attempt, lambda: steps, Begun(left.request)))
                 raise left.cancelled from None
             except BaseException as error:
                 cancelled = None
-                operation = operations.throw(error)
+                operation = steps.throw(error)
             else:
-                operation = operations.send(value)
+                operation = steps.send(value)
     except StopIteration as end:
         return end.value
     except EffectLogControl:
@@ -112,15 +140,8 @@ async def run_async(attempt: Attempt, operations: Operations, begun: Operation |
         raise
 
 
-def _is_inquiry(operation: Operation) -> bool:
-    """Whether the operation is part of an approval or a look-up, and so is useless if cancelled halfway."""
-    if isinstance(operation, Commit):
-        return type(operation.command) in _INQUIRIES
-    return type(operation) in _INQUIRIES
-
-
 async def _finish_shielded(
-    attempt: Attempt, operation: Operation, cancelled: asyncio.CancelledError | None
+    attempt: Attempt, operation: Operation[Any], cancelled: asyncio.CancelledError | None
 ) -> tuple[Any, asyncio.CancelledError | None]:
     """Finish the operation despite cancellation. Return its result and any deferred CancelledError."""
     task = asyncio.ensure_future(operation.wait())
@@ -135,7 +156,7 @@ async def _finish_shielded(
     return task.result(), cancelled
 
 
-class Commit(Struct):
+class Commit(Operation[c.Outcome]):
     """Wait until a command is durable or refused. Returns its outcome."""
 
     attempt: Attempt
@@ -152,7 +173,11 @@ class Commit(Struct):
         return (await attempt.engine.submit(self.command, until=attempt.lease_until, chain=attempt.chain))[0]
 
 
-class Sleep(Struct):
+class ShieldedCommit(Commit):
+    shielded = True
+
+
+class Sleep(Operation[None]):
     """Wait this many seconds, or until the attempt begins to end."""
 
     attempt: Attempt
@@ -171,7 +196,7 @@ class Sleep(Struct):
             await asyncio.sleep(min(left, 0.1))
 
 
-class Join(Struct):
+class Join(Operation[None]):
     """Wait until another call with the same key in this attempt has finished."""
 
     other: InFlight
@@ -194,19 +219,16 @@ class Join(Struct):
 _NOTHING = contextlib.nullcontext()
 
 
-class Begun(Struct):
+class Begun(Operation[Any]):
     """Wait for a running request whose caller was cancelled."""
 
     request: asyncio.Task[Any]
-
-    def block(self) -> Any:
-        raise NotImplementedError("the caller of a sync effect can't be cancelled")
 
     async def wait(self) -> Any:
         return await self.request
 
 
-class Invoke(Struct):
+class Invoke(UserCode):
     """Call the effect's function as one request and return its result."""
 
     attempt: Attempt
@@ -287,7 +309,7 @@ class Invoke(Struct):
             timer.cancel()
 
 
-class Ask(Struct):
+class Ask(UserCode):
     """Call a look-up function and return its result. Any effect can have a sync or an async look-up."""
 
     request: Request
@@ -296,6 +318,7 @@ class Ask(Struct):
     kwargs: dict[str, Any]
     timeout: float
     """Seconds to wait before raising TimeoutError. A sync look-up can't be interrupted."""
+    shielded = True
 
     def _call(self) -> Any:
         token = place.set(self.request)
@@ -329,63 +352,6 @@ class Ask(Struct):
         return await answer if inspect.isawaitable(answer) else answer
 
 
-class Reread(Struct):
-    """Read an effect's current row from the store. Returns None if there is no row."""
-
-    attempt: Attempt
-    key: str
-
-    async def _read(self) -> EffectRow | None:
-        stored = await self.attempt.engine.store.get(self.attempt.run_id)
-        found = stored.effects if stored is not None else []
-        return next((effect for effect in found if effect.key == self.key), None)
-
-    def block(self) -> EffectRow | None:
-        return self.attempt.engine.call(self._read()).result()
-
-    async def wait(self) -> EffectRow | None:
-        return await self.attempt.engine.read(self._read())
-
-
-class ReadRun(Struct):
-    """Read the whole run from the store and update the attempt's effects and marks."""
-
-    attempt: Attempt
-
-    async def _read(self) -> None:
-        stored = await self.attempt.engine.store.get(self.attempt.run_id)
-        if stored is not None:
-            for effect in stored.effects:
-                self.attempt.learn(effect)
-            for mark in stored.marks:
-                self.attempt.waits.learn(mark)
-
-    def block(self) -> None:
-        self.attempt.engine.call(self._read()).result()
-
-    async def wait(self) -> None:
-        await self.attempt.engine.read(self._read())
-
-
-class FindDead(Struct):
-    """Query the store for the subset of these owners that are known to be dead."""
-
-    attempt: Attempt
-    owners: frozenset[str]
-
-    def _ask(self) -> Coroutine[Any, Any, frozenset[str]]:
-        return self.attempt.engine.store.liveness.dead(self.owners)
-
-    def block(self) -> frozenset[str]:
-        return self.attempt.engine.call(self._ask()).result()
-
-    async def wait(self) -> frozenset[str]:
-        return await self.attempt.engine.read(self._ask())
-
-
-_INQUIRIES: frozenset[type] = frozenset({c.Ask, c.SettleEffect, Ask, FindDead, Reread})
-
-
 def _run_alone(awaitable: Any, request: Request, outcome: Future[Any]) -> None:
     async def main() -> Any:
         place.set(request)
@@ -395,3 +361,61 @@ def _run_alone(awaitable: Any, request: Request, outcome: Future[Any]) -> None:
         outcome.set_result(asyncio.run(main()))
     except BaseException as error:
         outcome.set_exception(error)
+
+
+# --- Reads from the store -----------------------------------------------------------------------------------
+
+
+class Read(Operation[T]):
+    """Run ``read`` on the engine's loop."""
+
+    attempt: Attempt
+
+    async def read(self, store: Store) -> T:
+        raise NotImplementedError
+
+    def block(self) -> T:
+        return self.attempt.engine.call(self.read(self.attempt.engine.store)).result()
+
+    async def wait(self) -> T:
+        return await self.attempt.engine.read(self.read(self.attempt.engine.store))
+
+
+class Reread(Read["EffectRow | None"]):
+    """Read an effect's current row, if it has one."""
+
+    key: str
+    shielded = True
+
+    async def read(self, store: Store) -> EffectRow | None:
+        stored = await store.get(self.attempt.run_id)
+        found = stored.effects if stored is not None else []
+        return next((effect for effect in found if effect.key == self.key), None)
+
+
+class ReadRun(Read[None]):
+    """Read the whole run and update the attempt's effects and marks."""
+
+    async def read(self, store: Store) -> None:
+        stored = await store.get(self.attempt.run_id)
+        if stored is not None:
+            for effect in stored.effects:
+                self.attempt.learn(effect)
+            for mark in stored.marks:
+                self.attempt.waits.learn(mark)
+
+
+class ReadMarks(Read["list[MarkRow]"]):
+    async def read(self, store: Store) -> list[MarkRow]:
+        stored = await store.get(self.attempt.run_id)
+        return [] if stored is None else list(stored.marks)
+
+
+class FindDead(Read[frozenset[str]]):
+    """Find the subset of these owners that are known to be dead."""
+
+    owners: frozenset[str]
+    shielded = True
+
+    async def read(self, store: Store) -> frozenset[str]:
+        return await store.liveness.dead(self.owners)

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
 from effectlog.effects.after_error import after_error
 from effectlog.effects.journal import awaitable_error
-from effectlog.effects.sync_or_async import Commit
+from effectlog.effects.sync_or_async import Commit, UserCode
 from effectlog.error_info import describe
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import EffectState
@@ -24,7 +23,7 @@ from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
 if TYPE_CHECKING:
     from effectlog.decorators.spec import EffectSpec
     from effectlog.effects.journal import CallState
-    from effectlog.effects.sync_or_async import Invoke, Operations
+    from effectlog.effects.sync_or_async import Invoke
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow
 
@@ -50,8 +49,7 @@ def check_fits(spec: EffectSpec, store: Store) -> None:
     )
 
 
-@dataclass(slots=True)
-class InvokeWithin:
+class InvokeWithin(UserCode):
     """Call the function and commit its writes with its record. Returns the same value as a replay."""
 
     state: CallState
@@ -122,7 +120,7 @@ def _stored(outcomes: list[c.Outcome]) -> EffectRow:
     return outcome.effect
 
 
-def after_rollback(state: CallState, error: BaseException) -> Operations:
+async def after_rollback(state: CallState, error: BaseException) -> tuple[bool, Any]:
     """Handle an error. Writes were rolled back, unless the function committed or the outcome is unknown."""
     if isinstance(error, OvertakenError):
         state.finish(c.RequestOutcome.NOT_APPLIED, error)
@@ -136,15 +134,15 @@ def after_rollback(state: CallState, error: BaseException) -> Operations:
     if isinstance(error, StoreError):
         state.attempt.engine.note(error)  # A transactional effect writes only to this store.
         if error.reason is StoreTrouble.OUTCOME_UNKNOWN:
-            return (yield from _check_commit(state, error))
-    return (yield from after_error(state, error))
+            return await _check_commit(state, error)
+    return await after_error(state, error)
 
 
-def _check_commit(state: CallState, error: StoreError) -> Operations:
+async def _check_commit(state: CallState, error: StoreError) -> tuple[bool, Any]:
     """Try to record the request as not applied. The store accepts this only if the commit failed."""
     nothing = c.RequestOutcome.NOT_APPLIED
     command = c.FinishEffect(state.attempt.fence, state.call.key, nothing, error=describe(error))
-    outcome = yield Commit(state.attempt, command)
+    outcome = await Commit(state.attempt, command)
     if not isinstance(outcome, c.EffectStored):
         raise error
     state.attempt.learn(outcome.effect)

@@ -9,15 +9,13 @@ from __future__ import annotations
 import inspect
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
-
 from effectlog.attempt.attempt import post_mark, stopped_by
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.codec import convert
 from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
 from effectlog.effects.children import wait_for_ends
 from effectlog.effects.parking import blocked, park, refuse_beside
-from effectlog.effects.sync_or_async import Commit, Sleep, run_async, run_blocking
+from effectlog.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.model import MarkKind
 from effectlog.printable import shell_word
@@ -25,11 +23,8 @@ from effectlog.store import commands as c
 from effectlog.store.rules.waiting import FOREVER, name_of_signal
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
     from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import WaitCall
-    from effectlog.effects.sync_or_async import Operations
     from effectlog.store.rows import MarkRow
 
 PARK_AFTER = 1.0
@@ -42,7 +37,7 @@ def make(attempt: Attempt, call: WaitCall) -> Any:
     """Run a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not call.is_async:
         return run_blocking(attempt, _perform(attempt, call))
-    coroutine = run_async(attempt, _perform(attempt, call))
+    coroutine = run_async(attempt, lambda: _perform(attempt, call))
     attempt.unawaited[id(call)] = (_spelled(call), coroutine)
     return coroutine
 
@@ -55,7 +50,7 @@ def _spelled(call: WaitCall) -> str:
     return call.what
 
 
-def _perform(attempt: Attempt, call: WaitCall) -> Operations:
+async def _perform(attempt: Attempt, call: WaitCall) -> Any:
     attempt.unawaited.pop(id(call), None)
     attempt.waits.note_caller()
     attempt.check_open()
@@ -64,13 +59,13 @@ def _perform(attempt: Attempt, call: WaitCall) -> Operations:
             return _fact(attempt, call)
         case SleepCall():
             refuse_beside(attempt, call.what, call.length)
-            return (yield from _sleep(attempt, call))
+            return await _sleep(attempt, call)
         case SignalCall():
             refuse_beside(attempt, call.what, call.length)
-            return (yield from _signal(attempt, call))
+            return await _SignalWait(attempt, call).run()
         case EndsCall():
             refuse_beside(attempt, call.what, None)
-            return (yield from wait_for_ends(attempt, call))
+            return await wait_for_ends(attempt, call)
 
 
 # --- facts -------------------------------------------------------------------------------------
@@ -97,10 +92,10 @@ def _fact(attempt: Attempt, call: FactCall) -> Any:
 # --- sleep -------------------------------------------------------------------------------------
 
 
-def _sleep(attempt: Attempt, call: SleepCall) -> Operations:
+async def _sleep(attempt: Attempt, call: SleepCall) -> None:
     timer = attempt.waits.claim_once(MarkKind.TIMER, call.key, call.what)
     if timer is None and call.delay is not None and call.delay < PARK_AFTER:
-        yield Sleep(attempt, call.delay)
+        await Sleep(attempt, call.delay)
         attempt.check_open()
         return
     wanted = _timer(attempt, call.key, call.delay, call.until)
@@ -110,13 +105,13 @@ def _sleep(attempt: Attempt, call: SleepCall) -> Operations:
         attempt.waits.recorded = True
         park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, store_now(attempt) + _length(attempt, call))
     if timer is None:
-        timer = (yield from _record(attempt, wanted)).mark
+        timer = _learn(attempt, await Commit(attempt, wanted))
     elif call.delay is not None:
         _report_changed(attempt, call, timer)
     while (left := timer.end - store_now(attempt)) > 0:
         if left > PARK_AFTER and not blocked(attempt, call.what, parking):
             park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, timer.end)
-        yield Sleep(attempt, min(left, PARK_AFTER))
+        await Sleep(attempt, min(left, PARK_AFTER))
         attempt.check_open()
 
 
@@ -143,11 +138,6 @@ def _report_changed(attempt: Attempt, call: SleepCall, timer: MarkRow) -> None:
 # --- signals -----------------------------------------------------------------------------------
 
 
-def _signal(attempt: Attempt, call: SignalCall) -> Operations:
-    wait = _SignalWait(attempt, call)
-    return (yield from wait.run())
-
-
 class _SignalWait:
     """One wait for a signal, with or without a deadline."""
 
@@ -157,36 +147,36 @@ class _SignalWait:
         self._call = call
         self._end = FOREVER
 
-    def run(self) -> Operations:
+    async def run(self) -> Any:
         call, parking = self._call, Parking(self._attempt)
         self._waits.note_reached(MarkKind.SIGNAL, call.key)
         if call.deadline is not None:
-            yield from self._begin(call.deadline)
+            await self._begin(call.deadline)
         looked = False
         while True:
             self._attempt.check_open()
-            decided, value = yield from self._decided()
+            decided, value = await self._decided()
             if decided:
                 return value
             left = self._end - store_now(self._attempt)
             if looked and left > PARK_AFTER and not blocked(self._attempt, call.what, parking):
                 park(self._attempt, c.Wait(MarkKind.SIGNAL, call.key, call.deadline), parking, self._end)
             if looked:
-                yield Sleep(self._attempt, max(0.01, min(left, _LOOK)))
+                await Sleep(self._attempt, max(0.01, min(left, _LOOK)))
             # Read before parking: the signal may already have arrived during a long effect.
-            for mark in (yield ReadMarks(self._attempt)):
+            for mark in await ReadMarks(self._attempt):
                 self._waits.learn(mark)
             looked = True
 
-    def _begin(self, deadline: str) -> Operations:
+    async def _begin(self, deadline: str) -> None:
         timer = self._waits.claim_once(MarkKind.TIMER, deadline, self._call.what)
         self._waits.note_reached(MarkKind.OVER, deadline)
         if timer is None:
             wanted = _timer(self._attempt, deadline, self._call.delay, self._call.until)
-            timer = (yield from _record(self._attempt, wanted)).mark
+            timer = _learn(self._attempt, await Commit(self._attempt, wanted))
         self._end = timer.end
 
-    def _decided(self) -> Operations:
+    async def _decided(self) -> tuple[bool, Any]:
         """Return (finished, value). The value is the signal's, or None if the deadline passed first."""
         deadline = self._call.deadline
         signal = self._waits.marks.get((MarkKind.SIGNAL, self._call.key))
@@ -205,7 +195,7 @@ class _SignalWait:
             signal=self._call.key,
             fence=self._attempt.fence,
         )
-        outcome = yield Commit(self._attempt, over)
+        outcome = await Commit(self._attempt, over)
         if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.EARLY:
             return False, None  # The deadline has passed by the local clock, but not by the store's.
         if isinstance(outcome, c.Refused) and outcome.mark is not None:
@@ -243,36 +233,15 @@ class _SignalWait:
         return told
 
 
-class ReadMarks(Struct):
-    """Read the run's current marks from the store."""
-
-    attempt: Attempt
-
-    def _read(self) -> Coroutine[Any, Any, Any]:
-        return self.attempt.engine.store.get(self.attempt.run_id)
-
-    def block(self) -> list[MarkRow]:
-        stored = self.attempt.engine.call(self._read()).result()
-        return [] if stored is None else list(stored.marks)
-
-    async def wait(self) -> list[MarkRow]:
-        stored = await self.attempt.engine.read(self._read())
-        return [] if stored is None else list(stored.marks)
-
-
 # --- recording ---------------------------------------------------------------------
 
 
-def _record(attempt: Attempt, command: c.Mark) -> Operations:
-    """Commit a mark and return the stored mark. An existing mark with the same key is kept."""
-    return _learn(attempt, (yield Commit(attempt, command)))
-
-
-def _learn(attempt: Attempt, outcome: c.Outcome) -> c.MarkStored:
+def _learn(attempt: Attempt, outcome: c.Outcome) -> MarkRow:
+    """Return the mark that the store has after a commit. An existing mark with the same key is kept."""
     if isinstance(outcome, c.MarkStored):
         attempt.waits.learn(outcome.mark)
         attempt.waits.recorded = True
-        return outcome
+        return outcome.mark
     raise stopped_by(attempt, outcome)
 
 

@@ -1,6 +1,7 @@
 """A warning points to the user's line, and a user's exception arrives as what it is, not as one of our
 machinery."""
 
+import asyncio
 import inspect
 import warnings
 from collections.abc import Iterator
@@ -91,6 +92,25 @@ def goes_on_without() -> list[str]:
 async def test_a_stop_iteration_can_be_caught_as_one(log: EffectLog) -> None:
     record = await executed(log, goes_on_without)
     assert record.result == ["StopIteration", "StopIteration"]
+    assert [found.error and found.error.type for found in record.effects] == record.result
+
+
+@effect(key="inner loop")
+def stops_in_its_own_coroutine() -> int:
+    async def take() -> int:
+        return next(empty())
+
+    return asyncio.run(take())
+
+
+async def test_a_stop_iteration_in_the_users_own_coroutine_stays_a_runtime_error(log: EffectLog) -> None:
+    @durable_task(name="stops in its own coroutine")
+    def body() -> str:
+        with pytest.raises(RuntimeError) as raised:
+            stops_in_its_own_coroutine()
+        return str(raised.value)
+
+    assert (await executed(log, body)).result == "coroutine raised StopIteration"
 
 
 @effect(key="runtime")

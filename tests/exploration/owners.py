@@ -66,8 +66,8 @@ from effectlog.effects import doubt as waits_in_doubt_module
 from effectlog.effects import doubt_policy as doubt_module
 from effectlog.effects import rate_limits as rate_limits_module
 from effectlog.effects import waits as waits_module
-from effectlog.effects.call import perform
-from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, ReadRun, _is_inquiry
+from effectlog.effects.call import Call
+from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
 from effectlog.engine.engine import Runtime
 from effectlog.errors import StoreError
 from effectlog.keys import Seals, fingerprints
@@ -78,7 +78,7 @@ from effectlog.worker.outcome import BodyResult, crashed_too_often, end_of, has_
 from effectlog.worker.takeover import expire
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterator
+    from collections.abc import Iterator
 
     from effectlog.store import commands as c
 
@@ -220,11 +220,11 @@ class FakeEngine:
         return isinstance(error, StoreError)
 
 
-class Choice:
+class Choice(Operation[str]):
     """The user's code: does it swallow the error or let it out?"""
 
 
-class Arguments:
+class Arguments(Operation[str]):
     """The user's code: does it call the effect as before, or otherwise?"""
 
 
@@ -369,7 +369,7 @@ class OwnerState(NamedTuple):
     snapshot: Any
     history: tuple[Any, ...]
     waits_for: str
-    """What the generator has yielded: ``commit invoke sleep reread ask finddead choice``, or ``over``."""
+    """What the owner awaits: ``commit invoke sleep reread ask finddead choice``, or ``over``."""
     stop_reason: StopReason | None
     trusts: bool
     asked: frozenset[str]
@@ -512,21 +512,21 @@ class _Driven:
         self.cents = [1]
 
     def stop(self) -> None:
-        """End the generator now: Python 3.11 can't parse a module while the collector does it."""
+        """End the coroutine now: Python 3.11 can't parse a module while the collector does it."""
         self.program.close()
 
     def _interrupt(self, stop_reason: StopReason) -> None:
         self.interrupted |= stop_reason in _INTERRUPTING
 
-    def _body(self, owners: Owners) -> Generator[Any, Any, None]:
+    async def _body(self, owners: Owners) -> None:
         """What the executor does with an attempt."""
         attempt = self.attempt
         if has_crashed_too_often(owners.task.retry, attempt.run):
-            yield from self._end(crashed_too_often(attempt))
+            await self._end(crashed_too_often(attempt))
             return
         value, error = None, None
         try:
-            value = yield from self._calls(owners)
+            value = await self._calls(owners)
         except GeneratorExit:
             raise
         except BaseException as raised:
@@ -539,29 +539,29 @@ class _Driven:
             owners.case.swallows
             and error is not None
             and not is_control(error)
-            and (yield Choice()) == "swallow"
+            and (await Choice()) == "swallow"
         ):
             error = None
         disturbed = self.interrupted or attempt.refused or is_control(error)
         attempt.end(StopReason.OVER)
-        yield from self._end(end_of(attempt, BodyResult(value, error, disturbed)))
+        await self._end(end_of(attempt, BodyResult(value, error, disturbed)))
 
-    def _calls(self, owners: Owners) -> Generator[Any, Any, Any]:
+    async def _calls(self, owners: Owners) -> Any:
         """What the task does."""
         value = None
         for name in owners.case.body:
             if name == "charge":
                 call = owners.call
                 if owners.case.approved:
-                    how = AS_BEFORE if self.beside else (yield Arguments())
+                    how = AS_BEFORE if self.beside else (await Arguments())
                     call = self._with_arguments(call, how)
                 try:
-                    value = yield from perform(self.attempt, call, in_time=True)
+                    value = await Call(self.attempt, call, in_time=True).run()
                 finally:
                     self.cancelled = False
                 continue
             self.in_wait = name != "fact"
-            found = yield from waits_module._perform(self.attempt, owners.waits[name])
+            found = await waits_module._perform(self.attempt, owners.waits[name])
             if name == "fact":
                 self.recalls = f'"{found}"'.encode()
                 continue
@@ -575,11 +575,11 @@ class _Driven:
         arguments = {"cents": self.cents}
         return replace(call, arguments=arguments, fingerprints=fingerprints(arguments, _NONE, owner=KEY))
 
-    def _end(self, command: c.EndAttempt | None) -> Generator[Any, Any, None]:
+    async def _end(self, command: c.EndAttempt | None) -> None:
         if command is not None:
             self.result = command.result
             with contextlib.suppress(StoreError):  # Then it is taken over when the lease ends.
-                yield Commit(self.attempt, command)
+                await Commit(self.attempt, command)
 
     def take(self, event: tuple[Any, ...]) -> None:
         """One thing that happens to the owner; the last part says when."""
@@ -594,7 +594,7 @@ class _Driven:
             self.beside.get_on()
         match event[0]:
             case "begin":
-                self._go(lambda: next(self.program))
+                self._go(lambda: self.program.send(None))
             case "reply":
                 value = outcome_of(event[1])
                 self._go(lambda: self.program.send(value))
@@ -646,12 +646,12 @@ class _Driven:
 
     def _tell_cancelled(self) -> None:
         """As ``run_async`` does, once a question or a look-up has come to its end."""
-        if not _is_inquiry(self.op):
+        if self.op is None or not self.op.shielded:
             self.cancelled = False
             self._go(lambda: self.program.throw(asyncio.CancelledError()))
 
     def _read_run(self) -> None:
-        reading = ReadRun(self.attempt)._read()
+        reading = ReadRun(self.attempt).read(self.engine.store)
         with contextlib.suppress(StopIteration):
             reading.send(None)
             raise AssertionError("it waits for something")
@@ -663,7 +663,7 @@ class _Driven:
             self.over = True
             self.op = None
             return
-        if self.cancelled and not _is_inquiry(self.op):
+        if self.cancelled and not self.op.shielded:
             self._tell_cancelled()
         elif isinstance(self.op, Commit):
             self.engine.posted.append(self.op.command)
@@ -671,7 +671,7 @@ class _Driven:
     def state(self, snapshot: Any, history: tuple[Any, ...]) -> tuple[Any, OwnerState]:
         attempt = self.attempt
         op = self.op
-        waits_for = "over" if self.over else type(op).__name__.lower()
+        waits_for = "over" if self.over else type(op).__name__.lower().removeprefix("shielded")
         frames = _frames(self.program)
         asked = op.owners if isinstance(op, FindDead) else frozenset()
         waits = attempt.waits
@@ -720,7 +720,7 @@ class _Driven:
             self.beside is not None and self.beside.at_work,
             self.left,
             self.free,
-            op is not None and _is_inquiry(op),
+            op is not None and op.shielded,
         )
 
 
@@ -753,19 +753,19 @@ class _Frames(NamedTuple):
         return frozen_effect(seen)
 
 
-def _frames(generator: Any) -> _Frames:
-    """Where the generator stands, and what it remembers there."""
+def _frames(coroutine: Any) -> _Frames:
+    """Where the coroutine stands, and what it remembers there."""
     key: list[Any] = []
     values: list[dict[str, Any]] = []
     code: list[str] = []
-    while generator is not None and getattr(generator, "gi_frame", None) is not None:
-        frame = generator.gi_frame
+    while coroutine is not None and getattr(coroutine, "cr_frame", None) is not None:
+        frame = coroutine.cr_frame
         remembered = frame.f_locals
         values.append(remembered)
         code.append(frame.f_code.co_name)
         key.append((frame.f_code.co_name, frame.f_lasti))
         key.extend(_plain(name, value) for name, value in remembered.items())
-        generator = generator.gi_yieldfrom
+        coroutine = coroutine.cr_await
     return _Frames(tuple(key), values, code)
 
 
