@@ -27,7 +27,7 @@ def join(runs: Iterable[SyncRun[R]]) -> list[R]:
 
     wanted = all_of(SyncRun, runs, "blocking.join")
     if attempt_or_none() is not None:
-        return results_in_attempt("blocking.join()", [run._run for run in wanted])  # noqa: SLF001 - our class
+        return results_in_attempt("blocking.join()", [run._async for run in wanted])  # noqa: SLF001 - ours
     return first_error_or_all(map(_result_or_error, wanted))
 
 

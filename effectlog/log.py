@@ -1,4 +1,4 @@
-"""Defines ``EffectLog`` and ``log.sync``, which only wire up store, engine, runs and workers."""
+"""Defines ``EffectLog`` and ``log.sync``, which validate arguments and delegate to runs and workers."""
 
 from __future__ import annotations
 
@@ -6,7 +6,9 @@ import asyncio
 import os
 import socket
 import weakref
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from contextlib import aclosing
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
 
 from effectlog import telemetry
 from effectlog.attempt.concurrent_work import signals_last
@@ -17,29 +19,53 @@ from effectlog.decorators.task import spec_of
 from effectlog.engine.engine import Engine, Runtime, Unclosed
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.keys import seals_of
-from effectlog.runs.api import RunOperations
+from effectlog.model import RunState
+from effectlog.runs.doubts import compared, doubt_filter, doubt_record, doubts
 from effectlog.runs.enqueue import Emitter, Enqueuer, subscriptions_of
+from effectlog.runs.find import bulk_filter, known_state, listed_runs, run_filter, run_id_by_key, unknown_task
+from effectlog.runs.questions import answer_command
+from effectlog.runs.rate_limits import list_limits
+from effectlog.runs.records import run_summary
+from effectlog.runs.resolve import decision
+from effectlog.runs.run import Run
 from effectlog.runs.run_here import run_here
+from effectlog.runs.schedules import list_schedules, set_paused, stored_name
 from effectlog.runs.service import RunService
+from effectlog.runs.tree import aftermath_among
 from effectlog.runs.within import Within
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp
-from effectlog.sync import SyncRun, SyncRunOperations, SyncWithin, SyncWorker, refuse_in_coroutine
-from effectlog.validation import seconds, whole
+from effectlog.sync import Portal, SyncRun, SyncWithin, SyncWorker, blocking, refuse_in_coroutine
+from effectlog.user_warnings import warn_caller
+from effectlog.validation import check_name, decode_cursor, seconds, whole
 from effectlog.worker.execute_attempt import RunningAttempts
 from effectlog.worker.lease_renewal import Owner, checked_lease
+from effectlog.worker.maintenance import ENDED
 from effectlog.worker.shutdown import abandon, let_go
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
+    from datetime import datetime
     from types import TracebackType
+    from typing import Unpack
 
     from effectlog.clock import Duration
+    from effectlog.contract import Destination
     from effectlog.decorators.spec import TaskSpec
     from effectlog.decorators.task import Task
-    from effectlog.runs.run import Run
+    from effectlog.model import (
+        Applied,
+        DoubtRecord,
+        LimitRecord,
+        NotApplied,
+        QuestionRecord,
+        RunRecord,
+        RunSummary,
+        ScheduleRecord,
+    )
+    from effectlog.runs.find import RunFilters
     from effectlog.store.protocol import Store
 
 P = ParamSpec("P")
@@ -49,7 +75,7 @@ MAX_VALUE_BYTES = 1024 * 1024
 """The default size limit of an encoded value. ``EffectLog(max_value_bytes=)`` overrides it."""
 
 
-class EffectLog(RunOperations):
+class EffectLog:
     """A log of durable runs and their effects, kept in one store.
 
     Args:
@@ -86,7 +112,7 @@ class EffectLog(RunOperations):
         self._runtime = Runtime(
             self._engine, codec or JsonCodec(), seals, most, lease, heartbeat, weakref.ref(self)
         )
-        super().__init__(RunService(self._runtime))
+        self._service = RunService(self._runtime)
         self._enqueuer = Enqueuer(self._runtime, self._service)
         self._emitter = Emitter(self._runtime, self._service)
         self._owner: Owner | None = None
@@ -96,7 +122,22 @@ class EffectLog(RunOperations):
         self._sync: SyncLog | None = None
         self._unclosed = Unclosed(self._engine)
 
-    # --- lifecycle ---------------------------------------------------------------------------------
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._engine.store.name}: {self._engine.state}>"
+
+    @property
+    def sync(self) -> SyncLog:
+        """Blocking versions of the log's methods, for code without an event loop."""
+        if self._sync is None:
+            self._sync = SyncLog(self)
+        return self._sync
+
+    @property
+    def run_service(self) -> RunService:
+        """Return the service that the CLI uses, which offers these operations with more detailed results."""
+        return self._service
+
+    # --- Opening and closing --------------------------------------------------------------------------------
 
     async def __aenter__(self) -> EffectLog:
         return await self.open()
@@ -170,14 +211,7 @@ class EffectLog(RunOperations):
         if names:
             await self._engine.commit(c.Subscribe(names, subscriptions_of(specs)))
 
-    @property
-    def sync(self) -> SyncLog:
-        """Blocking versions of the log's methods, for code without an event loop."""
-        if self._sync is None:
-            self._sync = SyncLog(self)
-        return self._sync
-
-    # --- making runs ---------------------------------------------------------------------------
+    # --- Creating and executing runs ------------------------------------------------------------------------
 
     async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Store a run of the task. When this method returns, the run is durable and workers may execute it.
@@ -224,19 +258,6 @@ class EffectLog(RunOperations):
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
         )
         return await signals_last(emitting)
-
-    async def backup(self, path: str | os.PathLike[str]) -> None:
-        """Write a consistent snapshot of a live SQLite store to a new file. The file is durable on return.
-
-        Never copy a live store's file in any other way. Committed data may still be in the ``-wal`` file, and
-        reading the store's file in this process releases SQLite's locks. Raises ConfigurationError if
-        ``path`` exists or the store is not a file, and StoreError if the copy can't be written.
-        """
-        if not isinstance(self._engine.store, BacksUp):
-            raise ConfigurationError(
-                f"{self._engine.store.name} is backed up by its server's own tools, such as pg_dump"
-            )
-        await self._engine.read(self._engine.store.backup(path))
 
     def within(self, transaction: Any) -> Within:
         """Return an object whose ``enqueue`` and ``emit`` run inside your own database transaction.
@@ -301,32 +322,365 @@ class EffectLog(RunOperations):
         self._workers.add(worker)
         return worker
 
+    # --- Finding runs ---------------------------------------------------------------------------------------
 
-class SyncLog(SyncRunOperations):
+    async def get_run(self, run_id: str) -> Run[Any]:
+        """Return a handle for a stored run. Raises RunNotFound."""
+        found = await self._service.summary(run_id)
+        task = registered().get(found.row.task)
+        return Run(self._service, run_id, returns=task.returns if task else None)
+
+    async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
+        """Return the task's run with this idempotency key, also under a task alias. Raises RunNotFound.
+
+        If both ``enqueue`` and ``emit`` created a run with the key, the enqueued run is returned.
+        """
+        spec = registered().get(task) if isinstance(task, str) else spec_of(task)
+        names = (str(task),) if spec is None else spec.names
+        key = check_name("find_run(idempotency_key)", idempotency_key)
+        run_id = await run_id_by_key(self._service, names, key)
+        return Run(self._service, run_id, returns=None if spec is None else spec.returns)
+
+    @overload
+    async def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: Literal[False],
+        **filters: Unpack[RunFilters],
+    ) -> list[RunSummary]: ...
+
+    @overload
+    async def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: Literal[True] = True,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord]: ...
+
+    @overload
+    async def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: bool,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord] | list[RunSummary]: ...
+
+    async def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: bool = True,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord] | list[RunSummary]:
+        """Return at most ``limit`` runs, newest first. For the next page, pass the last id as ``before``.
+
+        A run must match every filter: ``state=``; ``task=`` (a task or its stored name);
+        ``idempotency_key=``, ``correlation_id=``, ``parent_id=``; ``error=`` (an exception class or its
+        name); ``message=`` (the error message, ignoring numbers and ids); ``since=`` and ``until=`` (creation
+        time, as a datetime or a timedelta before now). Every filter except ``message=`` uses an index.
+
+        Arguments, results, attempts and effects are loaded with the list if they total at most 16 MB.
+        Otherwise they are loaded lazily in 16 MB batches, and only the last batch is cached. A lazy load
+        blocks the thread, even if it runs an event loop, and may return values newer than the rest of the
+        record. It raises RunNotFound if the run has been purged, and StoreClosed if the log is closed.
+
+        ``values=False`` returns lightweight ``RunSummary`` objects instead, which suits frequent polling.
+        """
+        most = whole(limit, "list_runs(limit")
+        query = run_filter("list_runs", filters, before=before, limit=most)
+        if values:
+            runs: list[RunRecord] | list[RunSummary] = await listed_runs(self._service, query)
+        else:
+            runs = [run_summary(run) for run in await self._service.find(query)]
+        if not runs:
+            await self._warn_of_unknown(query.task)
+        return runs
+
+    async def _warn_of_unknown(self, task: str | None) -> None:
+        """Warn about an unknown task name, so that a typo isn't mistaken for a task without runs."""
+        if task is not None and (unknown := await unknown_task(self._service, task)) is not None:
+            warn_caller(unknown, {})
+
+    # --- Maintenance ----------------------------------------------------------------------------------------
+
+    async def cancel_runs(
+        self,
+        *,
+        limit: int | None = None,
+        before: str | None = None,
+        force: bool = False,
+        **filters: Unpack[RunFilters],
+    ) -> list[str]:
+        """Cancel every run that matches the filters, and return the ids of the runs that had not ended.
+
+        See ``list_runs`` for the filters and ``Run.cancel`` for the behaviour. At most ``limit`` runs are
+        cancelled, newest first. Raises ConfigurationError if no filter is given.
+        """
+        runs = bulk_filter("cancel_runs", filters, before=before)
+        most = None if limit is None else whole(limit, "cancel_runs(limit")
+        done: list[str] = []
+
+        async def cancel(run_id: str) -> None:
+            if (await self._service.cancel(run_id, force=force)).changed:
+                done.append(run_id)
+
+        found = await self._service.each(runs, cancel, limit=most)
+        if not any(found):
+            await self._warn_of_unknown(runs.task)
+        return done
+
+    async def retry_runs(
+        self,
+        *,
+        limit: int | None = None,
+        before: str | None = None,
+        force: bool = False,
+        **filters: Unpack[RunFilters],
+    ) -> list[str]:
+        """Retry every run that matches the ``list_runs`` filters, and return the retried runs' ids.
+
+        ``state`` defaults to failed. At most ``limit`` runs are retried, newest first. Raises
+        ConfigurationError if no filter is given. The warning of ``Run.retry`` is issued once for all runs.
+        """
+        runs = bulk_filter("retry_runs", filters, before=before, otherwise=RunState.FAILED)
+        most = None if limit is None else whole(limit, "retry_runs(limit")
+        if (since := await aftermath_among(self._service, runs, limit=most, done=True)) is not None:
+            warn_caller(since, {})
+        done, refused = await self._service.each(
+            runs, lambda run_id: self._service.retry(run_id, force=force), limit=most
+        )
+        if not done and not refused:
+            await self._warn_of_unknown(runs.task)
+        return done
+
+    async def purge(self, older_than: Duration, state: RunState | str | None = None) -> int:
+        """Delete runs that ended at least ``older_than`` ago (a timedelta or seconds), with all their data.
+
+        Unfinished runs and runs with an effect in doubt are kept. Returns the number of deleted runs. Raises
+        ConfigurationError if the age is invalid or ``state`` is not a final state.
+        """
+        age = timedelta(seconds=seconds(older_than, "purge(older_than"))
+        states = ENDED if state is None else (known_state(state),)
+        if not all(candidate.ended for candidate in states):
+            raise ConfigurationError(f"purge(state={state!r}): only ended runs are purged")
+        return await self._service.purge(age, states)
+
+    async def backup(self, path: str | os.PathLike[str]) -> None:
+        """Write a consistent snapshot of a live SQLite store to a new file. The file is durable on return.
+
+        Never copy a live store's file in any other way. Committed data may still be in the ``-wal`` file, and
+        reading the store's file in this process releases SQLite's locks. Raises ConfigurationError if
+        ``path`` exists or the store is not a file, and StoreError if the copy can't be written.
+        """
+        if not isinstance(self._engine.store, BacksUp):
+            raise ConfigurationError(
+                f"{self._engine.store.name} is backed up by its server's own tools, such as pg_dump"
+            )
+        await self._engine.read(self._engine.store.backup(path))
+
+    # --- Doubts and signals ---------------------------------------------------------------------------------
+
+    async def list_doubts(
+        self,
+        *,
+        destination: Destination | str | None = None,
+        effect: str | None = None,
+        before: datetime | timedelta | None = None,
+        limit: int = 100,
+        after: str | None = None,
+    ) -> list[DoubtRecord]:
+        """Return effects in doubt across all runs, oldest request first.
+
+        The list includes doubts that the next attempt will resolve automatically, at the time in
+        ``next_look``. An effect that a live owner is executing is not in doubt.
+
+        Args:
+            destination: filter by a contract, or by its name and account (``"bank/v1/live"``) or a prefix.
+            effect: filter by the effect function's stored name, or a suffix of that name.
+            before: list only effects requested before this time (a datetime, or a timedelta before now).
+            limit: the maximum number of results.
+            after: the pagination cursor, which is the ``place`` of the last doubt on the previous page.
+        """
+        most = whole(limit, "list_doubts(limit")
+        wanted = doubt_filter(destination, effect, before)
+        found: list[DoubtRecord] = []
+        async with aclosing(
+            doubts(self._service, wanted, after=decode_cursor(after, "list_doubts"))
+        ) as listed:
+            while len(found) < most and (doubt := await anext(listed, None)) is not None:
+                found.append(doubt_record(doubt, self._service))
+        return found
+
+    async def resolve(
+        self,
+        run_id: str | None = None,
+        effect_key: str | None = None,
+        answer: Applied | NotApplied | None = None,
+        *,
+        operation_id: str | None = None,
+        by: str,
+        evidence: str | None = None,
+        if_requests: int | None = None,
+    ) -> None:
+        """Record whether an effect in doubt was applied, who decided, and why. A held run resumes at once.
+
+        Identify the effect by run id and key, or by ``operation_id=`` alone, as echoed by a provider's
+        webhook. ``answer`` is ``Applied(value)`` or ``NotApplied()``. A webhook often arrives before the
+        response. That raises NotInDoubt with ``reason="being executed"``; let the provider redeliver later.
+
+        ``if_requests`` is the request count that the decision is based on; ActionRefused is raised if the
+        count has changed. Raises NotInDoubt, naming any earlier decider, if the effect is not in doubt;
+        RunNotFound; DecodingError if the value doesn't match the effect's return type; and EncodingError if
+        the value can't be stored or exceeds ``max_value_bytes``. Warns if this process doesn't declare the
+        effect and the value's type differs from all earlier results. If the resumed run can't use the value,
+        the effect is in doubt again.
+        """
+        decided = decision(answer, by, evidence, if_requests)
+        await self._service.resolve(
+            run_id,
+            effect_key,
+            decided,
+            operation_id=operation_id,
+            look=compared(self._service, decided.answer, lambda mismatch: warn_caller(mismatch, {})),
+        )
+
+    async def send(
+        self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None = None
+    ) -> RunState:
+        """Send a signal to a run, even before the run waits for it; durable on return.
+
+        The first value wins: resending it is accepted, and a different value is refused. The value is stored
+        as plain JSON and converted to the signal's declared type when the run receives it. A run that is
+        waiting for the signal resumes immediately. Returns the run's state.
+
+        Args:
+            run_id: the run's id.
+            key: the signal's key, as returned by ``delivered.key("A-42")``.
+            value: JSON values, dataclasses or models.
+            by: the sender's name, which is stored with the signal.
+            evidence: supporting evidence to store with the signal, such as a webhook's event id.
+
+        Raises:
+            SignalConflict: a different value was already sent under this key.
+            ActionRefused: the run has succeeded. (A failed or cancelled run keeps the signal for a retry.)
+            RunNotFound: there is no such run.
+            EncodingError: the value can't be converted to plain JSON, or exceeds ``max_value_bytes``.
+        """
+        return await self._service.send(run_id, key, value, by=by, evidence=evidence)
+
+    # --- Approvals ------------------------------------------------------------------------------------------
+
+    async def list_questions(self, *, limit: int = 100, after: str | None = None) -> list[QuestionRecord]:
+        """Return at most ``limit`` open approval questions across all runs, oldest first.
+
+        For the next page, pass the last question's ``place`` as ``after``.
+        """
+        most, place = whole(limit, "list_questions(limit"), decode_cursor(after, "list_questions")
+        return (await self._service.open_questions(after=place))[:most]
+
+    async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
+        """Approve the effect with this key, and return the run's state; durable on return.
+
+        A held run resumes immediately. The approval covers only the arguments that the question was asked
+        about, and the first request uses it up. Repeating the same answer is not an error.
+
+        Args:
+            run_id: the run's id.
+            key: the effect's key.
+            by: the approver's name, which is stored with the answer.
+            question: the id of the question that the approver read, from ``list_questions`` or
+                ``effectlog show``. Optional if only one question has been asked about the effect.
+
+        Raises:
+            ActionRefused: the question has a different answer (see ``reason``), has expired, or isn't open.
+            RunNotFound: there is no such run.
+            ConfigurationError: ``by`` is empty, or the method was called inside an attempt.
+        """
+        command = answer_command(run_id, key, approved=True, by=by, question=question, reason=None)
+        return await self._service.answer(command)
+
+    async def reject(
+        self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
+    ) -> RunState:
+        """Reject the effect permanently: calling it raises EffectRejected, even if the run is retried.
+
+        ``reason`` is stored and reported with the rejection. See ``approve`` for other arguments and errors.
+        """
+        command = answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
+        return await self._service.answer(command)
+
+    # --- Rate limits and schedules --------------------------------------------------------------------------
+
+    async def list_limits(self) -> list[LimitRecord]:
+        """Return the rate limits, sorted by name, of destinations that have a rate or requested a pause."""
+        return await list_limits(self._service)
+
+    async def list_schedules(self) -> list[ScheduleRecord]:
+        """Return every schedule that workers have declared with ``every=``, sorted by task."""
+        return await list_schedules(self._service)
+
+    async def pause(self, task: Task[..., Any, Any] | str) -> None:
+        """Pause a task's schedule until it is resumed, even across deployments; durable on return.
+
+        ``task`` is a task or its stored name. Raises ConfigurationError if the store has no schedule for it.
+        """
+        await set_paused(self._service, stored_name(task), paused=True)
+
+    async def resume(self, task: Task[..., Any, Any] | str) -> None:
+        """Resume a task's schedule, skipping the ticks missed during the pause; durable on return.
+
+        Raises the same errors as ``pause``.
+        """
+        await set_paused(self._service, stored_name(task), paused=False)
+
+
+class SyncLog:
     """Blocking versions of the ``EffectLog`` methods, for code without an event loop."""
 
-    _log: EffectLog
-
     def __init__(self, log: EffectLog) -> None:
-        super().__init__(log)
+        self._async = log
+        self._portal = Portal()
+        self._call = self._portal.call
 
-    def open(self) -> EffectLog:
-        """Blocking version of ``EffectLog.open``."""
-        return self._portal.call(self._log.open(), "log.open()")
+    def __repr__(self) -> str:
+        return f"<sync of {self._async!r}>"
+
+    open = blocking(EffectLog.open)
+    backup = blocking(EffectLog.backup)
+    cancel_runs = blocking(EffectLog.cancel_runs)
+    retry_runs = blocking(EffectLog.retry_runs)
+    purge = blocking(EffectLog.purge)
+    list_doubts = blocking(EffectLog.list_doubts)
+    resolve = blocking(EffectLog.resolve)
+    send = blocking(EffectLog.send)
+    list_questions = blocking(EffectLog.list_questions)
+    approve = blocking(EffectLog.approve)
+    reject = blocking(EffectLog.reject)
+    list_limits = blocking(EffectLog.list_limits)
+    list_schedules = blocking(EffectLog.list_schedules)
+    pause = blocking(EffectLog.pause)
+    resume = blocking(EffectLog.resume)
 
     def close(self) -> None:
         """Close the log and stop the background event loop."""
         try:
-            self._portal.call(self._log.close(), "log.close()")
+            self._call(self._async.close(), "log.close()")
         except StoreClosed:  # The background loop's thread has ended, but the engine's is still running.
             self._portal.close()
-            self._portal.call(self._log.close(), "log.close()")
+            self._call(self._async.close(), "log.close()")
         finally:
             self._portal.close()
 
     def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[R]:
         """Blocking version of ``EffectLog.enqueue``."""
-        return self._run(self._call(self._log.enqueue(task, *args, **kwargs), "log.enqueue(...)"))
+        return self._run(self._call(self._async.enqueue(task, *args, **kwargs), "log.enqueue(...)"))
 
     def enqueue_many(
         self,
@@ -335,7 +689,7 @@ class SyncLog(SyncRunOperations):
         idempotency_keys: Sequence[str] | None = None,
     ) -> list[SyncRun[R]]:
         """Blocking version of ``EffectLog.enqueue_many``."""
-        runs = self._call(self._log.enqueue_many(task, calls, idempotency_keys), "log.enqueue_many(...)")
+        runs = self._call(self._async.enqueue_many(task, calls, idempotency_keys), "log.enqueue_many(...)")
         return [self._run(run) for run in runs]
 
     def emit(
@@ -347,18 +701,18 @@ class SyncLog(SyncRunOperations):
         correlation_id: str | None = None,
     ) -> list[SyncRun[Any]]:
         """Blocking version of ``EffectLog.emit``."""
-        emitted = self._log.emit(
+        emitted = self._async.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
         )
         return [self._run(run) for run in self._call(emitted, "log.emit(...)")]
 
     def within(self, transaction: Any) -> SyncWithin:
         """Blocking version of ``EffectLog.within``, for a sync driver's connection. Works on any thread."""
-        return SyncWithin(self._log.within(transaction).blocking(), self._portal)
+        return SyncWithin(self._async.within(transaction).blocking(), self._portal)
 
     def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Blocking version of ``EffectLog.run``, for scripts that must resume after being killed."""
-        return self._call(self._log.run(task, *args, **kwargs), "log.run(...)")
+        return self._call(self._async.run(task, *args, **kwargs), "log.run(...)")
 
     def worker(
         self,
@@ -370,14 +724,63 @@ class SyncLog(SyncRunOperations):
         drain: Duration | None = None,
     ) -> SyncWorker:
         """Return a worker that runs on the background event loop, for ``with``. See ``EffectLog.worker``."""
-        worker = self._log.worker(
+        worker = self._async.worker(
             tasks=tasks, concurrency=concurrency, name=name, retention=retention, drain=drain
         )
         return SyncWorker(worker, self._portal)
 
-    def backup(self, path: str | os.PathLike[str]) -> None:
-        """Blocking version of ``EffectLog.backup``."""
-        self._call(self._log.backup(path), "log.backup(...)")
+    def get_run(self, run_id: str) -> SyncRun[Any]:
+        """Blocking version of ``EffectLog.get_run``."""
+        return self._run(self._call(self._async.get_run(run_id), "log.get_run(...)"))
+
+    def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> SyncRun[R]:
+        """Blocking version of ``EffectLog.find_run``."""
+        return self._run(self._call(self._async.find_run(task, idempotency_key), "log.find_run(...)"))
+
+    @overload
+    def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: Literal[False],
+        **filters: Unpack[RunFilters],
+    ) -> list[RunSummary]: ...
+
+    @overload
+    def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: Literal[True] = True,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord]: ...
+
+    @overload
+    def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: bool,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord] | list[RunSummary]: ...
+
+    def list_runs(
+        self,
+        *,
+        limit: int = 100,
+        before: str | None = None,
+        values: bool = True,
+        **filters: Unpack[RunFilters],
+    ) -> list[RunRecord] | list[RunSummary]:
+        """Blocking version of ``EffectLog.list_runs``."""
+        found = self._async.list_runs(limit=limit, before=before, values=values, **filters)
+        return self._call(found, "log.list_runs(...)")
+
+    def _run(self, run: Run[R]) -> SyncRun[R]:
+        return SyncRun(run, self._portal)
 
 
 def current_log() -> EffectLog:

@@ -98,7 +98,7 @@ def answer_command(
 
 
 def state_after_answer(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
-    """Return the run's state if the answer was stored, or raise an error of ``RunOperations.approve``."""
+    """Return the run's state if the answer was stored, or raise an error of ``EffectLog.approve``."""
     if isinstance(outcome, c.MarkStored):
         return outcome.state
     run_id, action = command.run_id, "approved" if command.approved else "rejected"

@@ -33,7 +33,7 @@ def signal_command(
 
 
 def state_after(runtime: Runtime, command: c.Mark, outcome: c.Outcome) -> RunState:
-    """Return the run's state if the signal was stored, or raise an error of ``RunOperations.send``."""
+    """Return the run's state if the signal was stored, or raise an error of ``EffectLog.send``."""
     if isinstance(outcome, c.MarkStored):
         return outcome.state
     run_id, key = command.run_id, command.key

@@ -235,7 +235,7 @@ class RunService:
         operation_id: str | None = None,
         look: Callable[[StoredRun, EffectRow | None], Awaitable[None]] | None = None,
     ) -> None:
-        """Durably record a person's decision on an effect in doubt; see ``RunOperations.resolve``.
+        """Durably record a person's decision on an effect in doubt; see ``EffectLog.resolve``.
 
         The ``look`` callback receives the run and the effect first. If it raises, nothing is stored.
         """
@@ -250,7 +250,7 @@ class RunService:
             check_settled(stored, key, outcome)
 
     async def answer(self, command: c.AnswerQuestion) -> RunState:
-        """Durably record the answer to a question; see ``RunOperations.approve`` for errors."""
+        """Durably record the answer to a question; see ``EffectLog.approve`` for errors."""
         run = await self._traced(command.run_id)
         with telemetry.deciding(command, run) as decider:
             (outcome,) = await self.engine.commit(replace(command, trace=decider.trace))
@@ -265,7 +265,7 @@ class RunService:
         return None
 
     async def send(self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None) -> RunState:
-        """Durably send a signal to a run; see ``RunOperations.send`` for arguments and errors."""
+        """Durably send a signal to a run; see ``EffectLog.send`` for arguments and errors."""
         command = signal_command(self._runtime, run_id, key, value, by, evidence)
         if not is_storable(run_id):
             raise not_found(run_id)

@@ -5,13 +5,18 @@ from __future__ import annotations
 
 import inspect
 import re
+from typing import TYPE_CHECKING
+from unittest.mock import AsyncMock
 
 import pytest
 
-from effectlog import EffectLog, Run, Worker
+from effectlog import ConfigurationError, EffectLog, Run, Worker
 from effectlog.log import SyncLog
 from effectlog.runs.within import Within
 from effectlog.sync import SyncRun, SyncWithin, SyncWorker
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 TWINS = {EffectLog: SyncLog, Run: SyncRun, Worker: SyncWorker, Within: SyncWithin}
 ONLY_ASYNC = {
@@ -51,3 +56,21 @@ def test_a_method_takes_and_returns_the_same_on_both(cls: type, name: str) -> No
     assert found.parameters == wanted.parameters
     assert found.return_annotation == blocking(wanted.return_annotation)
     assert inspect.getdoc(getattr(TWINS[cls], name))
+    assert getattr(TWINS[cls], name).__qualname__ == f"{TWINS[cls].__name__}.{name}"
+    assert not inspect.iscoroutinefunction(inspect.unwrap(getattr(TWINS[cls], name)))
+
+
+def test_a_patched_async_method_takes_effect(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    purge = AsyncMock(return_value=7)
+    with EffectLog(tmp_path / "log.db") as log:
+        monkeypatch.setattr(log, "purge", purge)
+        assert log.sync.purge(older_than=3) == 7
+    purge.assert_awaited_once_with(older_than=3)
+
+
+async def test_a_blocking_call_in_a_coroutine_names_what_to_await(tmp_path: Path) -> None:
+    log = EffectLog(tmp_path / "log.db")
+    with pytest.raises(ConfigurationError, match=re.escape("'await log.purge(...)'")):
+        log.sync.purge(3)
+    with pytest.raises(ConfigurationError, match=re.escape("'await log.list_limits()'")):
+        log.sync.list_limits()

@@ -42,3 +42,12 @@ async def main(log: EffectLog, shop: Shop) -> None:
     shop.reserve(3)  # must fail: wrong type
     shop.reserve()  # must fail: an argument is missing
     print(number, other, third)
+
+
+def without_a_loop(log: EffectLog) -> str:
+    log.sync.approve(run_id="r", key="k", by="me")
+    log.sync.approve("r", "k")  # must fail: an argument is missing
+    log.sync.cancel_runs(state="held")
+    log.sync.cancel_runs(state=3)  # must fail: wrong type
+    log.sync.get_run("r").cancel(forse=True)  # must fail: misspelt
+    return log.sync.purge(60)  # must fail: wrong result
