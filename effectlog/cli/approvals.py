@@ -6,8 +6,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.open_log import open_log, open_to_read, run
-from effectlog.cli.options import id_value, json_option, pasteable_store, store_option
+from effectlog.cli.command import Invocation, command
+from effectlog.cli.options import (
+    after_option,
+    id_value,
+    limit_option,
+)
 from effectlog.cli.output import echo
 from effectlog.printable import ago, effect_command, moment, one_line, printable, shell_word
 from effectlog.runs.find import run_id_of
@@ -16,6 +20,7 @@ from effectlog.runs.records import dumps
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from effectlog.log import EffectLog
     from effectlog.model import QuestionRecord, RunState
 
 
@@ -47,31 +52,16 @@ def _command(verb: str, question: QuestionRecord, options: str) -> str:
 # --- The ``questions`` command, which lists open approval questions across all runs -------------------------
 
 
-@click.command()
-@click.option(
-    "--limit",
-    type=click.IntRange(1),
-    default=100,
-    show_default=True,
-    metavar="N",
-    help="At most N questions.",
-)
-@click.option("--after", metavar="PLACE", help="Start after this position, to get the next page.")
-@json_option
-@store_option
-@click.pass_context
-def questions(ctx: click.Context, limit: int, after: str | None, as_json: bool, store: str) -> None:
+@command
+@limit_option("questions")
+@after_option
+def questions(cli: Invocation, limit: int, after: str | None) -> None:
     """List open approval questions across all runs, oldest first, with commands to answer them."""
-
-    async def look() -> list[QuestionRecord]:
-        async with open_to_read(store) as log:
-            return await log.list_questions(limit=limit, after=after)
-
-    found = run(look())
-    if as_json:
+    found = cli.read(lambda log: log.list_questions(limit=limit, after=after))
+    if cli.as_json:
         echo(dumps(found))
     else:
-        option = pasteable_store(ctx, store)
+        option = cli.pasteable_store()
         blocks = ("\n".join(_block(question, option)) for question in found)
         echo("\n\n".join(blocks) or "no open questions")
     if len(found) == limit:
@@ -87,11 +77,9 @@ def _block(question: QuestionRecord, store: str) -> list[str]:
 # --- The ``approve`` command, and the code that it shares with ``reject`` -----------------------------------
 
 
-def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
+def answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the arguments and options that ``approve`` and ``reject`` share."""
     for option in (
-        store_option,
-        json_option,
         click.option("--by", required=True, metavar="WHO", help="Your name; stored with the answer."),
         click.option(
             "--question",
@@ -102,39 +90,36 @@ def answer_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.argument("effect_key", metavar="KEY"),
         click.argument("run_id", metavar="RUN"),
     ):
-        command = option(command)
-    return command
+        function = option(function)
+    return function
 
 
-@click.command()
+@command
 @answer_options
-def approve(run_id: str, effect_key: str, **options: Any) -> None:
+def approve(cli: Invocation, **given: Any) -> None:
     """Approve an effect exactly as its question describes it. A held run then resumes automatically."""
-    answer("approve", run_id, effect_key, **options)
+    _answer(cli, "approve", **given)
 
 
-def answer(verb: str, run_id: str, effect_key: str, *, as_json: bool, store: str, **given: Any) -> None:
+def _answer(cli: Invocation, verb: str, run_id: str, effect_key: str, **given: Any) -> None:
     """Record the approval or rejection, and print the run's new state."""
 
-    async def decide() -> tuple[str, RunState]:
-        async with open_log(store) as log:
-            whole = await run_id_of(log.run_service, run_id)
-            return whole, await getattr(log, verb)(whole, effect_key, **given)
+    async def decide(log: EffectLog) -> tuple[str, RunState]:
+        whole = await run_id_of(log.run_service, run_id)
+        return whole, await getattr(log, verb)(whole, effect_key, **given)
 
-    whole, state = run(decide())
+    whole, state = cli.write(decide)
     done = {"approve": "approved", "reject": "rejected"}[verb]
-    if as_json:
-        echo(dumps({"run": whole, "effect": effect_key, "answer": done, "state": state}))
-        return
-    echo(f"{one_line(effect_key)}: {done}; run {whole} is {state}")
+    data = {"run": whole, "effect": effect_key, "answer": done, "state": state}
+    cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}")
 
 
 # --- The ``reject`` command, which rejects an effect that is awaiting approval ------------------------------
 
 
-@click.command()
+@command
 @click.option("--reason", metavar="TEXT", help="The reason for rejecting; stored and passed to the run.")
 @answer_options
-def reject(run_id: str, effect_key: str, **options: Any) -> None:
+def reject(cli: Invocation, **given: Any) -> None:
     """Reject an effect permanently. No request is sent, and the run receives your name and reason."""
-    answer("reject", run_id, effect_key, **options)
+    _answer(cli, "reject", **given)

@@ -8,17 +8,13 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec import Struct
 
-from effectlog.cli.open_log import load, open_log, open_to_read, run
+from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.options import (
-    destination_option,
-    json_option,
+    after_option,
     json_value,
+    limit_option,
     module_option,
-    pasteable_modules,
-    pasteable_store,
     print_parsed_times,
-    requested_before_option,
-    store_option,
     time_option,
 )
 from effectlog.cli.output import confirm, echo
@@ -87,14 +83,14 @@ class Suggested(Struct, frozen=True):
 
 
 async def suggested(
-    log: EffectLog, effects: Iterable[tuple[str, str]], store: str, modules: str
+    log: EffectLog, effects: Iterable[tuple[str, str]], store: str, modules: Iterable[str]
 ) -> Suggested:
     """Collect the inputs for suggested commands. ``effects`` holds (task name, effect name) pairs."""
     answers: dict[str, Kind] = {}
     for task, effect in effects:
         if effect not in answers:
             answers[effect] = await expected(log.run_service, task, effect)
-    return Suggested(store, modules, answers)
+    return Suggested(store, "".join(f" --module {shell_word(module)}" for module in modules), answers)
 
 
 def doubt_lines(doubt: DoubtRecord, commands: Suggested) -> Iterator[str]:
@@ -161,60 +157,58 @@ def _safe(choice: DoubtChoice) -> str:
 # --- The ``doubts`` command, which lists the effects in doubt across all runs -------------------------------
 
 
-@click.command()
-@destination_option
-@click.option("--effect", metavar="E", help="Only doubts of this effect (its stored name or a suffix).")
-@requested_before_option
-@click.option(
-    "--limit", type=click.IntRange(1), default=100, show_default=True, metavar="N", help="At most N doubts."
+_destination_option = click.option(
+    "--destination",
+    metavar="D",
+    help="Only doubts of this contract, such as bank/v1/live. A prefix also matches.",
 )
-@click.option("--after", metavar="PLACE", help="Start after this position, to get the next page.")
+_before_option = click.option(
+    "--before", metavar="WHEN", help="Only effects requested before this time: 2h ago, or 2026-11-02T14:30Z."
+)
+
+
+@command
+@_destination_option
+@click.option("--effect", metavar="E", help="Only doubts of this effect (its stored name or a suffix).")
+@_before_option
+@limit_option("doubts")
+@after_option
 @module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
-@json_option
-@store_option
-@click.pass_context
 def doubts(
-    ctx: click.Context,
+    cli: Invocation,
     destination: str | None,
     effect: str | None,
     before: str | None,
     limit: int,
     after: str | None,
     modules: tuple[str, ...],
-    as_json: bool,
-    store: str,
 ) -> None:
     """List effects in doubt across all runs, oldest first, with details and commands to resolve them."""
-    until = None if before is None else time_option(before, "--before")
+    until = time_option(before, "--before")
     for module in modules:
         load(module)
-    option = pasteable_store(ctx, store)
+    option = cli.pasteable_store()
 
-    async def look() -> tuple[str, str]:
-        async with open_to_read(store) as log:
-            found = await log.list_doubts(
-                destination=destination, effect=effect, before=until, limit=min(limit + 1, MOST), after=after
-            )
-            found, later = found[:limit], found[limit:]
-            if as_json:
-                text = dumps(found)
-            elif not found:
-                return "", await nothing_found(log)
-            else:
-                effects = [(doubt.task, doubt.effect.name) for doubt in found]
-                commands = await suggested(log, effects, option, pasteable_modules(modules))
-                text = "\n\n".join("\n".join(_block(doubt, commands)) for doubt in found)
-            if not later:
-                return text, ""
-            total = await count_doubts(log.run_service, doubt_filter(destination, effect, until))
-            shown = f"{limit:,} of {counted(total.total(), 'doubt')} shown ({counted_doubts(total)})"
-            return text, f"{shown}; for later ones add --after {shell_word(found[-1].place)}"
+    async def look(log: EffectLog) -> View:
+        found = await log.list_doubts(
+            destination=destination, effect=effect, before=until, limit=min(limit + 1, MOST), after=after
+        )
+        found, later = found[:limit], found[limit:]
+        if cli.as_json:
+            text = dumps(found)
+        elif not found:
+            return View(await nothing_found(log))
+        else:
+            effects = [(doubt.task, doubt.effect.name) for doubt in found]
+            commands = await suggested(log, effects, option, modules)
+            text = "\n\n".join("\n".join(_block(doubt, commands)) for doubt in found)
+        if not later:
+            return View(text)
+        total = await count_doubts(log.run_service, doubt_filter(destination, effect, until))
+        shown = f"{limit:,} of {counted(total.total(), 'doubt')} shown ({counted_doubts(total)})"
+        return View(text, remark=f"{shown}; for later ones add --after {shell_word(found[-1].place)}")
 
-    text, more = run(look())
-    if text:
-        echo(text)
-    if more:
-        echo(more, err=bool(text))
+    cli.show(look)
 
 
 def _block(doubt: DoubtRecord, commands: Suggested) -> list[str]:
@@ -225,7 +219,7 @@ def _block(doubt: DoubtRecord, commands: Suggested) -> list[str]:
 # --- The ``resolve`` command, which records the outcome of an effect in doubt -------------------------------
 
 
-@click.command()
+@command
 @click.argument("run_id", metavar="RUN")
 @click.argument("effect_key", metavar="KEY")
 @click.option(
@@ -239,9 +233,8 @@ def _block(doubt: DoubtRecord, commands: Suggested) -> list[str]:
 @click.option(
     "--if-requests", type=int, metavar="N", help="Resolve only if the effect still has exactly N requests."
 )
-@json_option
-@store_option
 def resolve(
+    cli: Invocation,
     run_id: str,
     effect_key: str,
     applied: str | None,
@@ -251,8 +244,6 @@ def resolve(
     modules: tuple[str, ...],
     evidence: str | None,
     if_requests: int | None,
-    as_json: bool,
-    store: str,
 ) -> None:
     """Resolve an effect in doubt. A held run then resumes automatically.
 
@@ -268,37 +259,24 @@ def resolve(
         load(module)
     answer = NotApplied(new_operation) if applied is None else Applied(_answer(applied))
 
-    async def decide(told: Callable[[str], object]) -> tuple[str, RunState]:
-        async with open_log(store) as log:
-            whole = await run_id_of(log.run_service, run_id)
-            if (
-                modules
-                and applied is not None
-                and (effect := effect_of(await log.run_service.stored(whole), effect_key))
-            ):
-                declared_effect(effect.name)  # Checking the result requires exactly one declaration.
-            decided = decision(
-                await like_earlier(log.run_service, whole, effect_key, answer), by, evidence, if_requests
-            )
-            look = compared(log.run_service, answer, told)
-            await log.run_service.resolve(whole, effect_key, decided, look=look)
-            return whole, (await log.run_service.summary(whole)).row.state
+    async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> tuple[str, RunState]:
+        service = log.run_service
+        whole = await run_id_of(service, run_id)
+        if modules and applied is not None and (effect := effect_of(await service.stored(whole), effect_key)):
+            declared_effect(effect.name)  # Checking the result requires exactly one declaration.
+        decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)
+        await service.resolve(whole, effect_key, decided, look=compared(service, answer, if_unlike))
+        return whole, (await service.summary(whole)).row.state
 
     try:
-        whole, state = run(decide(_refuse))
+        whole, state = cli.write(decide)
     except _UnlikeEarlierError as error:
         confirm(str(error), "Store it all the same?")
-        whole, state = run(decide(lambda _: None))
-    if as_json:
-        echo(dumps({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}))
-        return
-    told = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
+        whole, state = cli.write(lambda log: decide(log, if_unlike=lambda _: None))
+    text = f"{one_line(effect_key)}: {'not applied' if not_applied else 'applied'}; run {whole} is {state}"
     if state in (RunState.FAILED, RunState.CANCELLED):
-        told += (
-            ", and resumes after 'effectlog retry "
-            f"{whole}{pasteable_store(click.get_current_context(), store)}'"
-        )
-    echo(told)
+        text += f", and resumes after 'effectlog retry {whole}{cli.pasteable_store()}'"
+    cli.report({"run": whole, "effect": effect_key, "applied": not not_applied, "state": state}, text)
 
 
 class _UnlikeEarlierError(Exception):
@@ -320,18 +298,14 @@ def _answer(typed: str) -> Any:
 # --- The ``ask`` command, which makes workers look up effects in doubt again --------------------------------
 
 
-@click.command()
+@command
 @click.argument("module", metavar="MODULE")
 @click.option(
     "--effect", required=True, metavar="NAME", help="The effect's stored name or its suffix, such as pay."
 )
-@destination_option
-@requested_before_option
-@json_option
-@store_option
-def ask(
-    module: str, effect: str, destination: str | None, before: str | None, as_json: bool, store: str
-) -> None:
+@_destination_option
+@_before_option
+def ask(cli: Invocation, module: str, effect: str, destination: str | None, before: str | None) -> None:
     """Have workers look up effects in doubt again, if they are held or waiting for their next look-up.
 
     Use this after a provider's outage. MODULE declares the effect and its look-up. Each run is executed again
@@ -339,21 +313,20 @@ def ask(
     """
     load(module)
     effects = looked_up(effect)
-    until = None if before is None else time_option(before, "--before")
-    print_parsed_times(as_json=as_json)
+    until = time_option(before, "--before")
+    print_parsed_times(as_json=cli.as_json)
 
-    async def request_look_ups() -> tuple[Asked, str]:
-        async with open_log(store) as log:
-            told = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
-            if as_json or (told.skipped and not told.asked):
-                return told, ""
-            if not told.asked:
-                return told, await nothing_found(log)
-            workers = await log.run_service.engine.read(served_tasks(log.run_service))
-            return told, "" if workers else f"no worker is alive: start one with 'effectlog worker {module}'"
+    async def request_look_ups(log: EffectLog) -> tuple[Asked, str]:
+        told = await look_up_again(log.run_service, doubt_filter(destination, None, until), effects)
+        if cli.as_json or (told.skipped and not told.asked):
+            return told, ""
+        if not told.asked:
+            return told, await nothing_found(log)
+        workers = await log.run_service.engine.read(served_tasks(log.run_service))
+        return told, "" if workers else f"no worker is alive: start one with 'effectlog worker {module}'"
 
-    told, more = run(request_look_ups())
-    if as_json:
+    told, more = cli.write(request_look_ups)
+    if cli.as_json:
         echo(dumps({"effects": told.effects, "asked": told.asked, "skipped": dict(told.skipped)}))
         return
     names = ", ".join(map(one_line, told.effects))

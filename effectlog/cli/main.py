@@ -87,62 +87,44 @@ def variable(command: str, option: click.Option) -> str:
 
 # --- The entry point for ``effectlog`` and ``python -m effectlog`` ------------------------------------------
 
-COMMANDS = {
+_TABLE = {
     "demo": "Kill a worker right after a charge is accepted, and show whether it is sent twice.",
     "worker": "Execute runs of the tasks that the MODULEs declare.",
     "enqueue": "Create a run of a task and print its id.",
-    "emit": "Create one run for each task subscribed to EVENT and print the run ids.",
+    "enqueue.emit": "Create one run for each task subscribed to EVENT and print the run ids.",
     "runs": "List runs, newest first, with their attempts and requests.",
     "show": "Show one run: attempts, effects, and the commands that resolve its doubts.",
     "doubts": "List effects in doubt across all runs, oldest first, with commands to resolve them.",
-    "questions": "List open approval questions across all runs, with commands to answer them.",
-    "approve": "Approve an effect exactly as its question describes it. A held run then resumes.",
-    "reject": "Reject an effect permanently. No request is sent, and the run is notified.",
-    "ask": "Have workers look up effects in doubt at the destination again.",
+    "approvals.questions": "List open approval questions across all runs, with commands to answer them.",
+    "approvals.approve": "Approve an effect exactly as its question describes it. A held run then resumes.",
+    "approvals.reject": "Reject an effect permanently. No request is sent, and the run is notified.",
+    "doubts.ask": "Have workers look up effects in doubt at the destination again.",
     "reconcile": "Resolve effects in doubt from the destination's CSV export, showing a plan first.",
-    "resolve": "Resolve an effect in doubt. A held run then resumes automatically.",
-    "send": "Send the signal KEY to a run. A signal that arrives before the run waits for it is kept.",
-    "limits": "List the rate limits of destinations, any pauses, and when a new request may start.",
+    "doubts.resolve": "Resolve an effect in doubt. A held run then resumes automatically.",
+    "enqueue.send": "Send the signal KEY to a run. A signal that arrives before the run waits for it is kept.",
+    "status.limits": "List the rate limits of destinations, any pauses, and when a new request may start.",
     "schedules": "List task schedules with their next tick, last tick and last run.",
-    "pause": "Pause a task's schedule, so that it creates no runs until it is resumed.",
-    "resume": "Resume a task's schedule from the current time.",
-    "retry": "Give failed or cancelled runs another round of attempts.",
-    "cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
-    "purge": "Delete runs that ended long ago, with all their records.",
-    "backup": "Copy an SQLite store into a new FILE while the store is in use.",
-    "migrate": "Create the store, or bring its schema up to date.",
-    "doctor": "Report the health of the store, workers and runs.",
-    "ui": "Serve a local web page that shows pending decisions, runs and workers.",
-    "check-store": "Test that the store provides every guarantee effectlog needs.",
+    "schedules.pause": "Pause a task's schedule, so that it creates no runs until it is resumed.",
+    "schedules.resume": "Resume a task's schedule from the current time.",
+    "runs.retry": "Give failed or cancelled runs another round of attempts.",
+    "runs.cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
+    "store.purge": "Delete runs that ended long ago, with all their records.",
+    "store.backup": "Copy an SQLite store into a new FILE while the store is in use.",
+    "store.migrate": "Create the store, or bring its schema up to date.",
+    "status.doctor": "Report the health of the store, workers and runs.",
+    "status.ui": "Serve a local web page that shows pending decisions, runs and workers.",
+    "store.check-store": "Test that the store provides every guarantee effectlog needs.",
 }
-"""The summary of each command, kept here so that ``--help`` does not have to import the commands."""
-_MODULES = {
-    "approvals": ("questions", "approve", "reject"),
-    "doubts": ("resolve", "ask"),
-    "enqueue": ("emit", "send"),
-    "runs": ("retry", "cancel"),
-    "schedules": ("pause", "resume"),
-    "status": ("doctor", "limits", "ui"),
-    "store": ("migrate", "backup", "purge", "check_store"),
-}
-"""The module of each command that has no module of its own name."""
+"""Each command as ``[MODULE.]NAME`` with its summary, so that ``--help`` does not have to import it."""
+COMMANDS = {path.split(".")[-1]: summary for path, summary in _TABLE.items()}
+_MODULES = {path.split(".")[-1]: path.split(".")[0] for path in _TABLE}
 GROUPS = {
-    "Every day": ("worker", "enqueue", "emit", "runs", "show", "doctor", "ui"),
-    "Decide": (
-        "questions",
-        "approve",
-        "reject",
-        "doubts",
-        "resolve",
-        "ask",
-        "reconcile",
-        "send",
-        "retry",
-        "cancel",
-    ),
-    "Operate": ("schedules", "pause", "resume", "limits", "purge", "backup", "migrate"),
+    "Every day": "worker enqueue emit runs show doctor ui",
+    "Decide": "questions approve reject doubts resolve ask reconcile send retry cancel",
+    "Operate": "schedules pause resume limits purge backup migrate",
+    "Try it out": "demo check-store",
 }
-"""The sections of the command list in ``--help``. Ungrouped commands are listed last."""
+"""The layout of ``--help``. Shell completion lists the commands in the order of the table."""
 
 
 @contextmanager
@@ -164,10 +146,8 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:  # noqa: ARG002 - as above
         if cmd_name not in COMMANDS:
             return None
-        name = cmd_name.replace("-", "_")
-        module = next((module for module, names in _MODULES.items() if name in names), name)
-        command: click.Command = getattr(import_module(f"effectlog.cli.{module}"), name)
-        return with_environment(command)
+        module = import_module(f"effectlog.cli.{_MODULES[cmd_name]}")
+        return with_environment(getattr(module, cmd_name.replace("-", "_")))
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
         found = [
@@ -176,12 +156,9 @@ class _Commands(click.Group):
         return found + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
-        grouped = {name for names in GROUPS.values() for name in names}
-        for title, names in (
-            GROUPS | {"Try it out": [name for name in COMMANDS if name not in grouped]}
-        ).items():
+        for title, names in GROUPS.items():
             with formatter.section(title):
-                formatter.write_dl([(name, COMMANDS[name]) for name in names])
+                formatter.write_dl([(name, COMMANDS[name]) for name in names.split()])
 
     def make_context(self, *args: Any, **options: Any) -> click.Context:
         with _printable_usage():

@@ -11,7 +11,6 @@ from functools import wraps
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.core import ParameterSource
 
 from effectlog.cli.output import echo
 from effectlog.codec.convert import convert_written
@@ -29,12 +28,11 @@ from effectlog.inputs import (
 )
 from effectlog.model import RunState
 from effectlog.printable import moment as in_utc
-from effectlog.printable import shell_word, shown
-from effectlog.store.from_url import check_store_name, sqlite_path
-from effectlog.store.postgres_url import parse_url
+from effectlog.printable import shown
+from effectlog.store.from_url import check_store_name
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterator
 
 
 # --- Options that several commands share: the store, states, durations and filters --------------------------
@@ -58,8 +56,10 @@ def duration(text: str, name: str | None) -> timedelta:
         return read_duration(text)
 
 
-def time_option(text: str, name: str) -> datetime | timedelta:
+def time_option(text: str | None, name: str) -> datetime | timedelta | None:
     """Parse an option's value as an absolute time or as an age, or raise a usage error."""
+    if text is None:
+        return None
     with usage_of(name):
         time, remark = read_moment(text, datetime.now(UTC))
     understood = f"{name} is {in_utc(time)}" + (f" ({remark})" if remark else "")
@@ -69,7 +69,7 @@ def time_option(text: str, name: str) -> datetime | timedelta:
 
 
 def print_parsed_times(*, as_json: bool) -> None:
-    """Print how ``moment`` interpreted the time options. Commands that change data print this first."""
+    """Print how ``time_option`` interpreted the time options. Commands that change data print this first."""
     if times := click.get_current_context().meta.get(_TIMES):
         echo("; ".join(times), err=as_json)
 
@@ -110,8 +110,18 @@ def checked_store(store: str) -> str:
     return store
 
 
-def json_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    return click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")(command)
+json_option = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
+watch_option = click.option("--watch", is_flag=True, help="Refresh the output on every change, until Ctrl-C.")
+after_option = click.option(
+    "--after", metavar="PLACE", help="Start after this position, to get the next page."
+)
+
+
+def limit_option(nouns: str) -> Callable[..., Any]:
+    text = f"At most N {nouns}."
+    return click.option(
+        "--limit", type=click.IntRange(1), default=100, show_default=True, metavar="N", help=text
+    )
 
 
 def module_option(text: str) -> Callable[..., Any]:
@@ -120,21 +130,6 @@ def module_option(text: str) -> Callable[..., Any]:
     Module names never come from the store, because write access to it would then allow running code here.
     """
     return click.option("--module", "modules", multiple=True, metavar="MODULE", help=text)
-
-
-def pasteable_modules(modules: Iterable[str]) -> str:
-    """Return the ``--module`` options to append to a suggested command."""
-    return "".join(f" --module {shell_word(module)}" for module in modules)
-
-
-def destination_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "Only doubts of this contract, such as bank/v1/live. A prefix also matches."
-    return click.option("--destination", metavar="D", help=text)(command)
-
-
-def requested_before_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "Only effects requested before this time: 2h ago, or 2026-11-02T14:30Z."
-    return click.option("--before", metavar="WHEN", help=text)(command)
 
 
 def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -147,7 +142,7 @@ def filter_options(command: Callable[..., Any]) -> Callable[..., Any]:
     def with_filters(*args: Any, **options: Any) -> Any:
         filters: Any = {name: options.pop(name) for name in _FILTERS}
         for name in ("since", "until"):
-            filters[name] = None if filters[name] is None else time_option(filters[name], f"--{name}")
+            filters[name] = time_option(filters[name], f"--{name}")
         return command(*args, filters=filters, **options)
 
     for name, (flag, settings) in reversed(_FILTERS.items()):
@@ -178,15 +173,6 @@ _FILTERS: dict[str, tuple[str, dict[str, Any]]] = {
     ),
     "until": ("--until", {"metavar": "WHEN", "help": "Only runs created before this time (see --since)."}),
 }
-
-
-def pasteable_store(ctx: click.Context, store: str) -> str:
-    """Return the ``--store`` option for a suggested command, or "" if the environment sets the store."""
-    if ctx.get_parameter_source("store") is not ParameterSource.COMMANDLINE:
-        return ""
-    # Omit a URL with a password, to keep the password off the screen and out of the shell history.
-    secret = sqlite_path(store) is None and parse_url(store).secrets
-    return "" if secret else f" --store {shell_word(store)}"
 
 
 # --- Parses effect results and task arguments that are given as JSON on the command line --------------------

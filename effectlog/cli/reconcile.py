@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from effectlog.cli.command import Invocation, command
 from effectlog.cli.doubts import nothing_found
 from effectlog.cli.main import Files, Pairs
-from effectlog.cli.open_log import open_log, run
-from effectlog.cli.options import id_value, json_option, store_option, usage_of
+from effectlog.cli.options import (
+    id_value,
+    usage_of,
+)
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
@@ -27,11 +30,12 @@ from effectlog.runs.records import dumps
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from effectlog.log import EffectLog
     from effectlog.runs.reconcile.plan import Note, Plan
     from effectlog.runs.reconcile.reconcile import Journal, Recorded
 
 
-@click.command()
+@command
 @click.option(
     "--destination", metavar="D", help="Resolve doubts of this contract (bank/v1/live, or a prefix)."
 )
@@ -103,9 +107,8 @@ if TYPE_CHECKING:
 @click.option(
     "--apply", "plan_id", metavar="ID", callback=id_value, help="Record the decisions of this plan."
 )
-@json_option
-@store_option
 def reconcile(
+    cli: Invocation,
     destination: str | None,
     effect: str | None,
     files: tuple[str, ...],
@@ -124,8 +127,6 @@ def reconcile(
     checked: tuple[tuple[str, str], ...],
     by: str,
     plan_id: str | None,
-    as_json: bool,
-    store: str,
 ) -> None:
     """Resolve effects in doubt from the destination's CSV export. Prints a plan; --apply ID records it.
 
@@ -152,39 +153,24 @@ def reconcile(
         checked=tuple(_between(since, until, "--checked", "--checked") for since, until in checked),
     )
 
-    async def look() -> tuple[Journal, str]:
-        async with open_log(store) as log:
-            journal = await read_journal(log.run_service, doubt_filter(destination, effect, None), wanted)
-            return journal, "" if as_json or plan_id or journal.doubts else await nothing_found(log)
+    async def look(log: EffectLog) -> tuple[Journal, str]:
+        journal = await read_journal(log.run_service, doubt_filter(destination, effect, None), wanted)
+        return journal, "" if cli.as_json or plan_id or journal.doubts else await nothing_found(log)
 
-    async def apply(agreed: Plan) -> Recorded:
-        async with open_log(store) as log:
-            source = ", ".join(Path(file).name for file in files)
-            return await record(log.run_service, agreed, by=by, source=source)
-
-    journal, nothing = run(look())
+    journal, nothing = cli.write(look)
     # Read the files outside the event loop, so that Ctrl-C interrupts a large read immediately.
     found, recorded = make_plan(journal, files, id_column, wanted, encoding), None
     if plan_id is not None:
-        _check_id(found, plan_id)
-        recorded = run(apply(found))
-    if as_json:
+        if found.id != plan_id:
+            reason = f"the plan is {found.id} now; review it by running the command without --apply"
+            raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
+        source = ", ".join(Path(file).name for file in files)
+        recorded = cli.write(lambda log: record(log.run_service, found, by=by, source=source))
+    if cli.as_json:
         echo(dumps(_as_json(found, recorded)))
     else:
-        echo(
-            "\n".join(
-                [
-                    *(_plan_lines(found, wanted) if recorded is None else _done(recorded)),
-                    *filter(None, [nothing]),
-                ]
-            )
-        )
-
-
-def _check_id(found: Plan, plan_id: str) -> None:
-    if found.id != plan_id:
-        reason = f"the plan is {found.id} now; review it by running the command without --apply"
-        raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
+        lines = _plan_lines(found, wanted) if recorded is None else _done(recorded)
+        echo("\n".join([*lines, nothing] if nothing else lines))
 
 
 def _pairs(given: Iterable[str], option: str) -> Iterator[tuple[str, str]]:

@@ -6,14 +6,19 @@ import os
 import sys
 from contextlib import suppress
 from copy import copy
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
-from effectlog.cli.open_log import View, open_log, open_to_read, run, show_view, watch_option
-from effectlog.cli.options import filter_options, json_option, print_parsed_times, store_option
+from effectlog.cli.command import Invocation, View, command
+from effectlog.cli.options import (
+    filter_options,
+    limit_option,
+    print_parsed_times,
+    watch_option,
+)
 from effectlog.cli.output import Column, Failure, confirm, echo, short_id, table
 from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
@@ -37,82 +42,69 @@ if TYPE_CHECKING:
 
 # --- Applies ``retry`` or ``cancel`` to runs that are selected by id or by filter ---------------------------
 
-if TYPE_CHECKING:
-    Action = Callable[[EffectLog, str, bool], Awaitable[str]]
+
+def _check_selection(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters) -> None:
+    if bool(run_ids) == any(value is not None for value in filters.values()):
+        raise click.UsageError("give either run ids or a filter such as --state")
+    print_parsed_times(as_json=cli.as_json)
 
 
-@dataclass(slots=True)
-class Told:
-    """Reports each run's outcome, either as text immediately or as JSON at the end."""
-
-    as_json: bool
-    done: list[str] = field(default_factory=list)
-    refused: dict[str, str] = field(default_factory=dict)
-
-    def did(self, run_id: str, line: str) -> None:
-        self.done.append(run_id)
-        if not self.as_json:
-            echo(line)
-
-    def end(self, summary: str | None = None) -> None:
-        if self.as_json:
-            echo(dumps({"done": self.done, "refused": self.refused}))
-        elif summary is not None:
-            echo(summary)
-
-
-def apply_to_runs(
-    action: Action,
-    done: str,
+def _apply_to_runs(
+    cli: Invocation,
+    action: Callable[[EffectLog, str], Awaitable[str]],
+    verb: str,
     run_ids: tuple[str, ...],
     filters: RunFilters,
-    *,
-    force: bool,
-    as_json: bool,
-    store: str,
-    otherwise: RunState | None = None,
-    careful: bool = False,
 ) -> None:
-    """Apply the action to the named runs, or to the runs that match the filters.
+    """Apply the action to the named or the matching runs. Print text after each run, or JSON at the end.
 
-    ``otherwise`` is the default state filter. With ``careful``, ask for confirmation if an ``on_dead=`` run
-    has performed effects since a selected run failed.
+    A matching run whose state or live owner prevents the action is skipped. Refusals of named runs are
+    raised at the end, as a single Failure.
     """
-    given = any(value is not None for value in filters.values())
-    if bool(run_ids) == given:
-        raise click.UsageError("give either run ids or a filter such as --state")
-    print_parsed_times(as_json=as_json)
-    told = Told(as_json)
-    wanted: RunFilters = {**filters, "state": filters["state"] or otherwise}
-    if careful and (since := run(_aftermath(run_ids, wanted, done, store))) is not None:
-        confirm(since, "Retry all the same?")
-    if not given:
-        run(_to_named(action, run_ids, told, force=force, store=store))
-        return
-    run(_to_chosen(action, done, wanted, told, force=force, store=store))
+    done: list[str] = []
 
+    async def act(log: EffectLog, run_id: str) -> None:
+        line = await action(log, run_id)
+        done.append(run_id)
+        if not cli.as_json:
+            echo(line)
 
-async def _aftermath(run_ids: tuple[str, ...], wanted: RunFilters, command: str, store: str) -> str | None:
-    """Describe the effects that ``on_dead=`` runs have performed since the selected runs failed."""
-    async with open_log(store) as log:
-        service, named = log.run_service, []
-        if not run_ids:
-            return await aftermath_among(service, await typed_filter(service, command, wanted))
-        for typed in run_ids:
-            with suppress(EffectLogError):  # The retry itself reports this error later.
-                named.append(await run_id_of(service, typed))
-        return await aftermath_of(service, named)
+    async def to_named(log: EffectLog) -> dict[str, str]:
+        refused = {}
+        for typed in dict.fromkeys(run_ids):
+            try:
+                await act(log, await run_id_of(log.run_service, typed))
+            except EffectLogError as error:
+                refused[typed] = str(error)
+        return refused
+
+    async def to_matching(log: EffectLog) -> dict[str, str]:
+        chosen = await typed_filter(log.run_service, verb, filters)
+        _, refused = await log.run_service.each(chosen, partial(act, log))
+        if not done and not refused:
+            await explain_no_runs(log.run_service, chosen)
+        return refused
+
+    refused = cli.write(to_named if run_ids else to_matching)
+    if cli.as_json:
+        echo(dumps({"done": done, "refused": refused}))
+    elif not run_ids:
+        for reason in refused.values():
+            echo(f"skipped: {one_line(reason)}")
+        echo(f"{counted(len(done), 'run')} {verb}" + (f", {len(refused):,} skipped" if refused else ""))
+    if run_ids and refused:
+        raise Failure("; ".join(refused.values()))
 
 
 async def typed_filter(
-    log: RunService, command: str, filters: RunFilters, *, before: str | None = None, limit: int = 0
+    log: RunService, verb: str, filters: RunFilters, *, before: str | None = None, limit: int = 0
 ) -> RunFilter:
     """Build a run filter from the options, expanding abbreviated run ids (a prefix or a suffix)."""
     parent = filters.get("parent_id")
     if parent is not None:
         filters = {**filters, "parent_id": await run_id_of(log, parent)}
     before = None if before is None else await run_id_of(log, before)
-    chosen = run_filter(command, filters, before=before, limit=limit)
+    chosen = run_filter(verb, filters, before=before, limit=limit)
     await check_key(log, chosen.idempotency_key)
     return chosen
 
@@ -131,39 +123,6 @@ async def explain_no_runs(log: RunService, chosen: RunFilter) -> None:
         echo(f"effectlog: the schedule of {one_line(schedule.task)} {does}", err=True)
 
 
-async def _to_named(action: Action, run_ids: tuple[str, ...], told: Told, *, force: bool, store: str) -> None:
-    """Apply the action to every named run, then raise a single Failure that lists any refusals."""
-    async with open_log(store) as log:
-        for typed in dict.fromkeys(run_ids):
-            try:
-                run_id = await run_id_of(log.run_service, typed)
-                told.did(run_id, await action(log, run_id, force))
-            except EffectLogError as error:
-                told.refused[typed] = str(error)
-    told.end()
-    if told.refused:
-        raise Failure("; ".join(told.refused.values()))
-
-
-async def _to_chosen(
-    action: Action, done: str, filters: RunFilters, told: Told, *, force: bool, store: str
-) -> None:
-    """Apply the action to every matching run, skipping runs whose state or live owner prevents it."""
-    async with open_log(store) as log:
-
-        async def act(run_id: str) -> None:
-            told.did(run_id, await action(log, run_id, force))
-
-        chosen = await typed_filter(log.run_service, done, filters)
-        changed, told.refused = await log.run_service.each(chosen, act)
-        if not changed and not told.refused:
-            await explain_no_runs(log.run_service, chosen)
-    for reason in () if told.as_json else told.refused.values():
-        echo(f"skipped: {one_line(reason)}")
-    skipped = f", {len(told.refused):,} skipped" if told.refused else ""
-    told.end(f"{counted(len(changed), 'run')} {done}{skipped}")
-
-
 # --- The ``runs`` command, which lists stored runs ----------------------------------------------------------
 
 _SECOND = timedelta(seconds=1)
@@ -179,22 +138,18 @@ _COLUMNS = (
 )
 
 
-@click.command()
+@command
 @filter_options
-@click.option(
-    "--limit", type=click.IntRange(1), default=100, show_default=True, metavar="N", help="At most N runs."
-)
+@limit_option("runs")
 @click.option("--before", metavar="RUN", help="Only runs created before this run, to get the next page.")
 @watch_option
-@json_option
-@store_option
-def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_json: bool, store: str) -> None:
+def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, watch: bool) -> None:
     """List runs, newest first, with their numbers of attempts, requests and completed effects.
 
     --json prints each run's full record. Combined with --watch, it omits values and history.
     """
-    if as_json and not watch:
-        run(_print_whole(filters, limit, before, store))
+    if cli.as_json and not watch:
+        cli.read(lambda log: _print_whole(log, filters, limit, before))
         return
 
     async def look(log: EffectLog) -> View:
@@ -203,7 +158,7 @@ def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_js
         found = await service.find(chosen)
         if not found:
             await explain_no_runs(service, chosen)
-        if as_json:
+        if cli.as_json:
             text = dumps([run_summary(listed) for listed in found])
             return View(text, text)
         notes = await notes_about(service, found, short_id)
@@ -214,25 +169,24 @@ def runs(filters: RunFilters, limit: int, before: str | None, watch: bool, as_js
             remark=_next_page(limit, found[-1].row.id) if len(found) == limit else "",
         )
 
-    show_view(store, look, watch=watch)
+    cli.show(look, watch=watch)
 
 
-async def _print_whole(filters: RunFilters, limit: int, before: str | None, store: str) -> None:
-    async with open_to_read(store) as log:
-        chosen = await typed_filter(log.run_service, "runs", filters, before=before, limit=limit)
-        found = await listed_runs(log.run_service, chosen)
-        if not found:
-            await explain_no_runs(log.run_service, chosen)
-        more = _next_page(limit, found[-1].id) if len(found) == limit else ""
-        try:
-            for piece in dumps_each(_one_by_one(found)):
-                echo(piece, nl=False)
-            echo("")
-            if more:
-                echo(more, err=True)
-        except BrokenPipeError:
-            # Not an error: 'grep -q' closes the pipe on a match, and a script with pipefail must not fail.
-            os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
+async def _print_whole(log: EffectLog, filters: RunFilters, limit: int, before: str | None) -> None:
+    chosen = await typed_filter(log.run_service, "runs", filters, before=before, limit=limit)
+    found = await listed_runs(log.run_service, chosen)
+    if not found:
+        await explain_no_runs(log.run_service, chosen)
+    more = _next_page(limit, found[-1].id) if len(found) == limit else ""
+    try:
+        for piece in dumps_each(_one_by_one(found)):
+            echo(piece, nl=False)
+        echo("")
+        if more:
+            echo(more, err=True)
+    except BrokenPipeError:
+        # Not an error: 'grep -q' closes the pipe on a match, and a script with pipefail must not fail.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
 
 
 def _next_page(shown: int, last: str) -> str:
@@ -264,29 +218,32 @@ def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:
 # --- The ``retry`` command, which gives runs another round of attempts --------------------------------------
 
 
-@click.command()
+@command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
 @filter_options
 @click.option("--force", is_flag=True, help="Retry even if the run has a live owner, which is fenced out.")
-@json_option
-@store_option
-def retry(run_ids: tuple[str, ...], filters: RunFilters, force: bool, as_json: bool, store: str) -> None:
+def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force: bool) -> None:
     """Give failed or cancelled runs another round of attempts. Completed effects are replayed, not resent.
 
     In a terminal, you must confirm the retry if an on_dead= run has performed effects since the failure, such
     as a refund. The retried run does not take those effects into account.
     """
-    apply_to_runs(
-        _retry,
-        "retried",
-        run_ids,
-        filters,
-        force=force,
-        as_json=as_json,
-        store=store,
-        otherwise=RunState.FAILED,
-        careful=True,
-    )
+    _check_selection(cli, run_ids, filters)
+    filters["state"] = filters["state"] or RunState.FAILED
+    if (since := cli.write(lambda log: _aftermath(log.run_service, run_ids, filters))) is not None:
+        confirm(since, "Retry all the same?")
+    _apply_to_runs(cli, partial(_retry, force=force), "retried", run_ids, filters)
+
+
+async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: RunFilters) -> str | None:
+    """Describe the effects that ``on_dead=`` runs have performed since the selected runs failed."""
+    if not run_ids:
+        return await aftermath_among(service, await typed_filter(service, "retried", filters))
+    named = []
+    for typed in run_ids:
+        with suppress(EffectLogError):  # The retry itself reports this error later.
+            named.append(await run_id_of(service, typed))
+    return await aftermath_of(service, named)
 
 
 async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
@@ -297,21 +254,16 @@ async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
 # --- The ``cancel`` command, which cancels runs or requests that their owners cancel them -------------------
 
 
-@click.command()
+@command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
 @filter_options
 @click.option("--tree", is_flag=True, help="Also cancel all descendants of each run.")
 @click.option("--force", is_flag=True, help="Cancel immediately, even if a live owner is executing the run.")
-@json_option
-@store_option
-def cancel(
-    run_ids: tuple[str, ...], filters: RunFilters, tree: bool, force: bool, as_json: bool, store: str
-) -> None:
+def cancel(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, tree: bool, force: bool) -> None:
     """Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately."""
-    action = _cancel_tree if tree else _cancel
-    apply_to_runs(
-        action, "cancelled or cancelling", run_ids, filters, force=force, as_json=as_json, store=store
-    )
+    _check_selection(cli, run_ids, filters)
+    action = partial(_cancel_tree if tree else _cancel, force=force)
+    _apply_to_runs(cli, action, "cancelled or cancelling", run_ids, filters)
 
 
 async def _cancel_tree(log: EffectLog, run_id: str, force: bool) -> str:

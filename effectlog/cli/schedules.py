@@ -6,8 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from effectlog.cli.open_log import open_log, open_to_read, run
-from effectlog.cli.options import json_option, store_option
+from effectlog.cli.command import Invocation, command
 from effectlog.cli.output import Column, echo, short_id, table
 from effectlog.printable import ago, counted, moment, one_line
 from effectlog.runs.records import dumps
@@ -28,18 +27,11 @@ _COLUMNS = (
 )
 
 
-@click.command()
-@json_option
-@store_option
-def schedules(as_json: bool, store: str) -> None:
+@command
+def schedules(cli: Invocation) -> None:
     """List task schedules with their next tick, last tick and last run."""
-
-    async def look() -> list[ScheduleRecord]:
-        async with open_to_read(store) as log:
-            return await log.list_schedules()
-
-    found = run(look())
-    if as_json:
+    found = cli.read(lambda log: log.list_schedules())
+    if cli.as_json:
         echo(dumps(found))
     elif found:
         echo(table(_COLUMNS, [_row(schedule) for schedule in found]))
@@ -64,42 +56,26 @@ def _last_run(schedule: ScheduleRecord) -> str:
 # --- The ``pause`` command, which pauses a task's schedule --------------------------------------------------
 
 
-@click.command()
+@command
 @click.argument("task", metavar="TASK")
-@json_option
-@store_option
-def pause(task: str, as_json: bool, store: str) -> None:
+def pause(cli: Invocation, task: str) -> None:
     """Pause a task's schedule, so that it creates no runs until it is resumed.
 
     The schedule stays paused across deployments. Existing runs are not affected.
     """
-
-    async def change() -> None:
-        async with open_log(store) as log:
-            await log.pause(task)
-
-    run(change())
-    told = dumps({"task": task, "paused": True})
-    echo(told if as_json else f"the schedule of {one_line(task)} is paused")
+    cli.write(lambda log: log.pause(task))
+    cli.report({"task": task, "paused": True}, f"the schedule of {one_line(task)} is paused")
 
 
 # --- The ``resume`` command, which resumes a task's schedule ------------------------------------------------
 
 
-@click.command()
+@command
 @click.argument("task", metavar="TASK")
-@json_option
-@store_option
-def resume(task: str, as_json: bool, store: str) -> None:
+def resume(cli: Invocation, task: str) -> None:
     """Resume a task's schedule from the current time.
 
     Ticks that were missed during the pause are skipped.
     """
-
-    async def change() -> None:
-        async with open_log(store) as log:
-            await log.resume(task)
-
-    run(change())
-    told = dumps({"task": task, "paused": False})
-    echo(told if as_json else f"the schedule of {one_line(task)} resumes from now")
+    cli.write(lambda log: log.resume(task))
+    cli.report({"task": task, "paused": False}, f"the schedule of {one_line(task)} resumes from now")

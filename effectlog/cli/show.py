@@ -12,9 +12,12 @@ import click
 from msgspec import Struct
 
 from effectlog.cli.approvals import question_lines
+from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
-from effectlog.cli.open_log import View, load, show_view, watch_option
-from effectlog.cli.options import json_option, module_option, pasteable_modules, pasteable_store, store_option
+from effectlog.cli.options import (
+    module_option,
+    watch_option,
+)
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.doctor.run_notes import notes_about
 from effectlog.error_info import type_name
@@ -383,24 +386,14 @@ def _traceback(error: ErrorInfo) -> Iterator[str]:
     yield from (printable(line) for line in lines[-_TRACEBACK_LINES:])
 
 
-@click.command()
+@command
 @click.argument("run_id", metavar="RUN")
 @click.option("--tree", is_flag=True, help="List the run and all its descendants.")
 @click.option("--all", "whole", is_flag=True, help="Show every record of a long run.")
 @watch_option
 @module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
-@json_option
-@store_option
-@click.pass_context
 def show(
-    ctx: click.Context,
-    run_id: str,
-    tree: bool,
-    whole: bool,
-    watch: bool,
-    modules: tuple[str, ...],
-    as_json: bool,
-    store: str,
+    cli: Invocation, run_id: str, tree: bool, whole: bool, watch: bool, modules: tuple[str, ...]
 ) -> None:
     """Show one run: its attempts, its effects, and each doubt with the commands that resolve it.
 
@@ -413,11 +406,11 @@ def show(
         service = log.run_service
         named = await run_id_of(service, run_id)
         if tree:
-            return await view_tree(service, named, as_json=as_json)
+            return await view_tree(service, named, as_json=cli.as_json)
         stored = await service.stored(named)
         record = await service.record_of(stored)
         ended = record.state.ended
-        if as_json:
+        if cli.as_json:
             text = dumps(record)
             return View(text, text, over=ended)
         rows = {row.key: StoredDoubt(stored.row, row) for row in stored.effects}
@@ -429,8 +422,8 @@ def show(
         around = RunContext(held, now, trace_id_of(stored), await aftermath_of(service, failed))
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
-        commands = await suggested(log, effects, pasteable_store(ctx, store), pasteable_modules(modules))
+        commands = await suggested(log, effects, cli.pasteable_store(), modules)
         text = described(record, stored, doubts, commands, around, whole=whole)
         return View(text, (stored, held), over=ended)
 
-    show_view(store, look, watch=watch)
+    cli.show(look, watch=watch)

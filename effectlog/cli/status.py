@@ -8,8 +8,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.open_log import open_log, open_to_read, run
-from effectlog.cli.options import json_option, pasteable_store, store_option, usage_of
+from effectlog.cli.command import Invocation, command
+from effectlog.cli.options import (
+    usage_of,
+)
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
 from effectlog.doctor.examination import examine
 from effectlog.inputs import read_moment
@@ -93,7 +95,7 @@ def _worker(worker: WorkerFacts) -> tuple[object, ...]:
     )
 
 
-@click.command()
+@command
 @click.option(
     "--since",
     default="7d",
@@ -101,27 +103,22 @@ def _worker(worker: WorkerFacts) -> tuple[object, ...]:
     metavar="D",
     help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
 )
-@json_option
-@store_option
-def doctor(since: str, as_json: bool, store: str) -> None:
+def doctor(cli: Invocation, since: str) -> None:
     """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
     now = datetime.now(UTC)
     with usage_of("--since"):
         recent = max(now - read_moment(since, now)[0], timedelta(0))
-
-    async def look() -> Any:
-        async with open_to_read(store) as log:
-            return await examine(log.run_service, recent)
-
-    found = run(look())
-    if not as_json:  # Add --store to the suggested commands so that they can be pasted.
-        named = pasteable_store(click.get_current_context(), store)
+    found = cli.read(lambda log: examine(log.run_service, recent))
+    if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
+        named = cli.pasteable_store()
         found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
-    echo(dumps(found) if as_json else report(found))
+    echo(dumps(found) if cli.as_json else report(found))
     if found.problems:
         told = f"{counted(len(found.problems), 'problem')} found"
         # Repeat the problems on standard error, because a scheduled job may capture only that stream.
-        raise Failure(told if stderr_is_stdout() and not as_json else f"{told}: {'; '.join(found.problems)}")
+        raise Failure(
+            told if stderr_is_stdout() and not cli.as_json else f"{told}: {'; '.join(found.problems)}"
+        )
 
 
 # --- The ``limits`` command, which lists the rate limits of destinations ------------------------------------
@@ -135,18 +132,11 @@ _COLUMNS = (
 )
 
 
-@click.command()
-@json_option
-@store_option
-def limits(as_json: bool, store: str) -> None:
+@command
+def limits(cli: Invocation) -> None:
     """List the rate limits of destinations, any pauses they requested, and when a new request may start."""
-
-    async def look() -> list[LimitRecord]:
-        async with open_to_read(store) as log:
-            return await log.list_limits()
-
-    found = run(look())
-    if as_json:
+    found = cli.read(lambda log: log.list_limits())
+    if cli.as_json:
         echo(dumps(found))
     elif found:
         echo(table(_COLUMNS, [_row(limit) for limit in found]))
@@ -166,15 +156,13 @@ def _row(limit: LimitRecord) -> tuple[object, ...]:
 # --- The ``ui`` command, which serves the web page to the local user ----------------------------------------
 
 
-@click.command()
+@command
 @click.option(
     "--port", type=click.IntRange(0, 65535), default=8787, show_default=True, metavar="N", help="TCP port."
 )
 @click.option("--read-only", is_flag=True, help="Allow viewing only; disable all actions.")
 @click.option("--values", is_flag=True, help="Show arguments, results and tracebacks too.")
-@json_option
-@store_option
-def ui(port: int, read_only: bool, values: bool, as_json: bool, store: str) -> None:
+def ui(cli: Invocation, port: int, read_only: bool, values: bool) -> None:
     """Serve a local web page that shows pending decisions, runs and workers. The printed URL works once."""
     try:
         from effectlog.ui.server import serve  # noqa: PLC0415 - an extra
@@ -182,10 +170,6 @@ def ui(port: int, read_only: bool, values: bool, as_json: bool, store: str) -> N
         raise Failure(str(error)) from error
 
     def ready(address: str) -> None:
-        echo(dumps({"url": address}) if as_json else f"open {address}")
+        cli.report({"url": address}, f"open {address}")
 
-    async def until_stopped() -> None:
-        async with open_log(store) as log:
-            await serve(log, port, read_only=read_only, values=values, ready=ready)
-
-    run(until_stopped())
+    cli.write(lambda log: serve(log, port, read_only=read_only, values=values, ready=ready))

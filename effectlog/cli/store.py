@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.open_log import check, open_log, run
-from effectlog.cli.options import checked_store, duration, json_option, store_option
+from effectlog.cli.command import Invocation, check_store_file, command
+from effectlog.cli.options import (
+    checked_store,
+    duration,
+    json_option,
+)
 from effectlog.cli.output import Failure, echo, progress
 from effectlog.inputs import in_words, minutes_or_months, path_flaw
 from effectlog.model import RunState
@@ -20,6 +25,7 @@ from effectlog.store.protocol import RunFilter, TellsMigrations
 if TYPE_CHECKING:
     from datetime import timedelta
 
+    from effectlog.log import EffectLog
     from effectlog.runs.service import RunService
     from effectlog.store.protocol import Store
     from effectlog.testing.conformance import Report
@@ -28,19 +34,16 @@ if TYPE_CHECKING:
 # --- The ``migrate`` command, which creates a store or updates its schema -----------------------------------
 
 
-@click.command()
-@json_option
-@store_option
-def migrate(as_json: bool, store: str) -> None:
+@command
+def migrate(cli: Invocation) -> None:
     """Create the store, or bring its schema up to date, and check that the store is safe to use."""
 
-    async def bring_up_to_date() -> tuple[str, tuple[str, ...]]:
-        async with open_log(store, create=True) as log:
-            opened = log.run_service.engine.store
-            return opened.name, opened.migrated if isinstance(opened, TellsMigrations) else ()
+    async def bring_up_to_date(log: EffectLog) -> tuple[str, tuple[str, ...]]:
+        opened = log.run_service.engine.store
+        return opened.name, opened.migrated if isinstance(opened, TellsMigrations) else ()
 
-    name, added = run(bring_up_to_date())
-    echo(dumps({"store": name, "migrated": added}) if as_json else f"{name}: {_migration_summary(added)}")
+    name, added = cli.write(bring_up_to_date, create=True)
+    cli.report({"store": name, "migrated": added}, f"{name}: {_migration_summary(added)}")
 
 
 def _migration_summary(added: tuple[str, ...]) -> str:
@@ -54,24 +57,14 @@ def _migration_summary(added: tuple[str, ...]) -> str:
 # --- The ``backup`` command, which copies a store while it is in use ----------------------------------------
 
 
-@click.command()
+@command
 @click.argument("file")
-@json_option
-@store_option
-def backup(file: str, as_json: bool, store: str) -> None:
+def backup(cli: Invocation, file: str) -> None:
     """Copy an SQLite store into a new FILE while the store is in use. For PostgreSQL, use its own tools."""
     if flaw := path_flaw(file):
         raise click.BadParameter(f"{file!r} {flaw}; correct the name", param_hint="FILE")
-
-    async def copy() -> None:
-        async with open_log(store) as log:
-            await log.backup(file)
-
-    run(copy())
-    if as_json:
-        echo(dumps({"file": file}))
-        return
-    echo(f"{file}: a complete copy of the store, ready to open")
+    cli.write(lambda log: log.backup(file))
+    cli.report({"file": file}, f"{file}: a complete copy of the store, ready to open")
 
 
 # --- The ``purge`` command, which deletes runs that ended long ago ------------------------------------------
@@ -80,15 +73,13 @@ _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
 
 
-@click.command()
+@command
 @click.option("--older-than", required=True, metavar="D", help="Time since the run ended: 30d, 12h, 45min.")
 @click.option(
     "--state", type=click.Choice([s.value for s in _ENDED]), metavar="S", help="Only runs in this state."
 )
 @click.option("--yes", is_flag=True, help="Confirm that an age such as 6m means minutes, not months.")
-@json_option
-@store_option
-def purge(older_than: str, state: str | None, yes: bool, as_json: bool, store: str) -> None:
+def purge(cli: Invocation, older_than: str, state: str | None, yes: bool) -> None:
     """Delete runs that ended long ago, with all their records. Runs with an effect in doubt are kept.
 
     Journals and idempotency keys are deleted too, so enqueuing a purged run again repeats its payments.
@@ -96,20 +87,19 @@ def purge(older_than: str, state: str | None, yes: bool, as_json: bool, store: s
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
 
-    async def remove() -> int:
-        async with open_log(store) as log:
-            if not yes and (ambiguity := minutes_or_months(older_than)):
-                loss = await _loss(log.run_service, age, states)
-                raise Failure(
-                    f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, so the same work "
-                    "could be done and paid again. Add --yes to purge anyway"
-                )
-            if not as_json:
-                echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
-            return await log.run_service.purge(age, states, _progress())
+    async def remove(log: EffectLog) -> int:
+        if not yes and (ambiguity := minutes_or_months(older_than)):
+            loss = await _loss(log.run_service, age, states)
+            raise Failure(
+                f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, so the same work "
+                "could be done and paid again. Add --yes to purge anyway"
+            )
+        if not cli.as_json:
+            echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
+        return await log.run_service.purge(age, states, _progress())
 
-    count = run(remove())
-    echo(dumps({"purged": count}) if as_json else f"{counted(count, 'run')} purged")
+    count = cli.write(remove)
+    cli.report({"purged": count}, f"{counted(count, 'run')} purged")
 
 
 async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -> str:
@@ -144,7 +134,7 @@ def check_store(url: str | None, store: str | None, as_json: bool) -> None:
     address = url or store
     if address is None:
         raise click.UsageError("name the store: effectlog check-store URL")
-    check(checked_store(address), create=True)
+    check_store_file(checked_store(address), create=True)
     # Imported here because no other command may depend on the conformance suite.
     from effectlog.testing.conformance import check_store as try_guarantees  # noqa: PLC0415
 
@@ -153,7 +143,7 @@ def check_store(url: str | None, store: str | None, as_json: bool) -> None:
         await found.open()
         return found
 
-    report = run(try_guarantees(opened))
+    report = asyncio.run(try_guarantees(opened))
     if as_json:
         echo(dumps(report))
     else:

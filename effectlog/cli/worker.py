@@ -19,7 +19,7 @@ import click
 from click.core import ParameterSource
 
 from effectlog import telemetry, user_warnings
-from effectlog.cli.open_log import load, log_on, run
+from effectlog.cli.command import load, log_on
 from effectlog.cli.options import Seconds, duration, json_option, store_option
 from effectlog.cli.output import echo
 from effectlog.clock import utc
@@ -490,7 +490,7 @@ def worker(
         # The log is closed, but Python would still wait for threads that a task left running.
         _on_signals(lambda *_: os._exit(0))
 
-    run(serve())
+    asyncio.run(serve())
     # The process is already exiting, so further stop signals can be ignored.
     _on_signals(signal.SIG_IGN)
 

@@ -54,7 +54,7 @@ async def test_a_long_run_is_summed_up_and_whole_on_demand(terminal: Terminal) -
 
 
 def test_the_help_names_each_command_once() -> None:
-    grouped = [name for names in GROUPS.values() for name in names]
+    grouped = [name for names in GROUPS.values() for name in names.split()]
     assert len(grouped) == len(set(grouped))
     text = CliRunner().invoke(command_line, ["--help"]).output
     assert sorted(re.findall(r"^  ([a-z][a-z-]*)  ", text, re.MULTILINE)) == sorted(COMMANDS)

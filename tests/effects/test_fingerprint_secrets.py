@@ -230,11 +230,11 @@ def test_a_secret_that_is_none_is_refused(tmp_path: Path, nonsense: Any) -> None
 async def test_the_command_line_takes_the_secret_from_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from effectlog.cli.open_log import open_log
+    from effectlog.cli.command import log_on
 
     path = tmp_path / "log.db"
     monkeypatch.setenv("EFFECTLOG_FINGERPRINT_SECRET", "one")
-    async with open_log(str(path), create=True) as log:
+    async with log_on(str(path), create=True) as log:
         await log.enqueue(keep.with_options(idempotency_key="k"), PIN)
     async with EffectLog(path, fingerprint_secret="one", check_store=False) as log:
         assert not (await log.enqueue(keep.with_options(idempotency_key="k"), PIN)).created

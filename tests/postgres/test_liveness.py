@@ -17,8 +17,7 @@ from support import APPS
 from support.postgres_commands import claim, do, psql, running, start, until
 
 from effectlog import EffectLog, durable_task
-from effectlog.cli.status import examine
-from effectlog.doctor.examination import workers_of
+from effectlog.doctor.examination import examine, workers_of
 from effectlog.errors import StoreError
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c

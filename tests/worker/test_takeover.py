@@ -22,8 +22,7 @@ from support.worker_processes import completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
-from effectlog.cli.status import examine
-from effectlog.doctor.examination import workers_of
+from effectlog.doctor.examination import examine, workers_of
 from effectlog.doctor.run_notes import notes_about
 from effectlog.store.protocol import RunFilter
 

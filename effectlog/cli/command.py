@@ -1,0 +1,229 @@
+"""The skeleton of a command: opens the log, prints text or JSON, and imports the user's modules."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+import sys
+import traceback
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+from click.core import ParameterSource
+
+from effectlog.cli.options import json_option, store_option
+from effectlog.cli.output import echo, is_terminal, redraw
+from effectlog.decorators.registry import registered
+from effectlog.decorators.task import spec_of
+from effectlog.engine.store_outage import is_unavailable
+from effectlog.errors import ConfigurationError, StoreError, StoreRefused
+from effectlog.inputs import stray_character
+from effectlog.log import EffectLog
+from effectlog.printable import shell_word
+from effectlog.runs.records import dumps
+from effectlog.store.from_url import resolve_store, sqlite_path
+from effectlog.store.postgres_url import parse_url
+from effectlog.store.protocol import OpensForReading
+from effectlog.user_warnings import warn
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+T = TypeVar("T")
+
+
+def command(function: Callable[..., None]) -> Callable[..., Any]:
+    """Make a command with ``--json`` and ``--store``, which the function receives as an ``Invocation``.
+
+    The function runs outside any event loop, so it can check its input and import the user's modules first.
+    """
+
+    @wraps(function)
+    def invoke(store: str, as_json: bool, **given: Any) -> None:
+        function(Invocation(store, as_json), **given)
+
+    return store_option(json_option(click.command()(invoke)))
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    """The store that a command works on, and the form of its output."""
+
+    store: str
+    as_json: bool
+
+    def read(self, work: Callable[[EffectLog], Awaitable[T]]) -> T:
+        """Open the log read-only, await ``work``, close the log, and return the result."""
+        return _run(lambda: _read_only_log(self.store), work)
+
+    def write(self, work: Callable[[EffectLog], Awaitable[T]], *, create: bool = False) -> T:
+        """Like ``read``, for a command that changes the store."""
+        return _run(lambda: log_on(self.store, create=create), work)
+
+    def report(self, data: object, text: str) -> None:
+        """Print the data with ``--json``, and the text otherwise."""
+        echo(dumps(data) if self.as_json else text)
+
+    def show(self, look: Callable[[EffectLog], Awaitable[View]], *, watch: bool = False) -> None:
+        """Print the view that ``look`` returns. With ``watch``, repeat until the view is final or Ctrl-C."""
+        if watch:
+            with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop watching.
+                self.read(lambda log: _keep_showing(log, look))
+            return
+        view = self.read(look)
+        echo(view.text)
+        if view.remark:
+            echo(view.remark, err=True)
+
+    def pasteable_store(self) -> str:
+        """Return the ``--store`` option for a suggested command, or "" if the environment sets the store."""
+        if click.get_current_context().get_parameter_source("store") is not ParameterSource.COMMANDLINE:
+            return ""
+        # Omit a URL with a password, to keep the password off the screen and out of the shell history.
+        secret = sqlite_path(self.store) is None and parse_url(self.store).secrets
+        return "" if secret else f" --store {shell_word(self.store)}"
+
+
+def _run(make_log: Callable[[], EffectLog], work: Callable[[EffectLog], Awaitable[T]]) -> T:
+    async def with_log() -> T:
+        async with make_log() as log:
+            return await work(log)
+
+    return asyncio.run(with_log())
+
+
+def log_on(store: str, *, create: bool = False, **options: Any) -> EffectLog:
+    """Return an unopened EffectLog for the store. A missing file is an error unless ``create`` is set."""
+    check_store_file(store, create=create)
+    # The secret has no command-line option, because every user of the machine can see command lines.
+    secret = os.environ.get("EFFECTLOG_FINGERPRINT_SECRET", "")
+    if stray := stray_character(secret):
+        warn(f"EFFECTLOG_FINGERPRINT_SECRET {stray}, which is kept: all processes need the identical secret")
+    return EffectLog(store, fingerprint_secret=secret or None, **options)
+
+
+def _read_only_log(store: str) -> EffectLog:
+    """Return an EffectLog for a read-only command, which needs only read permission on the store.
+
+    A store that is opened read-only skips the startup safety check, which only writers need.
+    """
+    check_store_file(store, create=False)
+    opened = resolve_store(store)
+    if isinstance(opened, OpensForReading):
+        opened.for_reading()
+    return EffectLog(opened, check_store=not isinstance(opened, OpensForReading))
+
+
+def check_store_file(store: str, *, create: bool) -> None:
+    """Raise if the store is in memory, or if its file is missing and ``create`` is false."""
+    path = sqlite_path(store)
+    if path == ":memory:":
+        raise ConfigurationError(
+            "an in-memory store is gone when the command exits; give a file or a database"
+        )
+    if path is not None and not create and not Path(path).exists():
+        raise StoreRefused(
+            f"there is no store at {Path(path).absolute()}; to create it, start a worker, enqueue a run or "
+            "use 'effectlog migrate'"
+        )
+
+
+# --- Views and ``--watch`` ----------------------------------------------------------------------------------
+
+INTERVAL = 1.0
+"""Seconds between polls of the store."""
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The output that one poll of the store produces."""
+
+    text: str
+    found: object = None
+    """The data behind the text. Used to detect changes, because the text also changes as time passes."""
+    remark: str = ""
+    """A hint for the user, printed on standard error."""
+    over: bool = False
+    """Whether the data is final, so that watching can stop."""
+
+
+async def _keep_showing(log: EffectLog, look: Callable[[EffectLog], Awaitable[View]]) -> None:
+    view = await look(log)
+    shown: object = ...
+    while True:
+        if is_terminal():
+            redraw(view.text)
+        elif view.found != shown:
+            echo(view.text)
+        shown = view.found
+        if view.over:
+            return
+        await asyncio.sleep(INTERVAL)
+        try:
+            view = await look(log)
+        except StoreError as error:
+            if not is_unavailable(error):
+                raise
+            view = View(f"the store can't be read for now: {error}", str(error))
+
+
+# --- The user's modules -------------------------------------------------------------------------------------
+
+
+def load(module: str) -> Any:
+    """Import a module. If the import fails, raise ConfigurationError with the failing file and line."""
+    if module.endswith(".py") or "/" in module:
+        name = module.removeprefix("./").removesuffix(".py").replace("/", ".")
+        raise ConfigurationError(f"{module} is a file; give the module's name, as in {name}")
+    if ":" in module:
+        name = module.partition(":")[0]
+        raise ConfigurationError(
+            f"{module} names a part of a module; give the module alone, as in {name}, to load all its tasks"
+        )
+    here = str(Path.cwd())
+    if here not in sys.path:
+        sys.path.insert(0, here)
+    try:
+        return importlib.import_module(module)
+    except (Exception, SystemExit) as error:
+        raise ConfigurationError(f"module {module} can't be imported: {_reason(error)}") from error
+
+
+def _reason(error: BaseException) -> str:
+    reason = f"{type(error).__name__}: {error}"
+    frames = [
+        frame for frame in traceback.extract_tb(error.__traceback__) if "importlib" not in frame.filename
+    ]
+    last = frames[-1] if frames else None
+    if last is None or last.filename == __file__:
+        return reason
+    return f"{reason} ({last.filename}, line {last.lineno})"
+
+
+def find_task(address: str) -> Any:
+    """Return the task named by ``MODULE:TASK``. TASK is a name in the module, or ``Class.method``.
+
+    If there is no such task, raises ConfigurationError listing the module's tasks.
+    """
+    module_name, colon, path = address.partition(":")
+    if not (module_name and colon and path):
+        raise ConfigurationError(f"task {address!r}: write MODULE:TASK, as in shop:fulfil")
+    module = load(module_name)
+    found: Any = module
+    for part in path.split("."):
+        found = getattr(found, part, None)
+    if found is None:
+        raise ConfigurationError(f"module {module_name} has no task {path!r}; it has {_tasks_of(module)}")
+    spec_of(found)
+    return found
+
+
+def _tasks_of(module: Any) -> str:
+    known = {id(spec) for spec in registered().values()}
+    names = [name for name, value in vars(module).items() if id(getattr(value, "spec", None)) in known]
+    return ", ".join(sorted(names)) or "none"
