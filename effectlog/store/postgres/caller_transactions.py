@@ -13,8 +13,7 @@ import asyncpg  # type: ignore[import-untyped]
 from effectlog.errors import ConfigurationError, EffectLogError, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import driver_connection, is_stale, no_connection, no_transaction
-from effectlog.store.postgres import commits
-from effectlog.store.postgres.commits import has_standby
+from effectlog.store.postgres.commits import has_standby, noticed
 from effectlog.store.postgres.connection import (
     TRANSACTION_ABORTED,
     LostRaceError,
@@ -37,7 +36,7 @@ if TYPE_CHECKING:
     from effectlog.store.postgres_url import PostgresUrl
 
 
-# --- Applies commands inside the caller's PostgreSQL transaction, using the caller's driver -----------------
+# --- A caller's transaction ---------------------------------------------------------------------------------
 # The store never begins or ends the caller's transaction. After a conflict, it rolls back to its own
 # savepoint and retries. The commands are stored if and only if the caller's transaction commits.
 
@@ -91,16 +90,13 @@ class _Psycopg:
 
 async def _borrow(transaction: Any) -> Borrowed:
     """Wrap the caller's connection. Detect its driver by duck typing, to avoid importing drivers."""
-    connection = transaction if _known(transaction) else await driver_connection(transaction)
+    is_driver = hasattr(transaction, "is_in_transaction") or _is_psycopg(transaction)
+    connection = transaction if is_driver else await driver_connection(transaction)
     if hasattr(connection, "is_in_transaction"):
         return _Asyncpg(connection)
     if _is_psycopg(connection):
         return _Psycopg(connection)
     raise no_connection(connection, "asyncpg, psycopg 3")
-
-
-def _known(connection: Any) -> bool:
-    return hasattr(connection, "is_in_transaction") or _is_psycopg(connection)
 
 
 def _is_psycopg(connection: Any) -> bool:
@@ -114,11 +110,11 @@ async def apply(
     schema: str,
     url: PostgresUrl,
     database: Database,
-    ask_again: Callable[[], Future[Database]],
+    refresh: Callable[[], Future[Database]],
 ) -> list[c.Outcome]:
     """Apply the commands on the caller's connection. Undo all of them if any is refused or late.
 
-    ``database`` is the last known identity of the store's database, and ``ask_again`` refreshes it.
+    ``database`` is the last known identity of the store's database, and ``refresh`` refreshes it.
     """
     try:
         connection = await _borrow(transaction)
@@ -126,7 +122,7 @@ async def apply(
         if not all(isinstance(command, c.FinishEffect) for command in commands):  # Effects use our pool.
             there = await which_database(connection, sql)
             if not there.is_same(database):
-                await _recheck_database(connection, there, url, ask_again())
+                await _recheck_database(connection, there, url, refresh())
         return await _apply(connection, commands, sql, schema)
     except EffectLogError:
         raise
@@ -140,10 +136,10 @@ async def apply(
 
 
 async def _recheck_database(
-    connection: Borrowed, there: Database, url: PostgresUrl, asked: Future[Database]
+    connection: Borrowed, there: Database, url: PostgresUrl, refreshed: Future[Database]
 ) -> None:
     """Raise ConfigurationError if the caller's connection is not to the store's database."""
-    database = await asyncio.wrap_future(asked) if connection.waits else asked.result()
+    database = await asyncio.wrap_future(refreshed) if connection.waits else refreshed.result()
     if not there.is_same(database):
         raise ConfigurationError(
             f"the connection is to {there}, and the store {url.name} is {database}; to commit your writes "
@@ -191,7 +187,7 @@ async def _write_something(connection: Borrowed, sql: Mapping[str, str]) -> None
     await connection.fetch(sql["remove_writer"], passing)
 
 
-# --- Opens PostgreSQL transactions for effects' own writes --------------------------------------------------
+# --- An effect's transaction --------------------------------------------------------------------------------
 # Each event loop has its own pool, because a connection can't move between loops. The server rolls back any
 # uncommitted writes, even if this process dies.
 
@@ -222,10 +218,7 @@ class OpenTransaction:
         The same error is raised if the wait for the synchronous standby is cancelled.
         """
         try:
-            with (
-                time_limit(self.connection, self._limit),
-                commits.noticed(self.connection) as cancelled,
-            ):
+            with time_limit(self.connection, self._limit), noticed(self.connection) as cancelled:
                 await self._transaction.commit()
             if cancelled:
                 raise cancelled[0]
@@ -322,9 +315,7 @@ class EffectTransactions:
         try:
             with time_limit(connection, self._limit):
                 await transaction.rollback()
-        except (
-            BaseException
-        ):  # Catch a second cancellation too: the caller closes the connection, which ends the transaction.
+        except BaseException:  # Even a second cancellation: the caller then closes the connection instead.
             return False
         return True
 

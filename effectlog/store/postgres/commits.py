@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
-# --- Detects commits that the server acknowledged before its synchronous standby received them --------------
+# --- Cancelled standby waits --------------------------------------------------------------------------------
 # If ``pg_cancel_backend`` interrupts the wait for the standby, the server reports success with a warning. The
 # transaction is then visible, but a failover could lose it, so the store treats its outcome as unknown.
 
@@ -67,7 +67,7 @@ def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
             connection.remove_log_listener(hear)
 
 
-# --- Runs PostgreSQL transactions, retrying safely after conflicts and lost connections ---------------------
+# --- Transactions and retries -------------------------------------------------------------------------------
 # Just before COMMIT, each write transaction increments a counter in a *writer* row that it alone is using. If
 # the response to COMMIT is lost, the counter shows whether the transaction committed. Checking the counter
 # also advances it, so a delayed COMMIT can't succeed afterwards. Work is retried only when the previous try
@@ -328,13 +328,13 @@ async def _roll_back(connection: Connection) -> None:
         abandon(connection)
 
 
-# --- Confirms that data read from the primary has reached the synchronous standby ---------------------------
+# --- Confirming reads ---------------------------------------------------------------------------------------
 # If a restart or a terminated session interrupts a commit's wait for the standby, the data may exist only on
 # the primary, and a failover would lose it. Reads never wait for the standby, so the store commits a small
 # write. When that commit returns, all earlier WAL records have been replicated too.
 
 
-def tells(outcome: c.Outcome) -> bool:
+def reports_stored_state(outcome: c.Outcome) -> bool:
     """Whether the outcome reports stored state to the caller, even if its command wrote nothing."""
     if isinstance(outcome, c.Refused):
         return outcome.reason is not c.Refusal.BUSY
@@ -391,7 +391,7 @@ def _retrieve_exception(task: asyncio.Task[None]) -> None:
         task.exception()
 
 
-# --- Terminates effectlog transactions that hold locks while their process is suspended ---------------------
+# --- Stalled transactions -----------------------------------------------------------------------------------
 # A transaction is terminated only if it belongs to effectlog under the same role, may be blocking other work,
 # and has been waiting for its client for a while. Its process loses only one try: the transaction is rolled
 # back and retried on another connection. Other applications' sessions are reported, never terminated.

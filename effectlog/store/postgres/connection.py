@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
-# --- Classifies PostgreSQL and driver errors to decide whether to retry, reconnect or fail ------------------
+# --- Driver errors ------------------------------------------------------------------------------------------
 # All SQLSTATE codes are defined here. Callers get a ``StoreError`` with advice, chained to the driver's
 # error.
 
@@ -142,7 +142,7 @@ def refused(error: BaseException, url: PostgresUrl) -> StoreRefused:
     return StoreRefused(str(cause), transient=cause.transient, reason=cause.reason)
 
 
-# --- Opens PostgreSQL connections and lends them out for a limited time -------------------------------------
+# --- Connections and pools ----------------------------------------------------------------------------------
 # Ordinary traffic and heartbeats use separate pools, so neither waits for the other. Queries are never
 # cancelled, because a COMMIT cancelled while it waits for a standby reports success without being replicated.
 # A call that times out has its connection closed instead. If the caller is cancelled, the call still
@@ -428,7 +428,7 @@ class Shield:
                 task.cancel()
 
 
-# --- Estimates the PostgreSQL server's wall time ------------------------------------------------------------
+# --- The server's clock -------------------------------------------------------------------------------------
 # Transactions read the server's time, and the local monotonic clock advances the estimate in between. Hosts
 # with different clocks therefore agree, to within a round trip, on when a request was sent.
 
@@ -461,7 +461,7 @@ class ServerClock(SystemClock):
         return super().wall() if self._ahead is None else self.monotonic() + self._ahead
 
 
-# --- Identifies the database behind a connection, regardless of the connection's role -----------------------
+# --- The database's identity --------------------------------------------------------------------------------
 # A physical copy, such as a staging server restored from a snapshot, has the same rows, names and identifiers
 # as the original. Only the server's start time distinguishes the copy. A restart or failover also changes the
 # start time, so a caller that finds a mismatch must compare fresh identities from both connections.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.commits import Stalled, has_standby, tells
+from effectlog.store.postgres.commits import Stalled, has_standby, reports_stored_state
 from effectlog.store.postgres.connection import LOCK_TIMEOUT, is_unstorable, sqlstate
 from effectlog.store.postgres.optimistic_commit import KnownRuns
 from effectlog.store.postgres.transaction import (
@@ -153,7 +153,7 @@ class Applier:
             batch = Batch(connection, self._sql, self._schema, aside)
             outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
             state.wrote = batch.wrote
-            if not state.wrote and any(map(tells, outcomes)):
+            if not state.wrote and any(map(reports_stored_state, outcomes)):
                 state.wrote = await has_standby(connection, self._sql)
             self._clock.seen(batch.working_set.now)
             return outcomes

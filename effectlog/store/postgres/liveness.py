@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 T = TypeVar("T")
 
-# --- Maintains the liveness session, a connection that holds owner locks and listens for changes ------------
+# --- The liveness session -----------------------------------------------------------------------------------
 # While the store is open, the session is pinged regularly and reconnects with backoff. After connecting, the
 # session retakes the owners' advisory locks before it reports ``up``. While ``up`` is true, this process is
 # known to have held its locks within the last few seconds.
@@ -130,7 +130,7 @@ class Session:
                 os.close(socket.fileno())
 
     def announce(self) -> None:
-        """Schedule a change notification to other processes. It may be lost if the server is down."""
+        """Queue a change notification to other processes. It may be lost if the server is down."""
         self._pending = True
         self._wake.set()
 
@@ -234,7 +234,7 @@ async def _ping(connection: Connection) -> None:
     await connection.execute("SELECT")
 
 
-# --- Detects dead run owners on PostgreSQL: each live owner's session holds an advisory lock ----------------
+# --- Owner locks --------------------------------------------------------------------------------------------
 
 _WAIT_UP = 5.0
 _LOOK_AGAIN = 0.2

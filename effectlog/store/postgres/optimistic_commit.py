@@ -104,8 +104,8 @@ class KnownRuns:
         wanted = needs(commands)
         if any(getattr(wanted, rows) for rows in wanted.__struct_fields__ if rows not in _KNOWN):
             return None
-        asked = _rate_limit_args(commands)
-        if asked is None:
+        limits = _rate_limit_args(commands)
+        if limits is None:
             return None
         # Lease expiry is checked by the server, not here.
         working_set = WorkingSet(
@@ -130,11 +130,11 @@ class KnownRuns:
             or any(working_set.effects[one].version != seen.get(one, 0) + 1 for one in changed)
         ):
             return None
-        statement = _statement(working_set, counts=asked.counts)
+        statement = _statement(working_set, counts=limits.counts)
         if statement is None:
             return None
         name, args = statement
-        return Decided(name, [*zip(*guesses, strict=True), *asked.args, *args], working_set, outcomes)
+        return Decided(name, [*zip(*guesses, strict=True), *limits.args, *args], working_set, outcomes)
 
     def _time(self) -> float:
         """Return the server's time, ignoring small backward steps so that no end precedes its start."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.connection import Connection
 
 
-# --- Checks the database role's access to effectlog's tables each time the store opens ----------------------
+# --- The role's privileges ----------------------------------------------------------------------------------
 # Without the check, a missing privilege might surface only after an effect has happened. Row-level security
 # would raise no error at all: it would hide journal rows, and effects would run twice.
 
@@ -62,7 +62,7 @@ async def check_row_security(connection: Connection, sql: Mapping[str, str], sch
         )
 
 
-# --- Checks the PostgreSQL server's settings and migrates the store's schema --------------------------------
+# --- Server checks and migrations ---------------------------------------------------------------------------
 
 ENCODINGS = frozenset({"UTF8", "SQL_ASCII"})
 """The database encodings that can store any text. SQL_ASCII stores the bytes unchanged."""
@@ -202,7 +202,7 @@ async def _applied(connection: Connection, sql: Mapping[str, str], schema: str, 
     return {row["number"]: row["name"] for row in await connection.fetch(sql["applied_migrations"])}
 
 
-# --- Provides test helpers for disposable PostgreSQL schemas ------------------------------------------------
+# --- Helpers for tests --------------------------------------------------------------------------------------
 
 
 async def drop_schema(dsn: str, schema: str) -> None:

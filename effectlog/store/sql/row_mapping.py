@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Converts row objects to tuples of column values and back, for every dialect ----------------------------
+# --- Rows and columns ---------------------------------------------------------------------------------------
 # A stored value that no effectlog version could have written raises a StoreError that names the run.
 
 Columns = tuple[Any, ...]
@@ -49,8 +49,8 @@ _fingerprints = msgspec.json.Decoder(dict[str, str]).decode
 _attempts = msgspec.json.Decoder(tuple[int, ...]).decode
 _keys = msgspec.json.Decoder(tuple[str, ...]).decode
 _wait = msgspec.json.Decoder(WaitRow).decode
-STATES = frozenset(state.value for state in RunState)
-OUTCOMES = frozenset(outcome.value for outcome in AttemptOutcome)
+_STATES = frozenset(state.value for state in RunState)
+_OUTCOMES = frozenset(outcome.value for outcome in AttemptOutcome)
 
 
 def _text(value: object) -> str:
@@ -94,7 +94,7 @@ def run_from(row: Sequence[Any]) -> RunRow:
         state=RunState(row[2]),
         due_at=row[3],
         attempt=row[4],
-        attempt_outcome=AttemptOutcome(row[5]) if row[5] in OUTCOMES else None,
+        attempt_outcome=AttemptOutcome(row[5]) if row[5] in _OUTCOMES else None,
         owner=row[6],
         lease_expires=row[7],
         lease_clock=row[8],
@@ -110,7 +110,7 @@ def run_from(row: Sequence[Any]) -> RunRow:
     )
 
 
-def run_update(run: RunRow) -> Columns:
+def _run_update(run: RunRow) -> Columns:
     return (
         str(run.state),
         run.due_at,
@@ -131,7 +131,7 @@ def run_update(run: RunRow) -> Columns:
     )
 
 
-def run_insert(run: NewRun) -> Columns:
+def _run_insert(run: NewRun) -> Columns:
     return (
         run.id,
         run.task,
@@ -150,7 +150,7 @@ def run_insert(run: NewRun) -> Columns:
 
 
 @_reading("an attempt")
-def attempt_from(row: Sequence[Any]) -> AttemptRow:
+def _attempt_from(row: Sequence[Any]) -> AttemptRow:
     return AttemptRow(
         run_id=row[0],
         number=row[1],
@@ -164,40 +164,18 @@ def attempt_from(row: Sequence[Any]) -> AttemptRow:
     )
 
 
-def attempt_insert(row: AttemptRow) -> Columns:
+def _attempt_insert(row: AttemptRow) -> Columns:
     return (row.run_id, row.number, row.owner, row.worker, row.started_at)
 
 
-def attempt_end(row: AttemptRow) -> Columns:
+def _attempt_end(row: AttemptRow) -> Columns:
     outcome = None if row.outcome is None else str(row.outcome)
     return (row.ended_at, outcome, *_error_columns(row.error), row.run_id, row.number)
 
 
 @_reading("an effect")
 def effect_from(row: Sequence[Any]) -> EffectRow:
-    effect = _effect_from(row)
-    # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
-    consistent = (
-        effect.version > 0
-        and effect.generation >= 0
-        and 0 <= effect.open_requests <= effect.requests
-        and effect.unsettled == (effect.finished_at is None) == (effect.open_requests > 0)
-        and (effect.state is EffectState.COMPLETED)
-        == (effect.result is not None or effect.result_error is not None)
-        and (effect.state is EffectState.FAILED or not effect.final)
-    )
-    if not consistent:
-        raise ValueError("its state, its counts and its outcome contradict each other")
-    return effect
-
-
-@_reading("an effect")
-def unsettled_from(row: Sequence[Any]) -> UnsettledEffect:
-    return UnsettledEffect(row[0], row[1], _attempts(row[2]))
-
-
-def _effect_from(row: Sequence[Any]) -> EffectRow:
-    return EffectRow(
+    effect = EffectRow(
         run_id=row[0],
         key=row[1],
         name=row[2],
@@ -224,6 +202,24 @@ def _effect_from(row: Sequence[Any]) -> EffectRow:
         late_result=row[27],
         late_attempt=row[28],
     )
+    # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
+    consistent = (
+        effect.version > 0
+        and effect.generation >= 0
+        and 0 <= effect.open_requests <= effect.requests
+        and effect.unsettled == (effect.finished_at is None) == (effect.open_requests > 0)
+        and (effect.state is EffectState.COMPLETED)
+        == (effect.result is not None or effect.result_error is not None)
+        and (effect.state is EffectState.FAILED or not effect.final)
+    )
+    if not consistent:
+        raise ValueError("its state, its counts and its outcome contradict each other")
+    return effect
+
+
+@_reading("an effect")
+def _unsettled_from(row: Sequence[Any]) -> UnsettledEffect:
+    return UnsettledEffect(row[0], row[1], _attempts(row[2]))
 
 
 def _request_columns(effect: EffectRow) -> Columns:
@@ -302,7 +298,7 @@ def mark_from(row: Sequence[Any]) -> MarkRow:
     return mark
 
 
-def mark_columns(mark: MarkRow) -> Columns:
+def _mark_columns(mark: MarkRow) -> Columns:
     return (mark.run_id, str(mark.kind), mark.key, mark.value, mark.at, mark.by, mark.evidence)
 
 
@@ -322,7 +318,7 @@ def key_from(row: Sequence[Any]) -> KeyRow:
         ) from error
 
 
-def key_insert(new: tuple[IdempotencyKey, KeyRow]) -> Columns:
+def _key_insert(new: tuple[IdempotencyKey, KeyRow]) -> Columns:
     (scope, key), row = new
     return (scope, key, _text(row.run_ids), row.fingerprints)
 
@@ -336,7 +332,7 @@ def subscription_from(row: Sequence[Any]) -> c.Subscription:
     return c.Subscription(event, task, parameter, concurrency_key, names_from(aliases))
 
 
-def schedule_columns(s: ScheduleRow) -> Columns:
+def _schedule_columns(s: ScheduleRow) -> Columns:
     how = (s.expression, s.timezone, s.missed, s.overlap)
     return (s.task, *how, s.next_at, s.last_at, s.last_run, s.skipped, s.paused, _text(s.aliases))
 
@@ -344,12 +340,12 @@ def schedule_columns(s: ScheduleRow) -> Columns:
 def schedule_from(row: Sequence[Any]) -> ScheduleRow:
     """Decode a schedule. The final column holds the state of the schedule's last run."""
     *columns, paused, aliases, state = row
-    last_state = RunState(state) if state in STATES else None
+    last_state = RunState(state) if state in _STATES else None
     values: tuple[Any, ...] = (*columns, bool(paused), names_from(aliases), last_state)
     return ScheduleRow(*values)
 
 
-def limit_columns(limit: LimitRow) -> Columns:
+def _limit_columns(limit: LimitRow) -> Columns:
     rate = (limit.name, limit.interval, limit.burst, limit.since)
     return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
 
@@ -379,29 +375,29 @@ def _error_columns(error: ErrorInfo | None) -> Columns:
 
 
 COLUMNS: Mapping[str, Callable[[Any], Columns]] = {
-    "insert_key": key_insert,
-    "insert_run": run_insert,
-    "insert_attempt": attempt_insert,
-    "insert_mark": mark_columns,
+    "insert_key": _key_insert,
+    "insert_run": _run_insert,
+    "insert_attempt": _attempt_insert,
+    "insert_mark": _mark_columns,
     "remove_mark": mark_id_columns,
     "forget_waits": tuple,
     "insert_wait": tuple,
     "note_look": tuple,
     "note_trace": tuple,
-    "end_attempt": attempt_end,
+    "end_attempt": _attempt_end,
     "save_effect": effect_columns,
-    "update_run": run_update,
+    "update_run": _run_update,
     "remove_schedule": lambda task: (task,),
-    "insert_schedule": schedule_columns,
-    "update_schedule": schedule_columns,
-    "save_limit": limit_columns,
+    "insert_schedule": _schedule_columns,
+    "update_schedule": _schedule_columns,
+    "save_limit": _limit_columns,
     "remove_limit": lambda name: (name,),
     "use_migration": lambda name: (name,),
 }
 """For each statement that ``WorkingSet.pending`` names, the function that converts a row to its columns."""
 
 
-# --- Assembles runs from their database rows, for claims and for reads --------------------------------------
+# --- Whole runs ---------------------------------------------------------------------------------------------
 # An unreadable part of a run is skipped and noted in the run's ``damage``, so other runs are unaffected.
 
 
@@ -415,7 +411,7 @@ def claimed_runs(
 ) -> list[StoredRun]:
     """Assemble newly claimed runs from known run rows and first attempts, plus the rows just read."""
     args = {payload[0]: payload for payload in payloads}
-    found = {run.id: _stored_run(run.copy(), args[run.id]) for run in runs}
+    found = {run.id: _stored_run(args[run.id], run.copy()) for run in runs}
     _add_history(found, attempts, effects, marks)
     for attempt in first:
         found[attempt.run_id].attempts.append(attempt)
@@ -432,7 +428,7 @@ def whole_runs(
 ) -> list[StoredRun]:
     """Assemble complete runs in ``run_ids`` order. Unreadable parts are skipped and noted as damage."""
     by_id = {row[0]: row for row in rows}
-    found = {p[0]: _stored_from(by_id[p[0]], p) for p in payloads if p[0] in by_id}
+    found = {p[0]: _stored_run(p, *_row_and_damage(by_id[p[0]])) for p in payloads if p[0] in by_id}
     _add_history(found, attempts, effects, marks)
     return [found[run_id] for run_id in run_ids if run_id in found]
 
@@ -444,7 +440,7 @@ def summaries(
     found = {row[0]: _summary_from(row) for row in rows}
     for row in unsettled:
         if row[0] in found:
-            _keep(found[row[0]], found[row[0]].unsettled, unsettled_from, row)
+            _keep(found[row[0]], found[row[0]].unsettled, _unsettled_from, row)
     return [found[run_id] for run_id in run_ids if run_id in found]
 
 
@@ -487,7 +483,7 @@ def _add_history(
 ) -> None:
     for row in attempts:
         if row[0] in found:
-            _keep(found[row[0]], found[row[0]].attempts, attempt_from, row)
+            _keep(found[row[0]], found[row[0]].attempts, _attempt_from, row)
     for row in effects:
         if row[0] in found:
             _keep(found[row[0]], found[row[0]].effects, effect_from, row)
@@ -505,13 +501,6 @@ def _keep(
         run.damage = run.damage or str(error)
 
 
-def _stored_from(row: Sequence[Any], payload: Sequence[Any]) -> StoredRun:
-    run, damage = _row_and_damage(row)
-    stored = _stored_run(run, payload)
-    stored.damage = damage
-    return stored
-
-
 def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
     """Return a run's row for display, and a description of any unreadable part.
 
@@ -520,14 +509,14 @@ def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
     try:
         run = run_from(row)
     except StoreError as error:
-        state = row[2] if row[2] in STATES else RunState.FAILED
+        state = row[2] if row[2] in _STATES else RunState.FAILED
         return run_from((*row[:2], state, *row[3:17], None, *row[18:])), str(error)
-    if row[5] is None or row[5] in OUTCOMES:
+    if row[5] is None or row[5] in _OUTCOMES:
         return run, None
     return run, f"the row of run {row[0]} is damaged in the store: {row[5]!r} is not an attempt outcome"
 
 
-def _stored_run(row: RunRow, payload: Sequence[Any]) -> StoredRun:
+def _stored_run(payload: Sequence[Any], row: RunRow, damage: str | None = None) -> StoredRun:
     return StoredRun(
         row=row,
         args=payload[1],
@@ -540,4 +529,5 @@ def _stored_run(row: RunRow, payload: Sequence[Any]) -> StoredRun:
         event=payload[8],
         depth=payload[9],
         trace=payload[10],
+        damage=damage,
     )

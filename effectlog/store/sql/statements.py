@@ -22,7 +22,7 @@ Fetch = Callable[..., Awaitable[list[Any]]]
 A list is one array parameter. SQLite binds keywords by name. PostgreSQL numbers them, so their order matters.
 """
 
-# --- Reads the named statements of a dialect's ``statements.sql`` -------------------------------------------
+# --- Named statements ---------------------------------------------------------------------------------------
 # Statements share column lists and other fragments through includes. ``-- include: run_columns`` defines a
 # fragment, and ``{run_columns}`` inserts it. ``{part+}`` also renumbers the fragment's parameters to follow
 # the preceding ones.
@@ -78,7 +78,7 @@ def _parts(dialect: str, wanted: str) -> Mapping[str, str]:
     return parts
 
 
-# --- Finds the migrations that a store has not applied yet --------------------------------------------------
+# --- Pending migrations -------------------------------------------------------------------------------------
 # A store records each applied migration by name and number. A build refuses a store with an unknown migration
 # only if that migration's number is positive, which means that its feature has been used.
 
@@ -151,7 +151,7 @@ def in_use(store: str) -> StoreRefused:
     )
 
 
-# --- Builds the query that lists runs from the conditions in a dialect's ``statements.sql`` -----------------
+# --- Listing runs -------------------------------------------------------------------------------------------
 # The most selective filter chooses an index that is already in list order. The query therefore scans only
 # runs that match this filter, and stops once enough of them match the other filters too.
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Translates SQLite errors into ``StoreError`` messages that say what to do next -------------------------
+# --- Driver errors ------------------------------------------------------------------------------------------
 
 UNSTORABLE = (sqlite3.IntegrityError, OverflowError)
 """The errors raised when a value violates a table constraint or doesn't fit in a 64-bit integer."""
@@ -73,7 +73,7 @@ def _named(error: Exception) -> str:
     return f"{error}, {getattr(error, 'sqlite_errorname', 'no code')}"
 
 
-# --- Delays a fork while any thread of the process is inside a SQLite call ----------------------------------
+# --- Fork safety --------------------------------------------------------------------------------------------
 # SQLite tracks a file's locks in process memory. A child forked during a transaction would consider the locks
 # permanently taken, and could never write to that file. A fork therefore waits until no function called
 # through ``at_work`` is running.
@@ -126,7 +126,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset)
 
 
-# --- Runs submitted functions in order on the one thread that uses a SQLite connection ----------------------
+# --- The connection's thread --------------------------------------------------------------------------------
 # A whole batch is submitted as one function, so a cancelled caller can't leave a transaction open.
 
 Calls: TypeAlias = "SimpleQueue[Callable[[sqlite3.Connection], object] | None]"
@@ -157,9 +157,9 @@ class ConnectionThread:
 
     async def call(self, function: Callable[..., T], *args: Any) -> T:
         """Return ``function(connection, *args)``. The function runs even if the caller is cancelled."""
-        answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
-        self._calls.put(partial(_call_and_resolve, answer, function, args))
-        return await answer
+        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+        self._calls.put(partial(_call_and_resolve, future, function, args))
+        return await future
 
     def hand_over(self, function: Callable[[sqlite3.Connection], object]) -> None:
         """Queue the function and return immediately. Thread-safe. The function must not raise."""
@@ -184,7 +184,7 @@ def _serve(connection: sqlite3.Connection, calls: Calls) -> None:
 
 
 def _call_and_resolve(
-    answer: asyncio.Future[T],
+    future: asyncio.Future[T],
     function: Callable[..., T],
     args: tuple[Any, ...],
     connection: sqlite3.Connection,
@@ -194,21 +194,21 @@ def _call_and_resolve(
     except BaseException as error:
         if isinstance(error, StopIteration):  # Futures refuse StopIteration; the caller would hang.
             error = RuntimeError(f"StopIteration was raised on the SQLite thread: {error}")
-        _settle_soon(answer, answer.set_exception, error)
+        _settle_soon(future, future.set_exception, error)
     else:
-        _settle_soon(answer, answer.set_result, result)
+        _settle_soon(future, future.set_result, result)
 
 
-def _settle_soon(answer: asyncio.Future[T], settle: Callable[[Any], None], value: object) -> None:
+def _settle_soon(future: asyncio.Future[T], settle: Callable[[Any], None], value: object) -> None:
     def settle_if_awaited() -> None:
-        if not answer.done():
+        if not future.done():
             settle(value)
 
     with contextlib.suppress(RuntimeError):  # The loop is closed, so no caller awaits the result.
-        answer.get_loop().call_soon_threadsafe(settle_if_awaited)
+        future.get_loop().call_soon_threadsafe(settle_if_awaited)
 
 
-# --- Wakes a thread when a file is written to, using inotify on Linux ---------------------------------------
+# --- Watching writes with inotify ---------------------------------------------------------------------------
 # A wake-up is only a hint. On other systems ``watch_writes`` returns None, and some file systems report no
 # events. In both cases the caller has to poll. See https://man7.org/linux/man-pages/man7/inotify.7.html.
 
@@ -263,7 +263,7 @@ def watch_writes(path: str) -> FileWrites | None:
     return FileWrites(watch)
 
 
-# --- Detects commits by other connections to a SQLite file by checking ``data_version`` ---------------------
+# --- Detecting others' commits ------------------------------------------------------------------------------
 # Checks read no tables and run on a dedicated thread, where they cost half as much as on an event loop. If
 # the operating system reports writes to the WAL, those reports trigger the checks. If reports are unavailable
 # or prove unreliable, the thread polls. Every commit is detected within ``SILENCE`` seconds.
@@ -301,8 +301,8 @@ class ChangeWatch:
             self._thread.start()
         await self._changed.wait()
         self._changed.clear()
-        told, self._notified = self._notified, False
-        return told
+        notified, self._notified = self._notified, False
+        return notified
 
     def tell(self) -> None:
         """Make ``changed`` return True without a commit. Thread-safe."""

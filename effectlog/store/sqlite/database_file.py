@@ -17,7 +17,7 @@ from effectlog.store.sql.statements import in_use, is_early, missing_migrations,
 from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, HEADER, FileGuard
 from effectlog.store.sqlite.liveness import has_live_owner
 
-# --- Detects whether a folder is on a file system that other machines may share -----------------------------
+# --- Network file systems -----------------------------------------------------------------------------------
 
 MOUNT_TABLE = Path("/proc/self/mountinfo")
 
@@ -83,7 +83,7 @@ def _unescaped(name: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), name)
 
 
-# --- Validates, configures, migrates and backs up the SQLite database file ----------------------------------
+# --- Opening and backing up ---------------------------------------------------------------------------------
 
 OLDEST_SQLITE = (3, 38, 0)
 """The first SQLite version with the ``->>`` operator, which the store's SQL uses."""
@@ -320,7 +320,7 @@ def size(path: str) -> int:
         return 0
 
 
-# --- Provides test helpers for disposable SQLite stores -----------------------------------------------------
+# --- Helpers for tests --------------------------------------------------------------------------------------
 
 
 def let_time_pass(path: str, seconds: float) -> None:

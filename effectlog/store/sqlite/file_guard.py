@@ -103,8 +103,8 @@ class _HeldFile:
 
     def locked_by(self, start: int, length: int) -> int:
         """Return the pid that holds a write lock on this byte range, or 0. Requires OFD locks."""
-        asked = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
-        found = fcntl.fcntl(self.descriptor, fcntl.F_OFD_GETLK, asked)
+        query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
+        found = fcntl.fcntl(self.descriptor, fcntl.F_OFD_GETLK, query)
         kind, *_, process = _FLOCK.unpack(found[: _FLOCK.size])
         return int(process) if kind == fcntl.F_WRLCK else 0
 
@@ -113,8 +113,8 @@ class _HeldFile:
         """Whether the file is known to have no locks, so that closing the descriptor can't drop any."""
         if not HAS_OFD_LOCKS:
             return False
-        asked = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
-        found = fcntl.fcntl(self.descriptor, fcntl.F_OFD_GETLK, asked)
+        query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
+        found = fcntl.fcntl(self.descriptor, fcntl.F_OFD_GETLK, query)
         return bool(_FLOCK.unpack(found[: _FLOCK.size])[0] == fcntl.F_UNLCK)
 
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from effectlog.store.protocol import Liveness
 
 
-# --- Manages the folder next to a SQLite database that holds the lock files of run owners -------------------
+# --- The lock file folder -----------------------------------------------------------------------------------
 # A user with write access to the folder could make live workers appear dead. The folder must therefore belong
 # to the database file's owner or to root, and be writable only by users who can write the database. Lock
 # files are opened relative to the checked folder, never through a symlink.
@@ -165,7 +165,7 @@ class OwnersFolder:
                 self._make(rights)
 
 
-# --- Detects dead run owners on one machine: each live owner holds an ``flock`` on its own file -------------
+# --- Owner locks --------------------------------------------------------------------------------------------
 
 if sys.platform != "win32":
     import fcntl

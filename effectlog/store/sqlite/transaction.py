@@ -247,12 +247,6 @@ def _savepoint(connection: sqlite3.Connection) -> Iterator[Callable[[], None]]:
             connection.execute("RELEASE effectlog")
 
 
-# --- Caches the rows of the runs that this process is executing between SQLite transactions -----------------
-# With the cache, recording an effect needs a write but no read. Each write transaction checks
-# ``data_version`` and clears the cache if another connection has committed. A failed transaction also clears
-# the cache.
-
-
 @dataclass(slots=True)
 class _Live:
     run: RunRow
@@ -261,7 +255,12 @@ class _Live:
 
 
 class RunningRuns:
-    """The writer connection's cache of running runs and their effects."""
+    """The writer connection's cache of running runs and their effects.
+
+    With the cache, recording an effect needs a write but no read. Each write transaction checks
+    ``data_version`` and clears the cache if another connection has committed. A failed transaction also
+    clears the cache.
+    """
 
     def __init__(self) -> None:
         self._runs: dict[str, _Live] = {}
@@ -320,7 +319,7 @@ class RunningRuns:
             self._runs.pop(run_id, None)
 
 
-# --- Applies commands in a caller's SQLite transaction, and opens transactions for effects ------------------
+# --- Callers' and effects' transactions ---------------------------------------------------------------------
 # On the caller's connection, the store never commits, and rolls back only to its own savepoint. The commands
 # are stored if and only if the caller's transaction commits.
 
