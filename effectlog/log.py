@@ -21,15 +21,15 @@ from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.keys import seals_of
 from effectlog.model import RunState
 from effectlog.runs.doubts import compared, doubt_filter, doubt_record, doubts
-from effectlog.runs.enqueue import Emitter, Enqueuer, subscriptions_of
+from effectlog.runs.enqueue import Enqueuer, subscriptions_of
 from effectlog.runs.find import bulk_filter, known_state, listed_runs, run_filter, run_id_by_key, unknown_task
-from effectlog.runs.questions import answer_command
+from effectlog.runs.questions import answer_command, commit_answer, open_questions
 from effectlog.runs.rate_limits import list_limits
 from effectlog.runs.records import run_summary
 from effectlog.runs.resolve import decision
 from effectlog.runs.run import Run
-from effectlog.runs.run_here import run_here
-from effectlog.runs.schedules import list_schedules, set_paused, stored_name
+from effectlog.runs.run_here import RunHere
+from effectlog.runs.schedules import list_schedules, set_paused
 from effectlog.runs.service import RunService
 from effectlog.runs.tree import aftermath_among
 from effectlog.runs.within import Within
@@ -114,7 +114,6 @@ class EffectLog:
         )
         self._service = RunService(self._runtime)
         self._enqueuer = Enqueuer(self._runtime, self._service)
-        self._emitter = Emitter(self._runtime, self._service)
         self._owner: Owner | None = None
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
         self._inline: weakref.WeakSet[RunningAttempts] = weakref.WeakSet()
@@ -151,7 +150,11 @@ class EffectLog:
         self._owner = None  # An owner inherited through a fork belongs to the parent process.
         try:
             await asyncio.wrap_future(opened)
-            await self._prepare()
+            if self._check_store:
+                from effectlog.store.probe import prove  # noqa: PLC0415 - once a log
+
+                await self._engine.read(prove(self._engine.store))
+            await self._subscribe(registered().values())
         except BaseException:
             await self.close()
             raise
@@ -197,13 +200,6 @@ class EffectLog:
             closing = asyncio.get_running_loop().run_in_executor(None, self._engine.close)
             await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
         let_go(self._engine)
-
-    async def _prepare(self) -> None:
-        if self._check_store:
-            from effectlog.store.probe import prove  # noqa: PLC0415 - once a log
-
-            await self._engine.read(prove(self._engine.store))
-        await self._subscribe(registered().values())
 
     async def _subscribe(self, tasks: Iterable[TaskSpec]) -> None:
         specs = list(tasks)
@@ -254,7 +250,7 @@ class EffectLog:
         Repeating an idempotency key returns the same runs. If no task is subscribed, NoSubscriber is raised
         and nothing is recorded. Other errors are the same as for ``enqueue``.
         """
-        emitting = self._emitter.emit(
+        emitting = self._enqueuer.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id
         )
         return await signals_last(emitting)
@@ -267,7 +263,7 @@ class EffectLog:
         accept asyncpg, psycopg 3, SQLAlchemy (including sessions) and Django. SQLite stores accept sqlite3,
         aiosqlite, SQLAlchemy and Django.
         """
-        return Within(self._runtime, self._enqueuer, self._emitter, transaction)
+        return Within(self._runtime, self._enqueuer, transaction)
 
     async def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Create a run and execute it in this process, including retries, until it ends or is held.
@@ -280,7 +276,7 @@ class EffectLog:
         """
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
-        run = await run_here(self._runtime, self._enqueuer, executor, task, args, kwargs)
+        run = await RunHere(self._runtime, self._enqueuer, executor, task).run(args, kwargs)
         result: R = await run.result()
         return result
 
@@ -583,7 +579,7 @@ class EffectLog:
         For the next page, pass the last question's ``place`` as ``after``.
         """
         most, place = whole(limit, "list_questions(limit"), decode_cursor(after, "list_questions")
-        return (await self._service.open_questions(after=place))[:most]
+        return (await open_questions(self._engine, after=place))[:most]
 
     async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
         """Approve the effect with this key, and return the run's state; durable on return.
@@ -603,8 +599,8 @@ class EffectLog:
             RunNotFound: there is no such run.
             ConfigurationError: ``by`` is empty, or the method was called inside an attempt.
         """
-        command = answer_command(run_id, key, approved=True, by=by, question=question, reason=None)
-        return await self._service.answer(command)
+        command = answer_command(run_id, key, approved=True, by=by, question=question)
+        return await commit_answer(self._engine, command)
 
     async def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
@@ -614,7 +610,7 @@ class EffectLog:
         ``reason`` is stored and reported with the rejection. See ``approve`` for other arguments and errors.
         """
         command = answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
-        return await self._service.answer(command)
+        return await commit_answer(self._engine, command)
 
     # --- Rate limits and schedules --------------------------------------------------------------------------
 
@@ -631,14 +627,14 @@ class EffectLog:
 
         ``task`` is a task or its stored name. Raises ConfigurationError if the store has no schedule for it.
         """
-        await set_paused(self._service, stored_name(task), paused=True)
+        await set_paused(self._service, task, paused=True)
 
     async def resume(self, task: Task[..., Any, Any] | str) -> None:
         """Resume a task's schedule, skipping the ticks missed during the pause; durable on return.
 
         Raises the same errors as ``pause``.
         """
-        await set_paused(self._service, stored_name(task), paused=False)
+        await set_paused(self._service, task, paused=False)
 
 
 class SyncLog:

@@ -48,7 +48,7 @@ def blocking(
     """Declare the blocking version of an async method, with the same signature, in a class body.
 
     The class provides ``_async``, the object that it wraps, and ``_call``, which works like ``Portal.call``.
-    Methods that return runs, are generic or have overloads are written out, because their types would be lost.
+    Methods that return runs, are generic or have overloads are written out, to keep their types.
     """
     return cast("Callable[Concatenate[Any, P], T]", _BlockingMethod(method))
 

@@ -1,5 +1,5 @@
 """Create, await, read and manage runs.
 
-``Enqueuer``, ``Emitter`` and ``Within`` create runs. ``Run`` is the handle for one run. ``EffectLog``
-validates a caller's arguments, and ``RunService`` carries out the operation.
+``Enqueuer`` and ``Within`` create runs, and ``RunService`` reads and changes stored runs. ``Run`` is the
+handle for one run. ``run._why_held`` explains a held run; ``resolve`` and ``questions`` let it resume.
 """

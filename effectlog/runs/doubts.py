@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, Place, StoredDoubt
 
 
-# --- List effects in doubt across all runs, with the choices for resolving each -----------------------------
+# --- Listing doubts and choices -----------------------------------------------------------------------------
 # Invariant: a resend is labelled safe only if the stored contract guarantees that it is.
 
 _PAGE = 500
@@ -58,8 +58,8 @@ class DoubtFilter(Struct, frozen=True):
 
     def takes(self, effect: EffectRow) -> bool:
         return (
-            (self.destination is None or f"{contract_name(effect)}/".startswith(f"{self.destination}/"))
-            and (self.effect is None or is_named(effect.name, self.effect))
+            (self.destination is None or f"{_contract_name(effect)}/".startswith(f"{self.destination}/"))
+            and (self.effect is None or _is_named(effect.name, self.effect))
             and (self.before is None or effect.started_at < self.before)
         )
 
@@ -76,7 +76,7 @@ def doubt_filter(
     return DoubtFilter(destination, effect, moment_of("list_doubts", "before", before))
 
 
-def is_named(stored: str, name: str) -> bool:
+def _is_named(stored: str, name: str) -> bool:
     """Whether ``name`` equals the stored name or a dotted suffix of it: ``pay`` matches ``shop.bank.pay``."""
     return f".{stored}".endswith(f".{name}")
 
@@ -85,7 +85,7 @@ def _full_name(contract: Destination) -> str:
     return "/".join(filter(None, (contract.name, contract.account)))
 
 
-def contract_name(effect: EffectRow) -> str:
+def _contract_name(effect: EffectRow) -> str:
     """Return ``name/account`` for the effect's contract, or an empty string if there is no contract."""
     contract = contract_of(effect)
     return "" if contract is None else _full_name(contract)
@@ -113,9 +113,8 @@ async def doubts(
     while found := await log.engine.read(store.unsettled(page, after=after)):
         gone = await log.gone(doubt.run for doubt in found)
         for doubt in found:
-            if is_in_doubt(doubt.run, doubt.effect, owner_gone=doubt.run.id in gone) and wanted.takes(
-                doubt.effect
-            ):
+            in_doubt = is_in_doubt(doubt.run, doubt.effect, owner_gone=doubt.run.id in gone)
+            if in_doubt and wanted.takes(doubt.effect):
                 yield doubt
         after = found[-1].place
 
@@ -123,13 +122,13 @@ async def doubts(
 async def count_doubts(log: RunService, wanted: DoubtFilter) -> Counter[tuple[str, str]]:
     """Count the matching doubts by effect name and contract."""
     async with aclosing(doubts(log, wanted)) as listed:
-        return Counter([(doubt.effect.name, contract_name(doubt.effect)) async for doubt in listed])
+        return Counter([(doubt.effect.name, _contract_name(doubt.effect)) async for doubt in listed])
 
 
 def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
     run, effect, clock = doubt.run, doubt.effect, log.engine.store.clock
     contract = contract_of(effect)
-    goes_on = run.state in _ACTIVE_STATES and effect.policy is not Policy.HOLD
+    resumes = run.state in _ACTIVE_STATES and effect.policy is not Policy.HOLD
     return DoubtRecord(
         place=encode_cursor(doubt.place),
         run_id=run.id,
@@ -140,7 +139,7 @@ def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
         account=None if contract is None else contract.account,
         first_request=_first_request(effect),
         may_be_alive=effect.executing,
-        next_look=utc(run.due_at) if goes_on else None,
+        next_look=utc(run.due_at) if resumes else None,
         look_error=run.error if run.waits_for_doubt else None,
         repeat=None if contract is None else _REPEAT[contract.on_repeat],
         how_to_ask=None if contract is None else contract.look_up,
@@ -208,7 +207,7 @@ def _end_of_horizon(effect: EffectRow, contract: Destination | None) -> datetime
     return None
 
 
-# --- Make workers repeat the look-up for doubts that are held or waiting for their next look-up -------------
+# --- Repeating look-ups -------------------------------------------------------------------------------------
 # A look-up needs the effect's arguments, which exist only while the task body runs. A worker therefore
 # executes the run again, replaying the journal up to the effect in doubt.
 
@@ -234,7 +233,7 @@ def looked_up(name: str) -> tuple[str, ...]:
     Raises ConfigurationError if no effect matches, two effects share a name, or an effect has no look-up.
     """
     declared = effect_names()
-    names = tuple(stored for stored in declared if is_named(stored, name))
+    names = tuple(stored for stored in declared if _is_named(stored, name))
     if not names:
         known = ", ".join(declared) or "none"
         raise ConfigurationError(f"no effect {name!r} is declared there; the declared ones are {known}")
@@ -250,39 +249,34 @@ def looked_up(name: str) -> tuple[str, ...]:
 
 async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> Asked:
     """Schedule another look-up for each matching doubt of these effects, and reset its look-up budget."""
-    told = Asked(effects)
+    counts = Asked(effects)
     # List all doubts first, because a resumed run's doubt could appear again on a later page.
     found = [doubt async for doubt in doubts(log, wanted) if doubt.effect.name in effects]
     for start in range(0, len(found), _AT_A_TIME):
         page = found[start : start + _AT_A_TIME]
-        for outcome in await asyncio.gather(*(_schedule_look_up(log, doubt) for doubt in page)):
+        commands = [c.LookAgain(doubt.run.id, doubt.effect.key, doubt.effect.version) for doubt in page]
+        for (outcome,) in await asyncio.gather(*map(log.engine.commit, commands)):
             if isinstance(outcome, c.Refused):
-                told.skipped[_why(outcome)] += 1
+                counts.skipped[_why_skipped(outcome)] += 1
             else:
-                told.asked += 1
-    return told
+                counts.asked += 1
+    return counts
 
 
-async def _schedule_look_up(log: RunService, doubt: StoredDoubt) -> c.Outcome:
-    command = c.LookAgain(doubt.run.id, doubt.effect.key, doubt.effect.version)
-    (outcome,) = await log.engine.commit(command)
-    return outcome
-
-
-def _why(refused: c.Refused) -> str:
+def _why_skipped(refused: c.Refused) -> str:
     if refused.reason is c.Refusal.WRONG_STATE and refused.state is not None:
         ended = refused.state.ended
         return f"its run is {refused.state}" + ("; 'effectlog retry' restarts the run" if ended else "")
     return _WHY_NOT.get(refused.reason, str(refused.reason))
 
 
-# --- Infer an effect's result type from its annotation or from its earlier results --------------------------
+# --- Inferring result types ---------------------------------------------------------------------------------
 # The type is a hint for operators who resolve doubts without the source code. It is not enforced, because a
 # new type may be valid: an effect declared ``-> str | None`` may have returned only None so far.
 
-_RUNS = 20
+_SAMPLED_RUNS = 20
 """Number of runs of the same task to sample for earlier results."""
-_MOST = 4 * 1024 * 1024
+_SAMPLED_BYTES = 4 * 1024 * 1024
 """Maximum total size in bytes of the sampled runs. Above this size, only ``_FEW`` runs are read."""
 _FEW = 3
 
@@ -323,7 +317,7 @@ _KINDS: dict[Any, Kind] = {
 async def expected(log: RunService, task: str, effect: str) -> Kind:
     """Return the result type of a task's effect, or ``ANY`` if it can't be determined."""
     if declared := effects_named(effect):
-        kinds = {_declared(one.spec.returns.value) for one in declared}
+        kinds = {_declared_kind(one.spec.returns.value) for one in declared}
     else:
         kinds = _kinds(await earlier_results(log, task, effect))
     kinds = kinds - {Kind.NOTHING} or kinds
@@ -331,12 +325,12 @@ async def expected(log: RunService, task: str, effect: str) -> Kind:
 
 
 def compared(
-    log: RunService, answer: Applied | NotApplied, told: Callable[[str], object]
+    log: RunService, answer: Applied | NotApplied, report: Callable[[str], object]
 ) -> Callable[[StoredRun, EffectRow | None], Awaitable[None]]:
     """Return a callback that compares an answer's type with earlier results before the answer is stored.
 
-    A mismatch is passed to ``told``, which may raise. Effects declared in this process are skipped, because
-    their return annotation validates the answer.
+    A mismatch is passed to ``report``, which may raise. Effects declared in this process are skipped,
+    because their return annotation validates the answer.
     """
 
     async def look(run: StoredRun, effect: EffectRow | None) -> None:
@@ -346,7 +340,7 @@ def compared(
         earlier = _kinds(await earlier_results(log, run.row.task, effect.name))
         if earlier and given is not Kind.ANY and not earlier & {given, Kind.ANY}:
             returned = " or ".join(sorted(kind.value[0] for kind in earlier))
-            told(
+            report(
                 f"the answer to effect {effect.key!r} of run {run.row.id} is {given.value[0]}, and earlier calls "
                 f"of {effect.name} have returned {returned}"
             )
@@ -371,7 +365,7 @@ async def like_earlier(
 async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
     """Return the effect's results from the task's newest successful runs, or else from runs in any state."""
     for state in (RunState.SUCCEEDED, None):
-        found = await log.find_whole(RunFilter(state, task, limit=_RUNS), _MOST)
+        found = await log.find_whole(RunFilter(state, task, limit=_SAMPLED_RUNS), _SAMPLED_BYTES)
         runs = [run for run in found if isinstance(run, StoredRun)]
         if len(runs) < len(found):
             runs = await log.engine.read(log.get_many([run.row.id for run in found[:_FEW]]))
@@ -394,13 +388,13 @@ def _kinds(results: Iterable[Any]) -> set[Kind]:
     return {_KINDS.get(type(result), Kind.ANY) for result in results}
 
 
-def _declared(annotation: Any) -> Kind:
+def _declared_kind(annotation: Any) -> Kind:
     """Return the ``Kind`` for an annotation, treating ``X | None`` as ``X``."""
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin is typing.Annotated:
-        return _declared(parts[0])
+        return _declared_kind(parts[0])
     if origin in (typing.Union, types.UnionType):
-        kinds = {_declared(part) for part in parts} - {Kind.NOTHING}
+        kinds = {_declared_kind(part) for part in parts} - {Kind.NOTHING}
         return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
     try:
         return _KINDS.get(origin or annotation, Kind.ANY)

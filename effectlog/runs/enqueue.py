@@ -45,163 +45,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Define how new runs are stored: by the engine, or in the caller's transaction --------------------------
-
-
-class Target(Protocol):
-    """Stores new runs. A child run is stored after all earlier records of the attempt that creates it."""
-
-    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]: ...
-    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T: ...
-
-
-class ByEngine:
-    """Stores new runs in the engine's own transactions, which commit before ``apply`` returns."""
-
-    def __init__(self, engine: Engine) -> None:
-        self._engine = engine
-
-    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]:
-        """Commit the commands. Raises ConfigurationError inside a transactional effect."""
-        _check_no_transaction()
-        before_children(attempt)
-        return await self._engine.commit(*commands, chain=None if attempt is None else attempt.chain)
-
-    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        return await self._engine.read(coroutine)
-
-
-def before_children(attempt: RunningAttempt | None) -> None:
-    """Record the failures of awaited runs first, because the new child run may be a reaction to them."""
-    if attempt is not None:
-        record_failures(cast("Attempt", attempt))
-
-
-def _check_no_transaction() -> None:
-    """Raise in a transactional effect: a separate commit would survive its rollback, or block on SQLite."""
-    here = place.get()
-    if isinstance(here, Request) and here.transaction is not None:
-        raise ConfigurationError(
-            "a transactional effect must create runs in its own transaction: use "
-            "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
-        )
-
-
-# --- Determine a new run's parent and concurrency key, and report idempotency conflicts ---------------------
-# A child run needs an idempotency key, has a maximum depth, and must join its effect's transaction, if any.
-
-# --- the parent ------------------------------------------------------------------------------------
-
-
-def check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
-    """Check that the current attempt may create a child run. ``what`` names the call in error messages.
-
-    Raises ConfigurationError if the idempotency key is missing or the runs are nested too deeply. Raises the
-    attempt's control signal if the attempt is ending.
-    """
-    if attempt is None:
-        return
-    if place.get() is attempt:  # Let a running effect finish; the store still checks the fence.
-        attempt.check_way()
-    if key is None:
-        raise ConfigurationError(
-            f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each re-execution "
-            "would make another run. Use task.with_options(idempotency_key=…) or emit(…, idempotency_key=…)"
-        )
-    if attempt.run.depth + 1 > MAX_DEPTH:
-        raise ConfigurationError(
-            f"{what}: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, each created by "
-            "the previous run; this depth limit stops endless recursion"
-        )
-
-
-def inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
-    """Make the run a child of the attempt's run, if there is an attempt, and return the run."""
-    if attempt is not None:
-        run.parent_id = attempt.run_id
-        run.depth = attempt.run.depth + 1
-        run.correlation_id = run.correlation_id or attempt.run.correlation_id
-    return run
-
-
-def fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
-    """Return the fence that lets the store refuse child runs from an attempt that has lost its lease."""
-    return None if attempt is None else attempt.fence
-
-
-# --- concurrency keys ------------------------------------------------------------------------------
-
-
-def concurrency_key(spec: TaskSpec, arguments: dict[str, Any]) -> str | None:
-    """Return the key by which concurrent runs are limited, or None if the task declares no such key."""
-    if spec.concurrency_key is None:
-        return None
-    call = inspect.BoundArguments(spec.signature, OrderedDict(arguments))
-    return spec.concurrency_key.render(_defaults(spec) | arguments, call.args, call.kwargs)
-
-
-def _defaults(spec: TaskSpec) -> dict[str, Any]:
-    return {
-        name: parameter.default
-        for name, parameter in spec.signature.parameters.items()
-        if parameter.default is not parameter.empty
-    }
-
-
-def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> str | None:
-    """Like ``concurrency_key``, for a task that this process may know only from its stored subscription."""
-    known = registered().get(subscription.task)
-    if known is not None:
-        return concurrency_key(known, arguments)
-    if subscription.concurrency_key is None:
-        return None
-    try:
-        template = KeyTemplate(subscription.concurrency_key, subscriber_key, arguments)
-        return template.render(arguments, (), arguments)
-    except KeyTemplateError as error:
-        raise KeyTemplateError(
-            f"the concurrency key {subscription.concurrency_key!r}, under which {subscription.task} is "
-            f"subscribed to {subscription.event!r}, can't be built: {error}"
-        ) from error
-
-
-# --- the outcome -----------------------------------------------------------------------------------
-
-
-def created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
-    """Return the created or existing runs. If the store refused, raise the attempt's control signal."""
-    if isinstance(outcome, c.Created):
-        return outcome
-    assert attempt is not None  # noqa: S101 - only a fenced command can be refused
-    raise stopped_by(cast("Attempt", attempt), outcome)
-
-
-def conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
-    """Build the error for an idempotency key that was reused with different values for ``names``."""
-    return IdempotencyConflict(
-        f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
-        f"{existing.run_ids[0]} with another {', '.join(names)}; use a new key for a new operation, or the "
-        "first call's arguments",
-        scope=command.scope,
-        idempotency_key=command.idempotency_key,
-        parameters=names,
-        run_id=existing.run_ids[0],
-    )
-
-
-# --- Store task calls as durable runs, at most one run per idempotency key ----------------------------------
-# Enqueuing looks up the current attempt once, binds and encodes the arguments, and commits a command. If the
-# idempotency key already exists, the new arguments are compared with the stored fingerprints.
-
-CHUNK = 250
+_CHUNK = 250
 """Number of runs that ``enqueue_many`` stores per transaction."""
 
 
 class Enqueuer:
+    """Binds and encodes a call's arguments, and commits the command that creates its runs.
+
+    If the idempotency key already exists, the new arguments are compared with the stored fingerprints.
+    """
+
     def __init__(self, runtime: Runtime, service: RunService) -> None:
         self.service = service
         self._runtime = runtime
-        self._by_engine = ByEngine(runtime.engine)
+        self._by_engine = _ByEngine(runtime.engine)
 
     async def enqueue(
         self, task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], into: Target | None = None
@@ -224,7 +81,7 @@ class Enqueuer:
     async def enqueue_many(
         self, task: Any, calls: Iterable[tuple[Any, ...]], idempotency_keys: Sequence[str] | None
     ) -> list[Run[Any]]:
-        """Commit many task calls, ``CHUNK`` per transaction, and return their runs in order.
+        """Commit many task calls, ``_CHUNK`` per transaction, and return their runs in order.
 
         Raises the same errors as ``enqueue``, and earlier chunks stay committed. IdempotencyConflict is
         raised after the rest of its chunk is stored, and its ``created`` field lists all new run ids.
@@ -233,17 +90,56 @@ class Enqueuer:
         spec, attempt = spec_of(task), attempt_or_none()
         runs: list[Run[Any]] = []
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
-            while chunk := list(itertools.islice(keyed, CHUNK)):
+            while chunk := list(itertools.islice(keyed, _CHUNK)):
                 commands = [
                     self.command(_keyed_task(task, key), args, {}, attempt, producer.trace)
                     for args, key in chunk
                 ]
                 outcomes = await self._by_engine.apply(*commands, attempt=attempt)
-                runs += self._handles(spec, commands, outcomes, attempt, before=runs)
+                runs += self._chunk_handles(spec, commands, outcomes, attempt, before=runs)
             producer.made([run.id for run in runs], created=any(run.created for run in runs))
         return runs
 
-    # --- the command ---------------------------------------------------------------------------
+    async def emit(
+        self,
+        event: str,
+        payload: Any,
+        *,
+        idempotency_key: str | None,
+        correlation_id: str | None,
+        into: Target | None = None,
+    ) -> list[Run[Any]]:
+        """Create and return a run per subscriber. A repeated idempotency key returns the original runs.
+
+        If the event has no subscriber, NoSubscriber is raised and nothing is recorded. See
+        ``enqueue`` for ``into`` and for the other errors.
+        """
+        check_name("emit: an event", event)
+        if idempotency_key is not None:
+            check_name(f"emit({shown(event)}): an idempotency key", idempotency_key)
+        if correlation_id is not None:
+            check_name(f"emit({shown(event)}): a correlation id", correlation_id)
+        attempt, target = attempt_or_none(), into or self._by_engine
+        _check_child(attempt, idempotency_key, f"emit({event!r})")
+        with telemetry.producing("emit", event, self._runtime.store.name, attempt) as producer:
+            subscriptions = await target.read(self._runtime.store.subscriptions(event))
+            if not subscriptions:
+                raise NoSubscriber(
+                    f"no task is subscribed to {event!r}, so nothing was recorded: declare one with "
+                    f"@durable_task(on={event!r}) and open a log or worker in a process that imports it",
+                    event=event,
+                )
+            new = tuple(
+                _inherit(self._subscriber_run(subscription, payload, correlation_id, producer.trace), attempt)
+                for subscription in _once_each(subscriptions)
+            )
+            command = self._event_command(event, new, payload, idempotency_key, attempt)
+            (outcome,) = await target.apply(command, attempt=attempt)
+            runs = self._event_handles(command, _created(outcome, attempt))
+            producer.made([run.id for run in runs], created=any(run.created for run in runs))
+        return runs
+
+    # --- Building commands ----------------------------------------------------------------------------------
 
     def command(
         self,
@@ -255,15 +151,15 @@ class Enqueuer:
     ) -> c.CreateRuns:
         """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
         spec, options = spec_of(task), options_of(task)
-        check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
-        return self._command(spec, bound(spec, args, dict(kwargs)), options, attempt, trace)
+        _check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
+        return self._task_command(spec, bound(spec, args, dict(kwargs)), options, attempt, trace)
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
         """Build the command that creates a scheduled run, with the tick's time as its idempotency key."""
         key = f"tick:{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
-        return self._command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None)
+        return self._task_command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None)
 
-    def _command(
+    def _task_command(
         self,
         spec: TaskSpec,
         arguments: dict[str, Any],
@@ -272,14 +168,14 @@ class Enqueuer:
         trace: str | None,
     ) -> c.CreateRuns:
         prints = {} if options.idempotency_key is None else argument_fingerprints(spec, arguments)
-        run = inherit(self._new_run(spec, arguments, options, trace), attempt)
+        run = _inherit(self._new_run(spec, arguments, options, trace), attempt)
         return c.CreateRuns(
             (run,),
             scope=f"task:{spec.name}",
             idempotency_key=options.idempotency_key,
             fingerprints=json.dumps(self._runtime.seals.seal(prints, run.id)),
             compared=prints,
-            fence=fence_of(attempt),
+            fence=_fence_of(attempt),
             older_scopes=tuple(f"task:{name}" for name in spec.aliases),
         )
 
@@ -300,26 +196,64 @@ class Enqueuer:
             delay=options.delay,
             due_at=None if options.at is None else options.at.timestamp(),
             correlation_id=options.correlation_id,
-            concurrency_key=concurrency_key(spec, arguments),
+            concurrency_key=_concurrency_key(spec, arguments),
             trace=trace,
         )
 
-    # --- the outcome ---------------------------------------------------------------------------
+    def _event_command(
+        self,
+        event: str,
+        runs: tuple[NewRun, ...],
+        payload: Any,
+        key: str | None,
+        attempt: RunningAttempt | None,
+    ) -> c.CreateRuns:
+        prints = (
+            {} if key is None else fingerprints({"payload": payload}, frozenset(), owner=f"emit({event!r})")
+        )
+        return c.CreateRuns(
+            runs,
+            scope=f"event:{event}",
+            idempotency_key=key,
+            fingerprints=json.dumps(self._runtime.seals.seal(prints, runs[0].id)),
+            compared=prints,
+            fence=_fence_of(attempt),
+        )
+
+    def _subscriber_run(
+        self, subscription: c.Subscription, payload: Any, correlation_id: str | None, trace: str | None
+    ) -> NewRun:
+        arguments = {subscription.parameter: payload}
+        what, most = f"the payload of {subscription.event!r} takes", self._runtime.max_value_bytes
+        args = checked_size(
+            encode_as(self._runtime.codec, arguments, "arguments"), most, what, path="payload", value=payload
+        )
+        return NewRun(
+            id=new_run_id(),
+            task=subscription.task,
+            args=args,
+            event=subscription.event,
+            correlation_id=correlation_id,
+            concurrency_key=subscriber_key(subscription, arguments),
+            trace=trace,
+        )
+
+    # --- Handles from outcomes ------------------------------------------------------------------------------
 
     def handle(
         self, spec: TaskSpec, command: c.CreateRuns, outcome: c.Outcome, attempt: RunningAttempt | None
     ) -> Run[Any]:
         """Return the run's handle. Raises IdempotencyConflict, or a control signal if the lease was lost."""
-        made = created(outcome, attempt)
+        made = _created(outcome, attempt)
         run_id = made.run_ids[0]
         if not made.created:
             stored = json.loads(made.fingerprints)
             names = differing_parameters(spec, stored, command.compared, run_id, self._runtime.seals)
             if names:
-                raise conflict(command, made, names)
+                raise _conflict(command, made, names)
         return Run(self.service, run_id, created=made.created, returns=spec.returns)
 
-    def _handles(
+    def _chunk_handles(
         self,
         spec: TaskSpec,
         commands: list[c.CreateRuns],
@@ -339,6 +273,14 @@ class Enqueuer:
         if first is None:
             return runs
         raise _conflict_among(first, (*before, *runs)) from None
+
+    def _event_handles(self, command: c.CreateRuns, made: c.Created) -> list[Run[Any]]:
+        if not made.created:
+            stored = json.loads(made.fingerprints)
+            if stored != self._runtime.seals.like(stored, command.compared, made.run_ids[0]):
+                raise _conflict(command, made, ["payload"])
+        # A repeated key returns the original runs, even if the subscribers have changed since.
+        return [Run(self.service, run_id, created=made.created) for run_id in made.run_ids]
 
 
 def _keyed_task(task: Any, key: str | None) -> Any:
@@ -365,6 +307,137 @@ def _with_keys(
         yield tuple(args), key
 
 
+# --- Where runs are stored ----------------------------------------------------------------------------------
+
+
+class Target(Protocol):
+    """Stores new runs. A child run is stored after all earlier records of the attempt that creates it."""
+
+    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]: ...
+    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T: ...
+
+
+class _ByEngine:
+    """Stores new runs in the engine's own transactions, which commit before ``apply`` returns."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+
+    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]:
+        """Commit the commands. Raises ConfigurationError inside a transactional effect."""
+        here = place.get()
+        if isinstance(here, Request) and here.transaction is not None:
+            # A separate commit would survive the effect's rollback, or block on SQLite.
+            raise ConfigurationError(
+                "a transactional effect must create runs in its own transaction: use "
+                "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
+            )
+        before_children(attempt)
+        return await self._engine.commit(*commands, chain=None if attempt is None else attempt.chain)
+
+    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return await self._engine.read(coroutine)
+
+
+def before_children(attempt: RunningAttempt | None) -> None:
+    """Record the failures of awaited runs first, because the new child run may be a reaction to them."""
+    if attempt is not None:
+        record_failures(cast("Attempt", attempt))
+
+
+# --- Child runs ---------------------------------------------------------------------------------------------
+
+
+def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
+    """Check that the current attempt may create a child run. ``what`` names the call in error messages.
+
+    Raises ConfigurationError if the idempotency key is missing or the runs are nested too deeply. Raises the
+    attempt's control signal if the attempt is ending.
+    """
+    if attempt is None:
+        return
+    if place.get() is attempt:  # Let a running effect finish; the store still checks the fence.
+        attempt.check_way()
+    if key is None:
+        raise ConfigurationError(
+            f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each re-execution "
+            "would make another run. Use task.with_options(idempotency_key=…) or emit(…, idempotency_key=…)"
+        )
+    if attempt.run.depth + 1 > MAX_DEPTH:
+        raise ConfigurationError(
+            f"{what}: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, each created by "
+            "the previous run; this depth limit stops endless recursion"
+        )
+
+
+def _inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
+    """Make the run a child of the attempt's run, if there is an attempt, and return the run."""
+    if attempt is not None:
+        run.parent_id = attempt.run_id
+        run.depth = attempt.run.depth + 1
+        run.correlation_id = run.correlation_id or attempt.run.correlation_id
+    return run
+
+
+def _fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
+    """Return the fence that lets the store refuse child runs from an attempt that has lost its lease."""
+    return None if attempt is None else attempt.fence
+
+
+# --- Concurrency keys ---------------------------------------------------------------------------------------
+
+
+def _concurrency_key(spec: TaskSpec, arguments: dict[str, Any]) -> str | None:
+    """Return the key by which concurrent runs are limited, or None if the task declares no such key."""
+    if spec.concurrency_key is None:
+        return None
+    parameters = spec.signature.parameters.values()
+    defaults = {one.name: one.default for one in parameters if one.default is not one.empty}
+    call = inspect.BoundArguments(spec.signature, OrderedDict(arguments))
+    return spec.concurrency_key.render(defaults | arguments, call.args, call.kwargs)
+
+
+def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> str | None:
+    """Like ``_concurrency_key``, for a task that this process may know only from its stored subscription."""
+    known = registered().get(subscription.task)
+    if known is not None:
+        return _concurrency_key(known, arguments)
+    if subscription.concurrency_key is None:
+        return None
+    try:
+        template = KeyTemplate(subscription.concurrency_key, subscriber_key, arguments)
+        return template.render(arguments, (), arguments)
+    except KeyTemplateError as error:
+        raise KeyTemplateError(
+            f"the concurrency key {subscription.concurrency_key!r}, under which {subscription.task} is "
+            f"subscribed to {subscription.event!r}, can't be built: {error}"
+        ) from error
+
+
+# --- Refusals and conflicts ---------------------------------------------------------------------------------
+
+
+def _created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
+    """Return the created or existing runs. If the store refused, raise the attempt's control signal."""
+    if isinstance(outcome, c.Created):
+        return outcome
+    assert attempt is not None  # noqa: S101 - only a fenced command can be refused
+    raise stopped_by(cast("Attempt", attempt), outcome)
+
+
+def _conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
+    """Build the error for an idempotency key that was reused with different values for ``names``."""
+    return IdempotencyConflict(
+        f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
+        f"{existing.run_ids[0]} with another {', '.join(names)}; use a new key for a new operation, or the "
+        "first call's arguments",
+        scope=command.scope,
+        idempotency_key=command.idempotency_key,
+        parameters=names,
+        run_id=existing.run_ids[0],
+    )
+
+
 def _conflict_among(conflict: IdempotencyConflict, runs: Iterable[Run[Any]]) -> IdempotencyConflict:
     """Return the conflict extended with the ids of the runs that ``enqueue_many`` has already stored."""
     made = tuple(run.id for run in runs if run.created)
@@ -375,90 +448,8 @@ def _conflict_among(conflict: IdempotencyConflict, runs: Iterable[Run[Any]]) -> 
     )
 
 
-# --- Create one run for each subscriber of an event, in a single transaction --------------------------------
+# --- Subscriptions ------------------------------------------------------------------------------------------
 # The emitting process need not import the tasks, because the stored subscriptions describe them.
-
-
-class Emitter:
-    def __init__(self, runtime: Runtime, service: RunService) -> None:
-        self._runtime = runtime
-        self._service = service
-        self._by_engine = ByEngine(runtime.engine)
-
-    async def emit(
-        self,
-        event: str,
-        payload: Any,
-        *,
-        idempotency_key: str | None,
-        correlation_id: str | None,
-        into: Target | None = None,
-    ) -> list[Run[Any]]:
-        """Create and return a run per subscriber. A repeated idempotency key returns the original runs.
-
-        If the event has no subscriber, NoSubscriber is raised and nothing is recorded. See
-        ``Enqueuer.enqueue`` for ``into`` and for the other errors.
-        """
-        _check_names(event, idempotency_key, correlation_id)
-        attempt, target = attempt_or_none(), into or self._by_engine
-        check_child(attempt, idempotency_key, f"emit({event!r})")
-        with telemetry.producing("emit", event, self._runtime.store.name, attempt) as producer:
-            subscriptions = await target.read(self._runtime.store.subscriptions(event))
-            if not subscriptions:
-                raise _no_subscriber(event)
-            new = tuple(
-                inherit(self._new_run(subscription, payload, correlation_id, producer.trace), attempt)
-                for subscription in once_each(subscriptions)
-            )
-            command = self._command(event, new, payload, idempotency_key, attempt)
-            (outcome,) = await target.apply(command, attempt=attempt)
-            runs = self._handles(command, created(outcome, attempt))
-            producer.made([run.id for run in runs], created=any(run.created for run in runs))
-        return runs
-
-    def _new_run(
-        self, subscription: c.Subscription, payload: Any, correlation_id: str | None, trace: str | None
-    ) -> NewRun:
-        arguments = {subscription.parameter: payload}
-        what, most = f"the payload of {subscription.event!r} takes", self._runtime.max_value_bytes
-        args = checked_size(
-            encode_as(self._runtime.codec, arguments, "arguments"), most, what, path="payload", value=payload
-        )
-        return NewRun(
-            id=new_run_id(),
-            task=subscription.task,
-            args=args,
-            event=subscription.event,
-            correlation_id=correlation_id,
-            concurrency_key=subscriber_key(subscription, arguments),
-            trace=trace,
-        )
-
-    def _command(
-        self,
-        event: str,
-        runs: tuple[NewRun, ...],
-        payload: Any,
-        key: str | None,
-        attempt: RunningAttempt | None,
-    ) -> c.CreateRuns:
-        prints = {} if key is None else _payload_fingerprint(event, payload)
-        return c.CreateRuns(
-            runs,
-            scope=f"event:{event}",
-            idempotency_key=key,
-            fingerprints=json.dumps(self._runtime.seals.seal(prints, runs[0].id)),
-            compared=prints,
-            fence=fence_of(attempt),
-        )
-
-    def _handles(self, command: c.CreateRuns, made: c.Created) -> list[Run[Any]]:
-        if not made.created:
-            stored = json.loads(made.fingerprints)
-            if stored != self._runtime.seals.like(stored, command.compared, made.run_ids[0]):
-                raise conflict(command, made, ["payload"])
-        # A repeated key returns the original runs, even if the subscribers have changed since.
-        return [Run(self._service, run_id, created=made.created) for run_id in made.run_ids]
 
 
 def subscriptions_of(tasks: Iterable[TaskSpec]) -> tuple[c.Subscription, ...]:
@@ -471,30 +462,10 @@ def subscriptions_of(tasks: Iterable[TaskSpec]) -> tuple[c.Subscription, ...]:
     )
 
 
-def once_each(subscriptions: Sequence[c.Subscription]) -> Sequence[c.Subscription]:
+def _once_each(subscriptions: Sequence[c.Subscription]) -> Sequence[c.Subscription]:
     """Drop duplicate subscriptions under a renamed task's old name, which old code may still register."""
     renamed = {alias for subscription in subscriptions for alias in subscription.aliases}
     # If two tasks mistakenly list each other as aliases, keep both rather than lose the event.
     return [
         subscription for subscription in subscriptions if subscription.task not in renamed
     ] or subscriptions
-
-
-def _check_names(event: str, key: str | None, correlation_id: str | None) -> None:
-    check_name("emit: an event", event)
-    if key is not None:
-        check_name(f"emit({shown(event)}): an idempotency key", key)
-    if correlation_id is not None:
-        check_name(f"emit({shown(event)}): a correlation id", correlation_id)
-
-
-def _payload_fingerprint(event: str, payload: Any) -> dict[str, str]:
-    return fingerprints({"payload": payload}, frozenset(), owner=f"emit({event!r})")
-
-
-def _no_subscriber(event: str) -> NoSubscriber:
-    return NoSubscriber(
-        f"no task is subscribed to {event!r}, so nothing was recorded: declare one with "
-        f"@durable_task(on={event!r}) and open a log or worker in a process that imports it",
-        event=event,
-    )

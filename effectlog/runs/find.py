@@ -1,4 +1,4 @@
-"""Finds runs by id, key, task or filter."""
+"""Finds runs by id, key, task or filter, and loads the records of a list."""
 
 from __future__ import annotations
 
@@ -30,8 +30,10 @@ if TYPE_CHECKING:
     from effectlog.decorators.task import Task
     from effectlog.runs.service import RunService
 
+    Whole = Callable[[], RunRecord]
 
-# --- Find runs and tasks by key, partial id or name, and report missing or ambiguous matches ----------------
+
+# --- Ids, keys and names ------------------------------------------------------------------------------------
 # All run ids or task names are scanned only if the input is not a complete id or name.
 
 RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -205,7 +207,7 @@ def _some(names: list[str]) -> str:
     return ", ".join(names[:_SHOWN]) + (", …" if len(names) > _SHOWN else "")
 
 
-# --- Validate a caller's run filters and convert them to a store query --------------------------------------
+# --- Run filters --------------------------------------------------------------------------------------------
 
 
 class RunFilters(TypedDict, total=False):
@@ -312,12 +314,10 @@ def moment_of(call: str, name: str, given: object) -> float | None:
     )
 
 
-# --- Load the records for ``list_runs`` lazily, because they may not all fit in memory ----------------------
-# Small runs are loaded with the list. Large runs are loaded in batches when a value is first accessed, and
-# only the last batch is cached. Values are decoded on first use, because most programs use only a few.
-
-if TYPE_CHECKING:
-    Whole = Callable[[], RunRecord]
+# --- Lazily loaded records ----------------------------------------------------------------------------------
+# A list's runs may not all fit in memory. Small runs are loaded with the list. Large runs are loaded in
+# batches when a value is first accessed, and only the last batch is cached. Values are decoded on first use,
+# because most programs use only a few.
 
 PORTION = 16 * 2**20
 """Maximum size in bytes of a lazily loaded batch of runs. A larger run is loaded on its own."""

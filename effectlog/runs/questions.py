@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
+from effectlog import telemetry
 from effectlog.clock import utc
-from effectlog.context import attempt_or_none
-from effectlog.errors import ActionRefused, ConfigurationError
+from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError
 from effectlog.model import Answered, MarkKind, QuestionRecord
 from effectlog.printable import moment, quoted
+from effectlog.runs.resolve import refuse_inside
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
+from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rules.questions import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
 from effectlog.store.rules.working_set import mark_id
 from effectlog.validation import encode_cursor, is_storable
@@ -18,14 +23,24 @@ from effectlog.validation import encode_cursor, is_storable
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from effectlog.engine.engine import Engine
     from effectlog.model import RunState
-    from effectlog.store.rows import MarkRow
+    from effectlog.store.rows import MarkRow, Place
 
-
-# --- Convert stored approval questions and their answers to public records ----------------------------------
 
 KINDS = frozenset({MarkKind.QUESTION, MarkKind.ANSWER, MarkKind.VOID})
 """The mark kinds that store approval questions and their outcomes."""
+
+
+async def open_questions(engine: Engine, *, after: Place | None = None) -> list[QuestionRecord]:
+    """Return the open approval questions across all runs, oldest first."""
+    store = engine.store
+    if not isinstance(store, ListsQuestions):
+        return []
+    marks = await engine.read(store.questions())
+    later = [mark for mark in marks if after is None or (mark.at, mark.run_id, mark.key) > after]
+    asked = question_records(later, now=store.clock.wall())
+    return [question for question in asked if question.open]
 
 
 def question_records(marks: Iterable[MarkRow], *, now: float, ended: bool = False) -> list[QuestionRecord]:
@@ -54,34 +69,22 @@ def _record(asked: MarkRow, answer: MarkRow | None, *, open_still: bool) -> Ques
         asked_at=utc(asked.at),
         expires_at=None if question.until is None else utc(question.until),
         open=open_still,
-        answer=None if answer is None else answered(answer),
+        answer=None if answer is None else _answered(answer),
         by=None if answer is None else answer.by,
         reason=None if answer is None else verdict_of(answer).reason,
         answered_at=None if answer is None else utc(answer.at),
     )
 
 
-def answered(answer: MarkRow) -> Answered:
+def _answered(answer: MarkRow) -> Answered:
     verdict = verdict_of(answer)
     if verdict.expired:
         return Answered.EXPIRED
     return Answered.APPROVED if verdict.approved else Answered.REJECTED
 
 
-# --- Build the command that answers an approval question, and interpret its outcome -------------------------
-
-
-def refuse_inside(action: str) -> None:
-    """Raise ConfigurationError inside an attempt, so that a task can't approve its own actions."""
-    if attempt_or_none() is not None:
-        raise ConfigurationError(
-            f"{action} was called inside an attempt, but a run must not decide about its own effects; a "
-            "person or a program outside the run must make this call"
-        )
-
-
 def answer_command(
-    run_id: str, key: str, *, approved: bool, by: str, question: str | None, reason: str | None
+    run_id: str, key: str, *, approved: bool, by: str, question: str | None, reason: str | None = None
 ) -> c.AnswerQuestion:
     """Build the command that answers a question. Raises ConfigurationError for invalid arguments."""
     action = "approve" if approved else "reject"
@@ -95,6 +98,17 @@ def answer_command(
         if optional is not None and (not isinstance(optional, str) or not is_storable(optional)):
             raise ConfigurationError(f"{action}({name}={optional!r}): pass a string")
     return c.AnswerQuestion(run_id, key, approved, by, question, reason)
+
+
+async def commit_answer(engine: Engine, command: c.AnswerQuestion) -> RunState:
+    """Durably record the answer to a question; see ``EffectLog.approve`` for errors."""
+    run = None
+    if telemetry.traces():  # Load the run, so that the decision's span can link to it.
+        with suppress(EffectLogError):
+            run = await engine.read(engine.outage.heard(engine.store.get, command.run_id))
+    with telemetry.deciding(command, run) as decider:
+        (outcome,) = await engine.commit(replace(command, trace=decider.trace))
+        return state_after_answer(command, outcome)
 
 
 def state_after_answer(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
@@ -131,4 +145,4 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
 
 def _earlier(answer: MarkRow) -> str:
     by = f" by {answer.by}" if answer.by else ""
-    return f"it was {answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"
+    return f"it was {_answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 
 
-# --- Convert stored rows to public records, without failing on undecodable values ---------------------------
-
 _OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
 """Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
 
@@ -53,7 +51,7 @@ class Unreadable:
 
 
 def run_summary(run: StoredRun | StoredSummary) -> RunSummary:
-    return RunSummary(**_head(run))
+    return RunSummary(**_summary_fields(run))
 
 
 def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) -> RunRecord:
@@ -61,10 +59,9 @@ def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) ->
 
     ``now`` is the wall-clock time used to decide whether a question has expired.
     """
-    args = _value(run.args, codec)
     return RunRecord(
-        **_head(run),
-        args=args if isinstance(args, dict) else {"unreadable": args},
+        **_summary_fields(run),
+        args=_as_arguments(_value(run.args, codec)),
         attempts=tuple(_attempt(attempt) for attempt in run.attempts),
         effects=tuple(effect_record(run.row, effect, codec, owner_gone=owner_gone) for effect in run.effects),
         marks=tuple(_mark(mark, codec) for mark in run.marks if mark.kind not in _OMITTED_MARK_KINDS),
@@ -78,7 +75,7 @@ def doubts(run: StoredSummary, *, owner_gone: bool) -> list[str]:
     return [effect.key for effect in run.unsettled if owner_gone or not executing_now(run.row, effect)]
 
 
-def _head(run: StoredRun | StoredSummary) -> dict[str, Any]:
+def _summary_fields(run: StoredRun | StoredSummary) -> dict[str, Any]:
     row = run.row
     return {
         "id": row.id,
@@ -167,6 +164,7 @@ def _evidence(effect: EffectRow) -> str | None:
 
 
 def _value(data: bytes | None, codec: Codec) -> Any:
+    """Decode a value. An undecodable value must not make the rest of the record unreadable."""
     if data is None:
         return None
     try:
@@ -175,7 +173,7 @@ def _value(data: bytes | None, codec: Codec) -> Any:
         return Unreadable(str(error), data.decode("utf-8", "replace"))
 
 
-# --- Convert records and their values to JSON for ``--json`` output -----------------------------------------
+# --- JSON output --------------------------------------------------------------------------------------------
 # Conversion never fails: unsupported values become readable strings. The output is never decoded again.
 
 
@@ -203,35 +201,35 @@ def jsonable(value: Any) -> Any:
         case str():
             return str(value)
         case int():
-            return _whole(value)
+            return _json_int(value)
         case float():
             return value if math.isfinite(value) else str(value)
         case datetime() | date() | time():
-            return _moment(value)
+            return _json_time(value)
         case bytes() | bytearray():
             return "base64:" + base64.b64encode(value).decode()
         case Unreadable():
-            return _stored(value)
+            return _stored_fields(value)
     return _container(value)
 
 
 def _container(value: Any) -> Any:
     if isinstance(value, RunRecord) and isinstance(unreadable := value.args.get("unreadable"), Unreadable):
-        value = dataclasses.replace(value, args=_mapping(jsonable(unreadable)))
+        value = dataclasses.replace(value, args=_as_arguments(jsonable(unreadable)))
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: jsonable(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if isinstance(value, Mapping):
-        return {_key(key): jsonable(item) for key, item in value.items()}
+        return {_json_key(key): jsonable(item) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
         return [jsonable(item) for item in value]
     return str(value)
 
 
-def _mapping(args: Any) -> dict[str, Any]:
+def _as_arguments(args: Any) -> dict[str, Any]:
     return args if isinstance(args, dict) else {"unreadable": args}
 
 
-def _stored(value: Unreadable) -> Any:
+def _stored_fields(value: Unreadable) -> Any:
     """Return the stored fields of a value whose class this process can't load."""
     try:
         return _untagged(json.loads(value.stored))
@@ -242,7 +240,7 @@ def _stored(value: Unreadable) -> Any:
 def _untagged(stored: Any) -> Any:
     match stored:
         case {"!": "dict" | "counter" | "ordereddict" | "defaultdict", "v": list(pairs)}:
-            return {_key(_untagged(key)): _untagged(item) for key, item in pairs}
+            return {_json_key(_untagged(key)): _untagged(item) for key, item in pairs}
         case {"!": _, "v": dict(fields), "x": dict(others)}:
             return _untagged(fields | others)
         case {"!": _, "v": value}:
@@ -254,25 +252,25 @@ def _untagged(stored: Any) -> Any:
     return stored
 
 
-def _whole(value: int) -> int | str:
+def _json_int(value: int) -> int | str:
     try:
         return int(str(value))
     except ValueError:  # Python refuses to write thousands of digits in decimal.
         return hex(value)
 
 
-def _moment(value: datetime | date | time) -> str:
+def _json_time(value: datetime | date | time) -> str:
     if isinstance(value, datetime) and value.tzinfo is not None:
         return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
     return value.isoformat()
 
 
-def _key(key: Any) -> str:
+def _json_key(key: Any) -> str:
     plain = jsonable(key)
     return plain if isinstance(plain, str) else json.dumps(plain)
 
 
-# --- Group errors whose messages differ only in numbers and ids ---------------------------------------------
+# --- Grouping similar errors --------------------------------------------------------------------------------
 
 _WORD_WITH_DIGIT = re.compile(r"(?<![\w.-])[\w.-]*?\d[\w.-]*")
 _LONGEST = 2000

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct
 
 from effectlog.codec.convert import convert_written, numbers_like
+from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import effects_named
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
 from effectlog.model import Applied, MarkKind, NotApplied
-from effectlog.runs.questions import refuse_inside
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsDoubts
 from effectlog.store.rules.questions import effect_key_of
@@ -39,6 +39,15 @@ def decision(answer: object, by: object, evidence: str | None, if_requests: int 
     if not isinstance(by, str) or not by.strip():
         raise ConfigurationError("resolve needs by=: the decider's name is stored with the answer")
     return Decision(answer, by, evidence, if_requests)
+
+
+def refuse_inside(action: str) -> None:
+    """Raise ConfigurationError inside an attempt, so that a task can't approve its own actions."""
+    if attempt_or_none() is not None:
+        raise ConfigurationError(
+            f"{action} was called inside an attempt, but a run must not decide about its own effects; a "
+            "person or a program outside the run must make this call"
+        )
 
 
 async def named_effect(

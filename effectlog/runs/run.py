@@ -46,118 +46,6 @@ if TYPE_CHECKING:
 R_co = TypeVar("R_co", covariant=True)
 R = TypeVar("R")
 
-# --- Warn once when a caller waits for a run that no live worker can execute --------------------------------
-
-AFTER = 5.0
-"""Seconds to wait for a due run before checking whether a live worker has registered its task."""
-
-_BETWEEN = 0.02
-"""Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
-
-_line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
-
-
-@contextlib.contextmanager
-def waiting_at(line: tuple[str, int]) -> Iterator[None]:
-    """Attribute "no live worker" warnings in this context to the given line of user code."""
-    token = _line.set(line)
-    try:
-        yield
-    finally:
-        _line.reset(token)
-
-
-@contextlib.contextmanager
-def warn_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
-    """If the block lasts ``AFTER`` seconds, check for a live worker, and warn at ``line`` if none exists."""
-    looking: list[asyncio.Task[None]] = []
-    line = _line.get() or line
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-    has_turn = False
-
-    def take_turn() -> None:
-        nonlocal timer, has_turn
-        has_turn = True
-        turn = max(log.next_look, time.monotonic())
-        log.next_look = turn + _BETWEEN
-        timer = loop.call_later(turn - time.monotonic(), look)
-
-    def look() -> None:
-        looking.append(loop.create_task(_look(log, run_id, line)))
-
-    timer = loop.call_later(AFTER, take_turn)
-    try:
-        yield
-    finally:
-        timer.cancel()
-        if has_turn and not looking:
-            log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
-        for task in looking:
-            task.cancel()
-
-
-async def _look(log: RunService, run_id: str, line: tuple[str, int]) -> None:
-    with contextlib.suppress(EffectLogError):  # The waiting caller sees store errors itself.
-        row = (await log.summary(run_id)).row
-        while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
-            await asyncio.sleep(due_in + AFTER)
-            row = (await log.summary(run_id)).row
-        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
-            return
-        names = await log.engine.read(served_tasks(log))
-        if row.task in names:
-            return
-        log.warned_unserved.add(row.task)
-        others = f"; the live workers know {', '.join(sorted(names))}" if names else ""
-        warn(
-            f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
-            "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
-            "'async with log.worker()'), or execute it here with log.run(...)",
-            line,
-            run_id=run_id,
-            task=row.task,
-        )
-
-
-async def served_tasks(log: RunService) -> frozenset[str]:
-    """Return the tasks that live workers have registered. Call this on the engine's loop."""
-    store = log.engine.store
-    rows = await store.workers()
-    dead = await store.liveness.dead(frozenset(row.owner for row in rows))
-    oldest = store.clock.wall() - SILENT_AFTER
-    return frozenset(
-        task for row in rows if row.owner not in dead and row.beat_at >= oldest for task in row.tasks
-    )
-
-
-# --- Provide ``Run``, the handle for a stored run that any process may be executing -------------------------
-
-_ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
-"""Matches the start of a RunFailed or RunCancelled message."""
-_ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
-
-
-def ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
-    """Build the call by which an attempt waits for these runs. Raises ConfigurationError in an effect."""
-    attempt_to_wait_in(what)
-    if timeout is not None:
-        raise ConfigurationError(
-            f"{what} takes no timeout= inside an attempt, because the timeout would restart whenever the "
-            "run resumes; have the other run send a signal, and wait for the signal with within(...)"
-        )
-    return EndsCall(what, tuple(run.id for run in runs), is_async)
-
-
-def failed_runs(error: ErrorInfo | None) -> list[str]:
-    """Return the ids of the failed or cancelled runs that caused this error, direct cause first."""
-    found: list[str] = []
-    kind, message = ("", "") if error is None else (error.type, error.message)
-    while kind in _ENDED_WITH_ANOTHER and (told := _ENDED.match(message)) is not None:
-        found.append(told[1])
-        kind, message = told[3] or "", message[told.end() :]
-    return found
-
 
 class Run(Generic[R_co]):
     """One durable call of a task. ``created`` is false if an idempotency key matched an existing run."""
@@ -195,18 +83,16 @@ class Run(Generic[R_co]):
         Raises ConfigurationError in an effect, a gather or a thread, or if a run awaits its creator.
         """
         if (attempt := attempt_or_none()) is not None:
-            (end,) = await attempt.call_effect(ends_call("result()", [self], is_async=True, timeout=timeout))
-            result: R_co = self._outcome(end)
-            return result
+            (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
+            return self._outcome(end)
         limit = timeout_seconds(timeout, "result(timeout")
         try:
-            with warn_if_unserved(self._log, self.id, users_line()):
+            with _warn_if_unserved(self._log, self.id, users_line()):
                 async with asyncio.timeout(limit):
                     end = await self._end()
         except TimeoutError:
             raise TimeoutError(f"run {self.id} has not ended within {limit:g} s; it continues") from None
-        outcome: R_co = self._outcome(end)
-        return outcome
+        return self._outcome(end)
 
     async def _end(self) -> RunEnd:
         """Wait until the run has ended. Raises RunHeld if it is still held when re-read, or RunNotFound."""
@@ -218,34 +104,11 @@ class Run(Generic[R_co]):
                 return end
             run = await self._log.stored(self.id)
             if run.row.state is RunState.HELD:
-                held = await self._held(run)
-                if run.row.error is not None:  # The error explains why a person must decide.
-                    held.add_note(run.row.error.message)
-                raise held
+                raise await _why_held(self._log, run)
 
-    async def _held(self, run: StoredRun) -> RunHeld:
-        questions = (await self._log.record_of(run)).questions
-        asked = [question.effect_key for question in questions if question.open]
-        doubts = doubts_that_hold(run.effects, asked=bool(asked))
-        store = store_flag(self._log.engine.store.name)
-        show, why = f"'effectlog show {self.id}{store}'", []
-        if doubts:
-            options = f"--applied JSON|--not-applied --by YOU{store}"
-            why.append(
-                f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
-                f"'{effect_command('resolve', self.id, doubts[0], options)}'"
-            )
-        if asked:
-            why.append(
-                f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
-                "commands that answer it"
-            )
-        told = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
-        return RunHeld(f"run {self.id} is held: {told}", run_id=self.id, effect_keys=[*doubts, *asked])
-
-    def _value(self, end: RunEnd) -> Any:
+    def _value(self, end: RunEnd) -> R_co:
         returns = Any if self._returns is None else self._returns.value
-        value = self._log.codec.decode(end.result or b"null", returns)
+        value: R_co = self._log.codec.decode(end.result or b"null", returns)
         if (found := misfit(value, returns)) is not None:
             raise DecodingError(
                 f"the result of run {self.id} is {found}, and its task is declared to return "
@@ -257,7 +120,7 @@ class Run(Generic[R_co]):
             )
         return value
 
-    def _outcome(self, end: RunEnd) -> Any:
+    def _outcome(self, end: RunEnd) -> R_co:
         if end.state is RunState.SUCCEEDED:
             return self._value(end)
         if end.state is RunState.CANCELLED:
@@ -283,7 +146,7 @@ class Run(Generic[R_co]):
 
     async def record(self) -> RunRecord:
         """Return everything stored about the run. Raises RunNotFound if the run was purged."""
-        return await self._log.record(self.id)
+        return await self._log.record_of(await self._log.stored(self.id))
 
     async def cancel(self, force: bool = False, children: bool = False) -> RunState:
         """Cancel the run, and return its resulting state. Raises RunNotFound.
@@ -314,7 +177,51 @@ class Run(Generic[R_co]):
         await self._log.retry(self.id, force=force)
 
 
-# --- Wait for several runs at once, inside or outside an attempt --------------------------------------------
+# --- Why a run stopped --------------------------------------------------------------------------------------
+
+
+async def _why_held(log: RunService, run: StoredRun) -> RunHeld:
+    """Build the error that says why a run is held: an effect is in doubt, or waits for an approval."""
+    run_id = run.row.id
+    questions = (await log.record_of(run)).questions
+    asked = [question.effect_key for question in questions if question.open]
+    doubts = doubts_that_hold(run.effects, asked=bool(asked))
+    store = store_flag(log.engine.store.name)
+    show, why = f"'effectlog show {run_id}{store}'", []
+    if doubts:
+        options = f"--applied JSON|--not-applied --by YOU{store}"
+        why.append(
+            f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
+            f"'{effect_command('resolve', run_id, doubts[0], options)}'"
+        )
+    if asked:
+        why.append(
+            f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
+            "commands that answer it"
+        )
+    reasons = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
+    held = RunHeld(f"run {run_id} is held: {reasons}", run_id=run_id, effect_keys=[*doubts, *asked])
+    if run.row.error is not None:  # The error explains why a person must decide.
+        held.add_note(run.row.error.message)
+    return held
+
+
+_ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
+"""Matches the start of a RunFailed or RunCancelled message."""
+_ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
+
+
+def failed_runs(error: ErrorInfo | None) -> list[str]:
+    """Return the ids of the failed or cancelled runs that caused this error, direct cause first."""
+    found: list[str] = []
+    kind, message = ("", "") if error is None else (error.type, error.message)
+    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None:
+        found.append(match[1])
+        kind, message = match[3] or "", message[match.end() :]
+    return found
+
+
+# --- Waiting for several runs -------------------------------------------------------------------------------
 
 
 async def join(runs: Iterable[Run[R]]) -> list[R]:
@@ -330,7 +237,7 @@ async def join(runs: Iterable[Run[R]]) -> list[R]:
         return first_error_or_all(
             await asyncio.gather(*(run.result() for run in wanted), return_exceptions=True)
         )
-    return _results(wanted, await attempt.call_effect(ends_call("join()", wanted, is_async=True)))
+    return _results(wanted, await attempt.call_effect(_ends_call("join()", wanted, is_async=True)))
 
 
 def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None) -> list[R]:
@@ -339,11 +246,22 @@ def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None
         raise ConfigurationError(f"{what} would block a running event loop; await the async version instead")
     attempt = attempt_or_none()
     assert attempt is not None  # noqa: S101 - callers check this
-    return _results(runs, attempt.call_effect(ends_call(what, runs, is_async=False, timeout=timeout)))
+    return _results(runs, attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout)))
+
+
+def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
+    """Build the call by which an attempt waits for these runs. Raises ConfigurationError in an effect."""
+    attempt_to_wait_in(what)
+    if timeout is not None:
+        raise ConfigurationError(
+            f"{what} takes no timeout= inside an attempt, because the timeout would restart whenever the "
+            "run resumes; have the other run send a signal, and wait for the signal with within(...)"
+        )
+    return EndsCall(what, tuple(run.id for run in runs), is_async)
 
 
 def _results(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:
-    return [run._outcome(end) for run, end in zip(runs, ends, strict=True)]  # noqa: SLF001 - same package
+    return [run._outcome(end) for run, end in zip(runs, ends, strict=True)]  # noqa: SLF001 - same module
 
 
 def all_of(kind: type[R], runs: Iterable[object], name: str) -> list[R]:
@@ -362,3 +280,88 @@ def first_error_or_all(found: Iterable[Any]) -> list[Any]:
         if isinstance(result, BaseException):
             raise result
     return results
+
+
+# --- Warning about missing workers --------------------------------------------------------------------------
+
+AFTER = 5.0
+"""Seconds to wait for a due run before checking whether a live worker has registered its task."""
+
+_BETWEEN = 0.02
+"""Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
+
+_waiting_line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
+
+
+@contextlib.contextmanager
+def waiting_at(line: tuple[str, int]) -> Iterator[None]:
+    """Attribute "no live worker" warnings in this context to the given line of user code."""
+    token = _waiting_line.set(line)
+    try:
+        yield
+    finally:
+        _waiting_line.reset(token)
+
+
+@contextlib.contextmanager
+def _warn_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
+    """If the block lasts ``AFTER`` seconds, check for a live worker, and warn at ``line`` if none exists."""
+    looking: list[asyncio.Task[None]] = []
+    line = _waiting_line.get() or line
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+    has_turn = False
+
+    def take_turn() -> None:
+        nonlocal timer, has_turn
+        has_turn = True
+        turn = max(log.next_look, time.monotonic())
+        log.next_look = turn + _BETWEEN
+        timer = loop.call_later(turn - time.monotonic(), look)
+
+    def look() -> None:
+        looking.append(loop.create_task(_check_for_worker(log, run_id, line)))
+
+    timer = loop.call_later(AFTER, take_turn)
+    try:
+        yield
+    finally:
+        timer.cancel()
+        if has_turn and not looking:
+            log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
+        for task in looking:
+            task.cancel()
+
+
+async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int]) -> None:
+    with contextlib.suppress(EffectLogError):  # The waiting caller sees store errors itself.
+        row = (await log.summary(run_id)).row
+        while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
+            await asyncio.sleep(due_in + AFTER)
+            row = (await log.summary(run_id)).row
+        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
+            return
+        names = await log.engine.read(served_tasks(log))
+        if row.task in names:
+            return
+        log.warned_unserved.add(row.task)
+        others = f"; the live workers know {', '.join(sorted(names))}" if names else ""
+        warn(
+            f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
+            "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
+            "'async with log.worker()'), or execute it here with log.run(...)",
+            line,
+            run_id=run_id,
+            task=row.task,
+        )
+
+
+async def served_tasks(log: RunService) -> frozenset[str]:
+    """Return the tasks that live workers have registered. Call this on the engine's loop."""
+    store = log.engine.store
+    rows = await store.workers()
+    dead = await store.liveness.dead(frozenset(row.owner for row in rows))
+    oldest = store.clock.wall() - SILENT_AFTER
+    return frozenset(
+        task for row in rows if row.owner not in dead and row.beat_at >= oldest for task in row.tasks
+    )

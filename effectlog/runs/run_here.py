@@ -39,27 +39,15 @@ _LONGEST_PAUSE = 1.0
 """Polling interval in seconds for a waiting run when no change notification arrives."""
 
 
-async def run_here(
-    runtime: Runtime,
-    enqueuer: Enqueuer,
-    executor: RunningAttempts,
-    task: Any,
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-) -> Run[Any]:
-    """Execute a run, unless another worker claims it, and return its handle once it has ended or is held."""
-    if attempt_or_none() is not None:
-        raise ConfigurationError(
-            "log.run(...) inside an attempt would occupy this run's worker slot while another run "
-            "executes; call the function directly to make it part of this run, or enqueue it"
-        )
-    return await _Inline(runtime, enqueuer, executor, task).run(args, kwargs)
-
-
-class _Inline:
+class RunHere:
     """One call of ``log.run``."""
 
     def __init__(self, runtime: Runtime, enqueuer: Enqueuer, executor: RunningAttempts, task: Any) -> None:
+        if attempt_or_none() is not None:
+            raise ConfigurationError(
+                "log.run(...) inside an attempt would occupy this run's worker slot while another run "
+                "executes; call the function directly to make it part of this run, or enqueue it"
+            )
         self._codec = runtime.codec
         self._engine = runtime.engine
         self._enqueuer = enqueuer
@@ -70,6 +58,7 @@ class _Inline:
         """The asyncio task that releases the run if the caller is cancelled."""
 
     async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
+        """Execute the run, unless another worker claims it, and return it once it has ended or is held."""
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
             (created,), claimed, sent = await self._claim(create.runs[0].id, create)
@@ -85,10 +74,8 @@ class _Inline:
                 await asyncio.sleep(_LOOK_INTERVAL)
                 continue
             _, claimed, sent = await self._claim(run.id)
-            if claimed is None:
-                await asyncio.sleep(
-                    _LOOK_INTERVAL
-                )  # A task limit blocked the claim, or another worker claimed the run first.
+            if claimed is None:  # A task limit blocked the claim, or another worker claimed the run first.
+                await asyncio.sleep(_LOOK_INTERVAL)
 
     async def _claim(
         self, run_id: str, *before: c.Command

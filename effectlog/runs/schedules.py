@@ -17,30 +17,27 @@ if TYPE_CHECKING:
     from effectlog.store.rows import ScheduleRow
 
 
-def stored_name(task: Any) -> str:
-    return check_name("a task's name", task) if isinstance(task, str) else spec_of(task).name
-
-
 async def list_schedules(log: RunService) -> list[ScheduleRecord]:
-    return [schedule_record(row) for row in await log.engine.read(log.engine.store.schedules())]
+    return [_record(row) for row in await log.engine.read(log.engine.store.schedules())]
 
 
-async def set_paused(log: RunService, task: str, *, paused: bool) -> None:
+async def set_paused(log: RunService, task: Any, *, paused: bool) -> None:
     """Pause or resume a task's schedule. Raises ConfigurationError if the store has no such schedule."""
+    name = check_name("a task's name", task) if isinstance(task, str) else spec_of(task).name
     rows = await log.engine.read(log.engine.store.schedules())
     for row in rows:
-        if task in (row.task, *row.aliases):
+        if name in (row.task, *row.aliases):
             next_tick(row.expression, row.timezone, log.engine.store.clock.wall())  # Raises if invalid.
-    (outcome,) = await log.engine.commit(c.PauseSchedule(task, paused))
+    (outcome,) = await log.engine.commit(c.PauseSchedule(name, paused))
     if isinstance(outcome, c.Refused):
         known = ", ".join(row.task for row in rows) or "none"
         raise ConfigurationError(
-            f"task {task} has no schedule on this store; scheduled tasks: {known}. To store the schedule, "
+            f"task {name} has no schedule on this store; scheduled tasks: {known}. To store the schedule, "
             "start a worker that declares the task with every="
         )
 
 
-def schedule_record(row: ScheduleRow) -> ScheduleRecord:
+def _record(row: ScheduleRow) -> ScheduleRecord:
     return ScheduleRecord(
         task=row.task,
         expression=row.expression,

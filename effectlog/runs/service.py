@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -11,14 +10,14 @@ from msgspec.structs import replace
 
 from effectlog import telemetry
 from effectlog.attempt.attempt import StopReason
-from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, RunNotFound
+from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.model import RunRecord, RunState
-from effectlog.runs.questions import question_records, state_after_answer
+from effectlog.runs.questions import open_questions
 from effectlog.runs.records import folded, longest_word, run_record
 from effectlog.runs.resolve import check_settled, effect_of, named_effect, settle_command
 from effectlog.runs.send import not_found, signal_command, state_after
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsQuestions, ListsWholeRuns
+from effectlog.store.protocol import ListsWholeRuns
 from effectlog.validation import is_storable
 from effectlog.worker import lease_renewal
 from effectlog.worker.maintenance import purge
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
     from effectlog.model import QuestionRecord
     from effectlog.runs.resolve import Decision
     from effectlog.store.protocol import RunFilter
-    from effectlog.store.rows import EffectRow, Place, RunRow, StoredRun, StoredSummary
+    from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 
 _PAGE = 500
 
@@ -65,15 +64,10 @@ class RunService:
     async def _existing(self, run_id: str, read: Callable[[str], Coroutine[Any, Any, S | None]]) -> S:
         if not isinstance(run_id, str):
             raise ConfigurationError(f"a run's id is a text, not {run_id!r}")
-        if not is_storable(run_id):
-            raise not_found(run_id)
-        run = await self.engine.read(self.engine.outage.heard(read, run_id))
+        run = await self.engine.read(self.engine.outage.heard(read, run_id)) if is_storable(run_id) else None
         if run is None:
             raise not_found(run_id)
         return run
-
-    async def record(self, run_id: str) -> RunRecord:
-        return await self.record_of(await self.stored(run_id))
 
     async def record_of(self, run: StoredRun) -> RunRecord:
         """Build a run's record. Unfinished effects count as in doubt if the run has lost its owner."""
@@ -81,15 +75,8 @@ class RunService:
         now = self.engine.store.clock.wall()
         return run_record(run, self.codec, owner_gone=run.row.id in gone, now=now)
 
-    async def open_questions(self, *, after: Place | None = None) -> list[QuestionRecord]:
-        """Return the open approval questions across all runs, oldest first."""
-        store = self.engine.store
-        if not isinstance(store, ListsQuestions):
-            return []
-        marks = await self.engine.read(store.questions())
-        later = [mark for mark in marks if after is None or (mark.at, mark.run_id, mark.key) > after]
-        asked = question_records(later, now=store.clock.wall())
-        return [question for question in asked if question.open]
+    async def open_questions(self) -> list[QuestionRecord]:
+        return await open_questions(self.engine)
 
     async def find(self, query: RunFilter) -> list[StoredSummary]:
         """Return summaries of the matching runs without loading their values."""
@@ -152,10 +139,10 @@ class RunService:
     async def dead(self) -> frozenset[str]:
         """Return the owners that still have claims on runs but are known to be dead."""
 
-        async def ask() -> frozenset[str]:
+        async def query() -> frozenset[str]:
             return await dead_owners(self.engine.store, await self.engine.store.owners())
 
-        return await self.engine.read(ask())
+        return await self.engine.read(query())
 
     async def cancel(self, run_id: str, *, force: bool = False) -> c.RunMoved:
         """Cancel a run, or request that its live owner cancel it. The returned state is committed.
@@ -248,21 +235,6 @@ class RunService:
         with telemetry.deciding(command, stored) as decider:
             (outcome,) = await self.engine.commit(replace(command, trace=decider.trace))
             check_settled(stored, key, outcome)
-
-    async def answer(self, command: c.AnswerQuestion) -> RunState:
-        """Durably record the answer to a question; see ``EffectLog.approve`` for errors."""
-        run = await self._traced(command.run_id)
-        with telemetry.deciding(command, run) as decider:
-            (outcome,) = await self.engine.commit(replace(command, trace=decider.trace))
-            return state_after_answer(command, outcome)
-
-    async def _traced(self, run_id: str) -> StoredRun | None:
-        """Load the run so that a decision's span can link to it. Return None if tracing is off."""
-        if not telemetry.traces():
-            return None
-        with contextlib.suppress(EffectLogError):
-            return await self.stored(run_id)
-        return None
 
     async def send(self, run_id: str, key: str, value: Any, *, by: str, evidence: str | None) -> RunState:
         """Durably send a signal to a run; see ``EffectLog.send`` for arguments and errors."""

@@ -1,4 +1,4 @@
-"""Find a run's ancestors and descendants, and cancel a tree of runs."""
+"""Find a run's ancestors and descendants, cancel them, and report what its handlers did."""
 
 from __future__ import annotations
 
@@ -39,26 +39,23 @@ async def above(log: RunService, run: StoredSummary, most: int) -> list[StoredSu
 async def below(log: RunService, run_id: str, most: float = math.inf) -> list[tuple[int, StoredSummary]]:
     """Return a run's descendants in depth-first order, each with its depth."""
     found: list[tuple[int, StoredSummary]] = []
-    todo = [(1, child) for child in await _made_by(log, run_id, most)]
+    todo = [(1, child) for child in await _children(log, run_id, most)]
     while todo and len(found) < most:
         depth, run = todo.pop()
         found.append((depth, run))
-        todo += [(depth + 1, child) for child in await _made_by(log, run.row.id, most)]
+        todo += [(depth + 1, child) for child in await _children(log, run.row.id, most)]
     return found
 
 
-async def _made_by(log: RunService, run_id: str, most: float) -> list[StoredSummary]:
+async def _children(log: RunService, run_id: str, most: float) -> list[StoredSummary]:
     """Return a run's direct children, newest first."""
     found: list[StoredSummary] = []
     page = await log.find(RunFilter(limit=_PAGE, parent_id=run_id))
     while page and len(found) < most:
         found += page
-        before = page[-1].row.id
-        page = (
-            await log.find(RunFilter(limit=_PAGE, parent_id=run_id, before=before))
-            if len(page) == _PAGE
-            else []
-        )
+        if len(page) < _PAGE:
+            break
+        page = await log.find(RunFilter(limit=_PAGE, parent_id=run_id, before=page[-1].row.id))
     return found
 
 
@@ -71,7 +68,7 @@ async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str,
     """
     moved = {run_id: await log.cancel(run_id, force=force)}
     while True:
-        found = [run for _, run in await below(log, run_id) if not is_on_dead_run(run)]
+        found = [run for _, run in await below(log, run_id) if not _is_on_dead_run(run)]
         new = [run.row.id for run in found if run.row.id not in moved]
         if not new:
             return moved
@@ -88,12 +85,12 @@ async def _cancelled(log: RunService, run_id: str, *, force: bool) -> c.RunMoved
         return c.RunMoved(RunState.SUCCEEDED, changed=False)
 
 
-def is_on_dead_run(run: StoredSummary) -> bool:
+def _is_on_dead_run(run: StoredSummary) -> bool:
     """Whether ``on_dead=`` created this run to handle its parent's failure."""
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 
 
-# --- Find the effects that a failed run's ``on_dead=`` handler and its descendants have made ----------------
+# --- Effects of ``on_dead=`` handlers -----------------------------------------------------------------------
 # A retry resumes from the failed run's own journal, so it cannot see that a handler has refunded a charge.
 
 _NEWEST = 100
@@ -128,17 +125,17 @@ class Aftermath(Struct, frozen=True):
 async def aftermath(log: RunService, run_id: str) -> list[Aftermath]:
     """Return the ``on_dead=`` runs of a run, except those that ended without making an effect."""
     made = await log.find(RunFilter(limit=_NEWEST, parent_id=run_id))
-    found = [await _done_by(log, run_id, alarm) for alarm in made if is_on_dead_run(alarm)]
+    found = [await _done_by(log, run_id, handler) for handler in made if _is_on_dead_run(handler)]
     return [one for one in found if one.effects or not one.state.ended]
 
 
-async def _done_by(log: RunService, failed: str, alarm: StoredSummary) -> Aftermath:
-    runs = [alarm, *(run for _, run in await below(log, alarm.row.id, _MADE))]
+async def _done_by(log: RunService, failed: str, handler: StoredSummary) -> Aftermath:
+    runs = [handler, *(run for _, run in await below(log, handler.row.id, _MADE))]
     ids = [run.row.id for run in runs if run.requests]
     stored = await log.engine.read(log.get_many(ids)) if ids else []
     done = [effect for run in stored for effect in run.effects if effect.state is not EffectState.FAILED]
     return Aftermath(
-        failed, alarm.row.id, alarm.row.task, alarm.row.state, tuple(effect.key for effect in done)
+        failed, handler.row.id, handler.row.task, handler.row.state, tuple(effect.key for effect in done)
     )
 
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from effectlog.decorators.task import Task
     from effectlog.engine.engine import Runtime
     from effectlog.model import Applied, NotApplied, RunState
-    from effectlog.runs.enqueue import Emitter, Enqueuer
+    from effectlog.runs.enqueue import Enqueuer
     from effectlog.runs.run import Run
 
 P = ParamSpec("P")
@@ -41,7 +41,7 @@ class Within:
     after the commit.
     """
 
-    def __init__(self, runtime: Runtime, enqueuer: Enqueuer, emitter: Emitter, transaction: Any) -> None:
+    def __init__(self, runtime: Runtime, enqueuer: Enqueuer, transaction: Any) -> None:
         engine = runtime.engine
         if not isinstance(engine.store, JoinsTransactions):
             raise ConfigurationError(f"{engine.store.name} can't store anything in a caller's transaction")
@@ -49,7 +49,6 @@ class Within:
         self._engine = engine
         self._store: JoinsTransactions = engine.store
         self._enqueuer = enqueuer
-        self._emitter = emitter
         self._transaction = transaction
 
     async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
@@ -69,7 +68,7 @@ class Within:
         correlation_id: str | None = None,
     ) -> list[Run[Any]]:
         """Like ``EffectLog.emit``, but durable only once the caller commits. See ``enqueue`` for errors."""
-        return await self._emitter.emit(
+        return await self._enqueuer.emit(
             event, payload, idempotency_key=idempotency_key, correlation_id=correlation_id, into=self
         )
 
@@ -111,9 +110,7 @@ class Within:
 
     async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
         """Like ``EffectLog.approve``, but the approval takes effect only once the caller commits."""
-        return await self._answer(
-            answer_command(run_id, key, approved=True, by=by, question=question, reason=None)
-        )
+        return await self._answer(answer_command(run_id, key, approved=True, by=by, question=question))
 
     async def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
@@ -130,7 +127,7 @@ class Within:
 
     def blocking(self) -> BlockingWithin:
         """Return the equivalent object for a blocking database driver."""
-        return BlockingWithin(self._runtime, self._enqueuer, self._emitter, self._transaction)
+        return BlockingWithin(self._runtime, self._enqueuer, self._transaction)
 
     async def apply(
         self,

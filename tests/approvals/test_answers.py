@@ -25,6 +25,7 @@ from effectlog import (
 )
 from effectlog.context import place
 from effectlog.log import current_log
+from effectlog.runs.questions import open_questions
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -138,7 +139,7 @@ async def test_ten_payments_side_by_side_are_ten_questions_at_once(
         run = await log.enqueue(task, 10)
         questions = await asked(run, 10)
         assert len((await run.record()).attempts) == 1
-        listed = [q.effect_key for q in await log.run_service.open_questions() if q.run_id == run.id]
+        listed = [q.effect_key for q in await open_questions(log.run_service.engine) if q.run_id == run.id]
         assert sorted(listed) == sorted(question.effect_key for question in questions)
         for question in questions:
             await log.approve(run.id, question.effect_key, by="ann")

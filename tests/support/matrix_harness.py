@@ -16,6 +16,7 @@ import matrix_tasks
 from matrix_tasks import LAG, TASKS, Cell
 
 from effectlog import EffectLog, Run, RunFailed, RunHeld
+from effectlog.runs.questions import open_questions
 from effectlog.testing.destinations import CountingDestination
 from support.forked import prepared
 
@@ -118,7 +119,7 @@ async def _approve(log: EffectLog, runs: list[Run[Any]]) -> None:
         async with asyncio.timeout(30):
             while {(await run.record()).state for run in runs} != {"held"}:
                 await asyncio.sleep(0.02)
-    for question in await log.run_service.open_questions():
+    for question in await open_questions(log.run_service.engine):
         await log.approve(question.run_id, question.effect_key, by="ann", question=question.id)
 
 

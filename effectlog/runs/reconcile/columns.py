@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from effectlog.runs.reconcile.plan import Match, Wanted
 
 
-# --- Interpret CSV cells as text, amounts or dates, and detect ids corrupted by a spreadsheet ---------------
+# --- Reading cells ------------------------------------------------------------------------------------------
 
 _PLACES = 10
 _FIXED_WIDTH = 6
@@ -94,7 +94,7 @@ def _values(cell: str) -> dict[str, Decimal | date]:
     return {**amounts(cell), **dates(cell)}
 
 
-def text_forms(cell: str) -> Iterator[Any]:
+def _text_forms(cell: str) -> Iterator[Any]:
     """Yield argument values that could be exported as this text. Only currencies and IBANs ignore case."""
     yield from (cell, unicodedata.normalize("NFD", cell), f"'{cell}", cell.replace(" ", "\u00a0"))
     code = currency(cell) or cell.replace(" ", "").upper()
@@ -105,10 +105,10 @@ def text_forms(cell: str) -> Iterator[Any]:
         yield UUID(cell)
 
 
-def value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
+def _value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
     """Yield the value in every type and precision in which a program might have passed it."""
     if isinstance(value, datetime):
-        yield from (value, value.isoformat(), *value_forms(value.date()))
+        yield from (value, value.isoformat(), *_value_forms(value.date()))
     elif isinstance(value, date):
         yield from (value, value.isoformat(), f"{value:%d.%m.%Y}", f"{value:%Y%m%d}")
     else:
@@ -122,7 +122,7 @@ def value_forms(value: Decimal | date, times: int = 1) -> Iterator[Any]:
             yield from (same, f"{same:f}")
 
 
-def corruption(cell: str, column: Iterable[str], returned: Collection[str]) -> str | None:
+def _corruption(cell: str, column: Iterable[str], returned: Collection[str]) -> str | None:
     """Return why the cell looks like a corrupted id, given its column and known results; otherwise None."""
     for form, cause in _CORRUPTIONS.items():
         if re.fullmatch(form, cell):
@@ -151,7 +151,7 @@ def corruption(cell: str, column: Iterable[str], returned: Collection[str]) -> s
     return None
 
 
-# --- Validate ``--match`` and ``--value-column`` on known payments, then apply them to doubts ---------------
+# --- Validating and applying columns ------------------------------------------------------------------------
 
 VALUE_TYPES = {"text": str, "integer": int, "decimal": Decimal, "float": float}
 _FACTORS = (1, -1, 100, -100, 1000, -1000)
@@ -244,7 +244,7 @@ class Columns:
         cell = line.cells[column]
         if not cell:
             return f"{column} is empty"
-        problem = corruption(cell, self._cells(line.file, column), self._texts) or self._damage(line, column)
+        problem = _corruption(cell, self._cells(line.file, column), self._texts) or self._damage(line, column)
         results = [value for value in self._results(line, column) if type(value) in self._types]
         if results and not problem:
             return Applied(results[0])
@@ -269,7 +269,7 @@ class Columns:
         for match in self._wanted.match:
             tests[match.column].append(partial(_had, match))
         if self._wanted.value_column is not None:
-            tests[self._wanted.value_column].append(lambda one, value: one.result in value_forms(value))
+            tests[self._wanted.value_column].append(lambda one, value: one.result in _value_forms(value))
         return {
             (file, column): Notation(
                 set(self._cells(file, column)),
@@ -289,7 +289,7 @@ class Columns:
 
     def _agrees(self, payment: Payment, line: Line, match: Match) -> bool:
         cell = line.cells[match.column]
-        if match.times == 1 and any(payment.had(match.parameter, text) for text in text_forms(cell)):
+        if match.times == 1 and any(payment.had(match.parameter, text) for text in _text_forms(cell)):
             return True
         # Account "0042" is not account "42".
         as_text = match.times != 1 or not re.fullmatch(r"0\d+", cell)
@@ -380,7 +380,7 @@ class Columns:
         if re.fullmatch(r"[A-Za-z]+[- ]?\d+", cell):
             return  # Don't read an id such as TRX-998 as a negative amount in the currency TRX.
         for value in self._notations[line.file, column].values(cell):
-            yield from (form for form in value_forms(value) if not isinstance(form, str))
+            yield from (form for form in _value_forms(value) if not isinstance(form, str))
 
     def _damage(self, line: Line, column: str) -> str | None:
         """Return a reason to suspect that the cell was shifted or truncated, or None."""
@@ -419,7 +419,7 @@ class Columns:
                 continue
             if cell and str(result).lstrip("0") == cell:
                 advice = f"the id has lost its leading zeros; {DOWNLOAD_AGAIN}"
-            elif spoiled := corruption(cell, (), ()):
+            elif spoiled := _corruption(cell, (), ()):
                 advice = f"that cell {spoiled}"
             else:
                 advice = "name the right column with --value-column, or narrow the doubts with --effect"
@@ -439,5 +439,5 @@ def _sign(cell: str) -> int:
 
 
 def _had(match: Match, payment: Payment, value: Decimal | date, *, as_text: bool = True) -> bool:
-    forms = value_forms(value, match.times)
+    forms = _value_forms(value, match.times)
     return any(payment.had(match.parameter, form) for form in forms if as_text or not isinstance(form, str))

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Sequence
 
 
-# --- Detect a CSV file's encoding, separator and header, and read its rows ----------------------------------
+# --- Reading a CSV file -------------------------------------------------------------------------------------
 # Invariant: the caller receives all text in the file, and a row that may be a damaged payment is refused.
 
 LARGEST = 1024**3
@@ -61,7 +61,7 @@ def cell_text(raw: str) -> str:
 
 
 @contextmanager
-def open_table(path: str, columns: Sequence[str], encoding: str | None) -> Iterator[Table]:
+def _open_table(path: str, columns: Sequence[str], encoding: str | None) -> Iterator[Table]:
     """Open the file as a table that must have these columns. The first of ``columns`` holds the ids.
 
     Problems found while opening or reading the file raise a ConfigurationError that includes the path.
@@ -306,7 +306,7 @@ def _named(row: list[str], column: str) -> list[int]:
     return [place for place in alike if names[place] == wanted] or alike
 
 
-# --- Extract the lines that contain given operation ids from a provider's export ----------------------------
+# --- Finding operation ids ----------------------------------------------------------------------------------
 # Invariant: a doubt never counts as missing if its id, or a large part of it, appears anywhere in a file.
 
 _IGNORED = BLANKS + DASHES
@@ -379,7 +379,7 @@ class Export:
         self.files = names if len(set(names)) == len(names) else paths
         has_ids = False
         for path, name in zip(paths, self.files, strict=True):
-            with open_table(path, list(dict.fromkeys(columns)), encoding) as table:
+            with _open_table(path, list(dict.fromkeys(columns)), encoding) as table:
                 has_ids |= self._read(name, table)
         if not has_ids:
             raise ConfigurationError(

@@ -273,7 +273,7 @@ def _why_not_missing(case: Case, window: Window | None) -> str | None:
     return None
 
 
-# --- whether the file is complete --------------------------------------------------------------
+# --- Whether the file is complete ---------------------------------------------------------------------------
 
 
 def _completed(known: Iterable[Known], window: Window | None) -> dict[Scope, list[Known]]:
@@ -368,7 +368,7 @@ def _whole_seconds(time: Window) -> tuple[float, float]:
     return math.floor(time.since), math.ceil(time.until)
 
 
-# --- exported payments that the journal records as not applied ---------------------------------
+# --- Payments that contradict the journal -------------------------------------------------------------------
 
 
 def _unknown(known: Iterable[Known], export: Export, wanted: Wanted) -> list[Note]:

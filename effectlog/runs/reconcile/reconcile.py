@@ -132,7 +132,7 @@ def make_plan(
 
 async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Recorded:
     """Commit a plan's answers, skipping the effects that have changed since the plan was made."""
-    told = Recorded()
+    counts = Recorded()
     for start in range(0, len(agreed.answers), _AT_A_TIME):
         page = agreed.answers[start : start + _AT_A_TIME]
         dead = await log.dead()
@@ -141,12 +141,12 @@ async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Reco
             page, await asyncio.gather(*map(log.engine.commit, commands)), strict=True
         ):
             if not isinstance(outcome, c.EffectStored):
-                told.changed += 1
+                counts.changed += 1
             elif answer.applied:
-                told.applied += 1
+                counts.applied += 1
             else:
-                told.not_applied += 1
-    return told
+                counts.not_applied += 1
+    return counts
 
 
 def _command(log: RunService, answer: Answer, by: str, source: str, dead: frozenset[str]) -> c.SettleEffect:
@@ -162,7 +162,7 @@ def _command(log: RunService, answer: Answer, by: str, source: str, dead: frozen
     )
 
 
-# --- data from the journal ---------------------------------------------------------------------
+# --- Data from the journal ----------------------------------------------------------------------------------
 
 
 def _case(
@@ -238,7 +238,7 @@ async def _outcomes(log: RunService, which: DoubtFilter, window: Window) -> Asyn
         after = page[-1].run_id, page[-1].key
 
 
-# --- payments to compare cells with ------------------------------------------------------------
+# --- Payments to compare cells with -------------------------------------------------------------------------
 
 
 class _Nearest:
