@@ -1,4 +1,4 @@
-"""The commands ``questions``, ``approve`` and ``reject``."""
+"""The commands ``questions``, ``approve`` and ``reject``, and how ``show`` prints approvals."""
 
 from __future__ import annotations
 
@@ -7,12 +7,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from effectlog.cli.command import Invocation, command
-from effectlog.cli.options import (
-    after_option,
-    id_value,
-    limit_option,
-)
-from effectlog.cli.output import echo
+from effectlog.cli.options import after_option, id_value, limit_option
+from effectlog.cli.output import Column, echo
+from effectlog.error_info import type_name
+from effectlog.errors import EffectRejected
 from effectlog.printable import ago, effect_command, moment, one_line, printable, shell_word
 from effectlog.runs.find import run_id_of
 from effectlog.runs.records import dumps
@@ -21,35 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from effectlog.log import EffectLog
-    from effectlog.model import QuestionRecord, RunState
-
-
-# --- Formats an approval question, with ready-to-paste commands that answer it ------------------------------
-
-
-def question_lines(question: QuestionRecord, store: str) -> Iterator[str]:
-    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
-    yield f"TO APPROVE  {one_line(question.effect_key)}"
-    for line in printable(question.text).splitlines():
-        yield f"  {line}"
-    if question.not_shown:
-        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
-    yield f"  effect         {one_line(question.effect)}"
-    if question.destination is not None:
-        yield f"  contract       {one_line(question.destination)}"
-    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
-    if question.expires_at is not None:
-        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
-    yield _command("approve", question, f"--by YOU{store}")
-    yield _command("reject", question, f"--reason WHY --by YOU{store}")
-
-
-def _command(verb: str, question: QuestionRecord, options: str) -> str:
-    options = f"--question {question.id} {options}"
-    return f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
-
-
-# --- The ``questions`` command, which lists open approval questions across all runs -------------------------
+    from effectlog.model import QuestionRecord, RunRecord, RunState
 
 
 @command
@@ -62,22 +32,14 @@ def questions(cli: Invocation, limit: int, after: str | None) -> None:
         echo(dumps(found))
     else:
         option = cli.pasteable_store()
-        blocks = ("\n".join(_block(question, option)) for question in found)
+        blocks = ("\n".join(question_lines(question, option, with_run=True)) for question in found)
         echo("\n\n".join(blocks) or "no open questions")
     if len(found) == limit:
         more = f"add --after {shell_word(found[-1].place)}"
         echo(f"{limit} questions shown; for later ones {more}", err=True)
 
 
-def _block(question: QuestionRecord, store: str) -> list[str]:
-    first, *others = question_lines(question, store)
-    return [first, f"  run            {question.run_id}", *others]
-
-
-# --- The ``approve`` command, and the code that it shares with ``reject`` -----------------------------------
-
-
-def answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
+def _answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the arguments and options that ``approve`` and ``reject`` share."""
     for option in (
         click.option("--by", required=True, metavar="WHO", help="Your name; stored with the answer."),
@@ -95,7 +57,7 @@ def answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 @command
-@answer_options
+@_answer_options
 def approve(cli: Invocation, **given: Any) -> None:
     """Approve an effect exactly as its question describes it. A held run then resumes automatically."""
     _answer(cli, "approve", **given)
@@ -114,12 +76,51 @@ def _answer(cli: Invocation, verb: str, run_id: str, effect_key: str, **given: A
     cli.report(data, f"{one_line(effect_key)}: {done}; run {whole} is {state}")
 
 
-# --- The ``reject`` command, which rejects an effect that is awaiting approval ------------------------------
-
-
 @command
 @click.option("--reason", metavar="TEXT", help="The reason for rejecting; stored and passed to the run.")
-@answer_options
+@_answer_options
 def reject(cli: Invocation, **given: Any) -> None:
     """Reject an effect permanently. No request is sent, and the run receives your name and reason."""
     _answer(cli, "reject", **given)
+
+
+# --- Questions as text --------------------------------------------------------------------------------------
+
+
+def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
+    yield f"TO APPROVE  {one_line(question.effect_key)}"
+    if with_run:
+        yield f"  run            {question.run_id}"
+    for line in printable(question.text).splitlines():
+        yield f"  {line}"
+    if question.not_shown:
+        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
+    yield f"  effect         {one_line(question.effect)}"
+    if question.destination is not None:
+        yield f"  contract       {one_line(question.destination)}"
+    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
+    if question.expires_at is not None:
+        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
+    for verb, reason in (("approve", ""), ("reject", " --reason WHY")):
+        options = f"--question {question.id}{reason} --by YOU{store}"
+        yield f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
+
+
+QUESTION_COLUMNS = (
+    Column("APPROVAL", flexible=True),
+    Column("ANSWER"),
+    Column("AT"),
+    Column("BY", flexible=True),
+    Column("QUESTION AND REASON", flexible=True),
+)
+
+
+def question_row(question: QuestionRecord) -> tuple[object, ...]:
+    """Return the table row for a closed question. The JSON output has the question's full text."""
+    text = question.text if question.reason is None else f"{question.text} {question.reason}"
+    return question.effect_key, question.answer or "void", moment(question.answered_at), question.by, text
+
+
+def ended_by_rejection(run: RunRecord) -> bool:
+    return run.error is not None and run.error.type == type_name(EffectRejected)

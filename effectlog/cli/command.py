@@ -135,7 +135,7 @@ def check_store_file(store: str, *, create: bool) -> None:
 
 # --- Views and ``--watch`` ----------------------------------------------------------------------------------
 
-INTERVAL = 1.0
+_INTERVAL = 1.0
 """Seconds between polls of the store."""
 
 
@@ -148,7 +148,7 @@ class View:
     """The data behind the text. Used to detect changes, because the text also changes as time passes."""
     remark: str = ""
     """A hint for the user, printed on standard error."""
-    over: bool = False
+    final: bool = False
     """Whether the data is final, so that watching can stop."""
 
 
@@ -161,9 +161,9 @@ async def _keep_showing(log: EffectLog, look: Callable[[EffectLog], Awaitable[Vi
         elif view.found != shown:
             echo(view.text)
         shown = view.found
-        if view.over:
+        if view.final:
             return
-        await asyncio.sleep(INTERVAL)
+        await asyncio.sleep(_INTERVAL)
         try:
             view = await look(log)
         except StoreError as error:
@@ -191,10 +191,10 @@ def load(module: str) -> Any:
     try:
         return importlib.import_module(module)
     except (Exception, SystemExit) as error:
-        raise ConfigurationError(f"module {module} can't be imported: {_reason(error)}") from error
+        raise ConfigurationError(f"module {module} can't be imported: {_import_failure(error)}") from error
 
 
-def _reason(error: BaseException) -> str:
+def _import_failure(error: BaseException) -> str:
     reason = f"{type(error).__name__}: {error}"
     frames = [
         frame for frame in traceback.extract_tb(error.__traceback__) if "importlib" not in frame.filename
@@ -218,12 +218,9 @@ def find_task(address: str) -> Any:
     for part in path.split("."):
         found = getattr(found, part, None)
     if found is None:
-        raise ConfigurationError(f"module {module_name} has no task {path!r}; it has {_tasks_of(module)}")
+        known = {id(spec) for spec in registered().values()}
+        names = [name for name, value in vars(module).items() if id(getattr(value, "spec", None)) in known]
+        tasks = ", ".join(sorted(names)) or "none"
+        raise ConfigurationError(f"module {module_name} has no task {path!r}; it has {tasks}")
     spec_of(found)
     return found
-
-
-def _tasks_of(module: Any) -> str:
-    known = {id(spec) for spec in registered().values()}
-    names = [name for name, value in vars(module).items() if id(getattr(value, "spec", None)) in known]
-    return ", ".join(sorted(names)) or "none"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -18,9 +19,9 @@ if TYPE_CHECKING:
 @json_option
 def demo(as_json: bool) -> None:
     """Kill a worker right after a charge is accepted, and show whether it is sent twice. Takes seconds."""
-    from effectlog.demo import run_demo  # noqa: PLC0415 - only this command needs it
+    from effectlog.demo.runner import play_all  # noqa: PLC0415 - importing it declares tasks
 
-    outcomes = run_demo(quiet=as_json)
+    outcomes = asyncio.run(play_all(quiet=as_json))
     if as_json:
         echo(dumps([_outcome_json(outcome) for outcome in outcomes]))
     if not all(outcome.as_promised for outcome in outcomes):

@@ -2,20 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import inspect
+from typing import TYPE_CHECKING, Any, get_type_hints
 
 import click
 
 from effectlog.cli.command import Invocation, command, find_task
-from effectlog.cli.options import (
-    call_arguments,
-    json_arguments,
-    json_value,
-)
+from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
-from effectlog.codec.convert import as_floats
-from effectlog.decorators.task import spec_of
-from effectlog.errors import IdempotencyConflict
+from effectlog.codec.convert import as_floats, convert_written
+from effectlog.decorators.functions import plain
+from effectlog.decorators.task import bound, spec_of
+from effectlog.errors import DecodingError, IdempotencyConflict
 from effectlog.model import RunState
 from effectlog.printable import awaited, one_line, shown
 from effectlog.runs.find import check_key, check_signal_key, run_id_of
@@ -29,9 +27,6 @@ if TYPE_CHECKING:
     from effectlog.runs.run import Run
 
 
-# --- The ``enqueue`` command, which creates a run of a task -------------------------------------------------
-
-
 @command
 @click.argument("task", metavar="MODULE:TASK")
 @click.argument("arguments", metavar="[ARGS_JSON]", default="[]")
@@ -43,9 +38,9 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
     converted to its parameter's annotated type, such as a date, UUID or dataclass. Use @FILE to read the
     arguments from a file, or - for standard input.
     """
-    given = json_arguments(arguments, "ARGS_JSON")
+    given = _json_arguments(arguments, "ARGS_JSON")
     found = find_task(task)
-    args, kwargs = call_arguments(found, given)
+    args, kwargs = _call_arguments(found, given)
     spec = spec_of(found)
 
     async def make(log: EffectLog) -> None:
@@ -55,14 +50,16 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
             made = await log.enqueue(keyed, *args, **kwargs)
         except IdempotencyConflict:
             # Older builds parsed 19.90 as Decimal("19.9"). The same command must still match their runs.
-            rounded, named = call_arguments(found, as_floats(given))
+            rounded, named = _call_arguments(found, as_floats(given))
             made = await log.enqueue(keyed, *rounded, **named)
-        await print_made([made], key, as_json=cli.as_json)
+        await _print_made([made], key, as_json=cli.as_json)
 
     cli.write(make, create=True)
 
 
-async def print_made(runs: Sequence[Run[Any]], key: str | None, *, as_json: bool, many: bool = False) -> None:
+async def _print_made(
+    runs: Sequence[Run[Any]], key: str | None, *, as_json: bool, many: bool = False
+) -> None:
     if as_json:
         records = [await made.record() for made in runs]
         echo(dumps(records if many else records[0]))
@@ -71,9 +68,6 @@ async def print_made(runs: Sequence[Run[Any]], key: str | None, *, as_json: bool
             echo(made.id)
     if not all(made.created for made in runs):
         echo(f"effectlog: key {shown(key)} already has a run; nothing was added", err=True)
-
-
-# --- The ``emit`` command, which creates a run for each task that subscribes to an event --------------------
 
 
 @command
@@ -90,12 +84,9 @@ def emit(cli: Invocation, event: str, payload: str, key: str | None) -> None:
     async def make(log: EffectLog) -> None:
         await check_key(log.run_service, key, [f"event:{event}"])
         made = await log.emit(event, value, idempotency_key=key)
-        await print_made(made, key, as_json=cli.as_json, many=True)
+        await _print_made(made, key, as_json=cli.as_json, many=True)
 
     cli.write(make)
-
-
-# --- The ``send`` command, which sends a signal to a run ----------------------------------------------------
 
 
 @command
@@ -127,3 +118,56 @@ def send(cli: Invocation, run_id: str, key: str, value: str, by: str, evidence: 
     else:
         then = f"; 'effectlog retry {whole}' resumes it" if state is RunState.FAILED else ""
         echo(f"{one_line(key)}: sent; run {whole} is {state}{then}")
+
+
+# --- A task's arguments -------------------------------------------------------------------------------------
+
+
+def _json_arguments(text: str, name: str) -> list[Any] | dict[str, Any]:
+    """Parse a task's arguments with ``json_value``, accepting only a JSON array or object."""
+    parsed = json_value(text, name, '["text", 5]', finite=False)
+    if isinstance(parsed, list | dict):
+        return parsed
+    raise click.BadParameter(
+        f"{text!r} is neither an array (positional) nor an object (keyword arguments); write "
+        '\'["text", 5]\' or \'{"order": "text"}\'',
+        param_hint=name,
+    )
+
+
+def _call_arguments(task: Any, given: list[Any] | dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Return the task's args and kwargs, with each JSON value converted to its parameter's annotated type.
+
+    Raises TypeError if the arguments don't match the signature. Raises DecodingError, naming the parameter,
+    if a value can't be converted.
+    """
+    spec = spec_of(task)
+    values = bound(spec, tuple(given), {}) if isinstance(given, list) else bound(spec, (), given)
+    hints = _annotations(task)
+    parameters = spec.signature.parameters
+    for name, value in values.items():
+        values[name] = _converted(spec.name, parameters[name], value, hints.get(name, Any))
+    call = inspect.BoundArguments(spec.signature, values)
+    return call.args, call.kwargs
+
+
+def _annotations(task: Any) -> dict[str, Any]:
+    try:
+        return get_type_hints(inspect.unwrap(plain(task.__wrapped__)), include_extras=True)
+    except Exception:  # If an annotation can't be resolved, treat the task as unannotated.
+        return {}
+
+
+def _converted(task: str, parameter: inspect.Parameter, value: Any, declared: Any) -> Any:
+    try:
+        if parameter.kind is inspect.Parameter.VAR_POSITIONAL:
+            return tuple(convert_written(item, declared) for item in value)
+        if parameter.kind is inspect.Parameter.VAR_KEYWORD:
+            return {name: convert_written(item, declared) for name, item in value.items()}
+        return convert_written(value, declared)
+    except DecodingError as error:
+        raise DecodingError(
+            f"argument {parameter.name!r} of task {task}: {error}",
+            path=parameter.name,
+            type_name=error.type_name,
+        ) from error

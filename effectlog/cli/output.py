@@ -16,9 +16,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
 
-# --- Writes all command output, escaping characters that could control the terminal -------------------------
-
-
 def echo(text: str, *, err: bool = False, file: IO[Any] | None = None, nl: bool = True) -> None:
     """Write the escaped text, followed by a newline unless ``nl`` is false."""
     click.echo(printable(text), err=err, file=file, nl=nl)
@@ -50,9 +47,6 @@ def redraw(text: str) -> None:
     click.echo("\x1b[H" + "".join(f"{line}\x1b[K\n" for line in lines) + "\x1b[J", nl=False)
 
 
-# --- The exception that reports a failed command ------------------------------------------------------------
-
-
 class Failure(click.ClickException):
     """A command failure, reported as one line on standard error with exit status 1."""
 
@@ -62,9 +56,6 @@ class Failure(click.ClickException):
         echo(f"effectlog: {one_line(self.message)}", file=file, err=file is None)
 
 
-# --- Asks for confirmation in a terminal; when run non-interactively, only prints a warning -----------------
-
-
 def confirm(warning: str, question: str) -> None:
     """Print the warning. In a terminal, ask for confirmation and raise click.Abort if the user declines."""
     echo(f"effectlog: {one_line(warning)}", err=True)
@@ -72,7 +63,7 @@ def confirm(warning: str, question: str) -> None:
         click.confirm(question, abort=True, err=True)
 
 
-# --- Formats tables to fit the width of the terminal --------------------------------------------------------
+# --- Tables -------------------------------------------------------------------------------------------------
 
 _GAP = "  "
 _NARROWEST = 12

@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
+import shlex
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
+from click.types import StringParamType
 
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.doubts import nothing_found
-from effectlog.cli.main import Files, Pairs
-from effectlog.cli.options import (
-    id_value,
-    usage_of,
-)
+from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
@@ -35,6 +35,33 @@ if TYPE_CHECKING:
     from effectlog.runs.reconcile.reconcile import Journal, Recorded
 
 
+class _Files(StringParamType):
+    """File paths. In an environment variable, multiple paths are separated as in ``PATH``."""
+
+    def split_envvar_value(self, rv: str) -> list[str]:
+        return [rv] if os.path.lexists(rv) else rv.split(os.pathsep)
+
+
+class _Pairs(StringParamType):
+    """``NAME=VALUE`` pairs. An environment variable lists them one per line or as shell-quoted words."""
+
+    def split_envvar_value(self, rv: str) -> list[str]:
+        return [pair for line in rv.splitlines() if line.strip() for pair in self._split(line.strip())]
+
+    def _split(self, line: str) -> list[str]:
+        words = line.split()
+        if any(word[0] in "'\"" or word.partition("=")[2][:1] in ("'", '"') for word in words):
+            with suppress(ValueError):
+                words = shlex.split(line)
+        if all("=" in word for word in words):
+            return words
+        if line.count("=") <= 1:
+            return [line]
+        raise click.BadParameter(
+            f"it is not clear where each NAME=VALUE of {line!r} ends; put each in quotes, or on its own line"
+        )
+
+
 @command
 @click.option(
     "--destination", metavar="D", help="Resolve doubts of this contract (bank/v1/live, or a prefix)."
@@ -45,7 +72,7 @@ if TYPE_CHECKING:
     "files",
     required=True,
     multiple=True,
-    type=Files(),
+    type=_Files(),
     metavar="FILE",
     help="The provider's export. Multiple files are treated as one export.",
 )
@@ -61,7 +88,7 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--where",
-    type=Pairs(),
+    type=_Pairs(),
     multiple=True,
     metavar="COLUMN=VALUE",
     help="Identifies payment lines, such as status=paid. Repeat a column to accept any of several values.",
@@ -69,14 +96,14 @@ if TYPE_CHECKING:
 @click.option("--any-status", is_flag=True, help="Treat every line of the file as a completed payment.")
 @click.option(
     "--step",
-    type=Pairs(),
+    type=_Pairs(),
     multiple=True,
     metavar="COLUMN=VALUE",
     help="Identifies lines to ignore as intermediate steps of a payment, such as status=authorised.",
 )
 @click.option(
     "--match",
-    type=Pairs(),
+    type=_Pairs(),
     multiple=True,
     metavar="PARAMETER=COLUMN",
     help="Require the column to equal the request's argument, such as cents=amount or 'cents=amount*100'. "
@@ -225,12 +252,12 @@ def _moment(text: str, option: str) -> float:
         return read_time_with_offset(text).timestamp()
 
 
-# --- output ------------------------------------------------------------------------------------
+# --- Output -------------------------------------------------------------------------------------------------
 
 
 def _plan_lines(found: Plan, wanted: Wanted) -> Iterator[str]:
-    said = [("complete", wanted.window)] if wanted.window else []
-    for word, time in (*said, *(("checked", time) for time in wanted.checked)):
+    complete = [("complete", wanted.window)] if wanted.window else []
+    for word, time in (*complete, *(("checked", time) for time in wanted.checked)):
         yield f"the export counts as {word} from {moment(utc(time.since))} to {moment(utc(time.until))}"
     yield from map(one_line, found.understood)
     happened = [answer for answer in found.answers if answer.applied]
@@ -268,27 +295,23 @@ def _done(recorded: Recorded) -> Iterator[str]:
 
 
 def _as_json(found: Plan, recorded: Recorded | None) -> dict[str, object]:
-    def notes(those: Iterable[Answer | Note]) -> list[dict[str, object]]:
-        return [{"run": note.run_id, "effect": note.key, "because": note.because} for note in those]
+    def entry(note: Answer | Note) -> dict[str, object]:
+        return {"run": note.run_id, "effect": note.key, "because": note.because}
 
-    return {
-        "plan": found.id if found.answers else None,
-        "applied": [
-            noted | {"result": answer.value}
-            for answer in found.answers
-            if answer.applied
-            for noted in notes([answer])
-        ],
-        "not_applied": notes(answer for answer in found.answers if not answer.applied),
-        "left": notes(found.left),
-        "unknown": notes(found.unknown),
-        "warnings": found.warnings,
-        "understood": found.understood,
-        "recorded": None
-        if recorded is None
-        else {
+    counts = None
+    if recorded is not None:
+        counts = {
             "applied": recorded.applied,
             "not_applied": recorded.not_applied,
             "changed": recorded.changed,
-        },
+        }
+    return {
+        "plan": found.id if found.answers else None,
+        "applied": [entry(answer) | {"result": answer.value} for answer in found.answers if answer.applied],
+        "not_applied": [entry(answer) for answer in found.answers if not answer.applied],
+        "left": [entry(note) for note in found.left],
+        "unknown": [entry(note) for note in found.unknown],
+        "warnings": found.warnings,
+        "understood": found.understood,
+        "recorded": counts,
     }

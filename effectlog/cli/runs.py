@@ -7,18 +7,13 @@ import sys
 from contextlib import suppress
 from copy import copy
 from datetime import UTC, datetime, timedelta
-from functools import partial
-from typing import TYPE_CHECKING
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from effectlog.cli.command import Invocation, View, command
-from effectlog.cli.options import (
-    filter_options,
-    limit_option,
-    print_parsed_times,
-    watch_option,
-)
+from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
 from effectlog.cli.output import Column, Failure, confirm, echo, short_id, table
 from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
@@ -40,91 +35,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import StoredSummary
 
 
-# --- Applies ``retry`` or ``cancel`` to runs that are selected by id or by filter ---------------------------
-
-
-def _check_selection(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters) -> None:
-    if bool(run_ids) == any(value is not None for value in filters.values()):
-        raise click.UsageError("give either run ids or a filter such as --state")
-    print_parsed_times(as_json=cli.as_json)
-
-
-def _apply_to_runs(
-    cli: Invocation,
-    action: Callable[[EffectLog, str], Awaitable[str]],
-    verb: str,
-    run_ids: tuple[str, ...],
-    filters: RunFilters,
-) -> None:
-    """Apply the action to the named or the matching runs. Print text after each run, or JSON at the end.
-
-    A matching run whose state or live owner prevents the action is skipped. Refusals of named runs are
-    raised at the end, as a single Failure.
-    """
-    done: list[str] = []
-
-    async def act(log: EffectLog, run_id: str) -> None:
-        line = await action(log, run_id)
-        done.append(run_id)
-        if not cli.as_json:
-            echo(line)
-
-    async def to_named(log: EffectLog) -> dict[str, str]:
-        refused = {}
-        for typed in dict.fromkeys(run_ids):
-            try:
-                await act(log, await run_id_of(log.run_service, typed))
-            except EffectLogError as error:
-                refused[typed] = str(error)
-        return refused
-
-    async def to_matching(log: EffectLog) -> dict[str, str]:
-        chosen = await typed_filter(log.run_service, verb, filters)
-        _, refused = await log.run_service.each(chosen, partial(act, log))
-        if not done and not refused:
-            await explain_no_runs(log.run_service, chosen)
-        return refused
-
-    refused = cli.write(to_named if run_ids else to_matching)
-    if cli.as_json:
-        echo(dumps({"done": done, "refused": refused}))
-    elif not run_ids:
-        for reason in refused.values():
-            echo(f"skipped: {one_line(reason)}")
-        echo(f"{counted(len(done), 'run')} {verb}" + (f", {len(refused):,} skipped" if refused else ""))
-    if run_ids and refused:
-        raise Failure("; ".join(refused.values()))
-
-
-async def typed_filter(
-    log: RunService, verb: str, filters: RunFilters, *, before: str | None = None, limit: int = 0
-) -> RunFilter:
-    """Build a run filter from the options, expanding abbreviated run ids (a prefix or a suffix)."""
-    parent = filters.get("parent_id")
-    if parent is not None:
-        filters = {**filters, "parent_id": await run_id_of(log, parent)}
-    before = None if before is None else await run_id_of(log, before)
-    chosen = run_filter(verb, filters, before=before, limit=limit)
-    await check_key(log, chosen.idempotency_key)
-    return chosen
-
-
-async def explain_no_runs(log: RunService, chosen: RunFilter) -> None:
-    """Explain an empty result on standard error: an unknown task, or a schedule that is paused or not due."""
-    if chosen.task is None:
-        return
-    schedules = [schedule for schedule in await list_schedules(log) if schedule.task == chosen.task]
-    if not schedules and (unknown := await unknown_task(log, chosen.task)) is not None:
-        echo(f"effectlog: {one_line(unknown)}", err=True)
-    for schedule in schedules if chosen.state in (None, RunState.PENDING) else ():
-        does = f"makes the next run {ago(schedule.next_at)}"
-        if schedule.paused:
-            does = f"is paused: 'effectlog resume {shell_word(schedule.task)}' resumes it"
-        echo(f"effectlog: the schedule of {one_line(schedule.task)} {does}", err=True)
-
-
-# --- The ``runs`` command, which lists stored runs ----------------------------------------------------------
-
 _SECOND = timedelta(seconds=1)
 _COLUMNS = (
     Column("RUN"),
@@ -136,10 +46,38 @@ _COLUMNS = (
     Column("DONE", right=True),
     Column("NOTE", flexible=True),
 )
+_STATES = click.Choice([state.value for state in RunState])
+_FILTERS = {
+    "state": ("--state", "S", "Only runs in this state."),
+    "task": ("--task", "T", "Only runs of this task (its stored name)."),
+    "idempotency_key": ("--key", "K", "Only runs with this idempotency key."),
+    "correlation_id": ("--correlation", "ID", "Only runs with this correlation id."),
+    "parent_id": ("--parent", "RUN", "Only child runs of this run."),
+    "error": ("--error", "TYPE", "Only runs with an error of this type (dotted path or class name)."),
+    "message": ("--message", "TEXT", "Only runs with this error message, ignoring numbers and ids."),
+    "since": ("--since", "WHEN", "Only runs created since this time: 2h or 7d ago, or 2026-11-02T14:30Z."),
+    "until": ("--until", "WHEN", "Only runs created before this time (see --since)."),
+}
+
+
+def _filter_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the filter options, and pass them on as one ``filters`` dict. A run must match all given ones."""
+
+    @wraps(function)
+    def with_filters(*args: Any, **options: Any) -> Any:
+        filters = {name: options.pop(name) for name in _FILTERS}
+        for name in ("since", "until"):
+            filters[name] = time_option(filters[name], f"--{name}")
+        return function(*args, filters=filters, **options)
+
+    for name, (flag, metavar, text) in reversed(_FILTERS.items()):
+        kind = _STATES if name == "state" else None
+        with_filters = click.option(flag, name, type=kind, metavar=metavar, help=text)(with_filters)
+    return with_filters
 
 
 @command
-@filter_options
+@_filter_options
 @limit_option("runs")
 @click.option("--before", metavar="RUN", help="Only runs created before this run, to get the next page.")
 @watch_option
@@ -154,10 +92,10 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
 
     async def look(log: EffectLog) -> View:
         service = log.run_service
-        chosen = await typed_filter(service, "runs", filters, before=before, limit=limit)
+        chosen = await _typed_filter(service, "runs", filters, before=before, limit=limit)
         found = await service.find(chosen)
         if not found:
-            await explain_no_runs(service, chosen)
+            await _explain_no_runs(service, chosen)
         if cli.as_json:
             text = dumps([run_summary(listed) for listed in found])
             return View(text, text)
@@ -173,10 +111,10 @@ def runs(cli: Invocation, filters: RunFilters, limit: int, before: str | None, w
 
 
 async def _print_whole(log: EffectLog, filters: RunFilters, limit: int, before: str | None) -> None:
-    chosen = await typed_filter(log.run_service, "runs", filters, before=before, limit=limit)
+    chosen = await _typed_filter(log.run_service, "runs", filters, before=before, limit=limit)
     found = await listed_runs(log.run_service, chosen)
     if not found:
-        await explain_no_runs(log.run_service, chosen)
+        await _explain_no_runs(log.run_service, chosen)
     more = _next_page(limit, found[-1].id) if len(found) == limit else ""
     try:
         for piece in dumps_each(_one_by_one(found)):
@@ -215,12 +153,12 @@ def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:
     )
 
 
-# --- The ``retry`` command, which gives runs another round of attempts --------------------------------------
+# --- Retry and cancel ---------------------------------------------------------------------------------------
 
 
 @command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
-@filter_options
+@_filter_options
 @click.option("--force", is_flag=True, help="Retry even if the run has a live owner, which is fenced out.")
 def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force: bool) -> None:
     """Give failed or cancelled runs another round of attempts. Completed effects are replayed, not resent.
@@ -238,7 +176,7 @@ def retry(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, force:
 async def _aftermath(service: RunService, run_ids: tuple[str, ...], filters: RunFilters) -> str | None:
     """Describe the effects that ``on_dead=`` runs have performed since the selected runs failed."""
     if not run_ids:
-        return await aftermath_among(service, await typed_filter(service, "retried", filters))
+        return await aftermath_among(service, await _typed_filter(service, "retried", filters))
     named = []
     for typed in run_ids:
         with suppress(EffectLogError):  # The retry itself reports this error later.
@@ -251,12 +189,9 @@ async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
     return f"run {run_id} is pending again"
 
 
-# --- The ``cancel`` command, which cancels runs or requests that their owners cancel them -------------------
-
-
 @command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
-@filter_options
+@_filter_options
 @click.option("--tree", is_flag=True, help="Also cancel all descendants of each run.")
 @click.option("--force", is_flag=True, help="Cancel immediately, even if a live owner is executing the run.")
 def cancel(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, tree: bool, force: bool) -> None:
@@ -268,11 +203,12 @@ def cancel(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, tree:
 
 async def _cancel_tree(log: EffectLog, run_id: str, force: bool) -> str:
     moved = (await cancel_tree(log.run_service, run_id, force=force)).values()
-    asked = sum(one.changed and one.state is RunState.RUNNING for one in moved)
-    done = sum(one.changed for one in moved) - asked
-    told = f"run {run_id} and its descendants: {counted(done, 'run')} cancelled"
-    told += f", {counted(asked, 'run')} asked to cancel" if asked else ""
-    return told + (f", {len(moved) - done - asked:,} had ended before" if len(moved) > done + asked else "")
+    notified = sum(one.changed and one.state is RunState.RUNNING for one in moved)
+    done = sum(one.changed for one in moved) - notified
+    text = f"run {run_id} and its descendants: {counted(done, 'run')} cancelled"
+    text += f", {counted(notified, 'run')} asked to cancel" if notified else ""
+    ended = len(moved) - done - notified
+    return text + (f", {ended:,} had ended before" if ended else "")
 
 
 async def _cancel(log: EffectLog, run_id: str, force: bool) -> str:
@@ -286,3 +222,86 @@ async def _cancel(log: EffectLog, run_id: str, force: bool) -> str:
             "sync code finish. --force cancels the run at once, and leaves a request in flight in doubt"
         )
     return f"run {run_id} is cancelled"
+
+
+# --- Selecting runs -----------------------------------------------------------------------------------------
+
+
+def _check_selection(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters) -> None:
+    if bool(run_ids) == any(value is not None for value in filters.values()):
+        raise click.UsageError("give either run ids or a filter such as --state")
+    print_parsed_times(as_json=cli.as_json)
+
+
+def _apply_to_runs(
+    cli: Invocation,
+    action: Callable[[EffectLog, str], Awaitable[str]],
+    verb: str,
+    run_ids: tuple[str, ...],
+    filters: RunFilters,
+) -> None:
+    """Apply the action to the named or the matching runs. Print text after each run, or JSON at the end.
+
+    A matching run whose state or live owner prevents the action is skipped. Refusals of named runs are
+    raised at the end, as a single Failure.
+    """
+    done: list[str] = []
+
+    async def act(log: EffectLog, run_id: str) -> None:
+        line = await action(log, run_id)
+        done.append(run_id)
+        if not cli.as_json:
+            echo(line)
+
+    async def to_named(log: EffectLog) -> dict[str, str]:
+        refused = {}
+        for typed in dict.fromkeys(run_ids):
+            try:
+                await act(log, await run_id_of(log.run_service, typed))
+            except EffectLogError as error:
+                refused[typed] = str(error)
+        return refused
+
+    async def to_matching(log: EffectLog) -> dict[str, str]:
+        chosen = await _typed_filter(log.run_service, verb, filters)
+        _, refused = await log.run_service.each(chosen, partial(act, log))
+        if not done and not refused:
+            await _explain_no_runs(log.run_service, chosen)
+        return refused
+
+    refused = cli.write(to_named if run_ids else to_matching)
+    if cli.as_json:
+        echo(dumps({"done": done, "refused": refused}))
+    elif not run_ids:
+        for reason in refused.values():
+            echo(f"skipped: {one_line(reason)}")
+        echo(f"{counted(len(done), 'run')} {verb}" + (f", {len(refused):,} skipped" if refused else ""))
+    if run_ids and refused:
+        raise Failure("; ".join(refused.values()))
+
+
+async def _typed_filter(
+    log: RunService, verb: str, filters: RunFilters, *, before: str | None = None, limit: int = 0
+) -> RunFilter:
+    """Build a run filter from the options, expanding abbreviated run ids (a prefix or a suffix)."""
+    parent = filters.get("parent_id")
+    if parent is not None:
+        filters = {**filters, "parent_id": await run_id_of(log, parent)}
+    before = None if before is None else await run_id_of(log, before)
+    chosen = run_filter(verb, filters, before=before, limit=limit)
+    await check_key(log, chosen.idempotency_key)
+    return chosen
+
+
+async def _explain_no_runs(log: RunService, chosen: RunFilter) -> None:
+    """Explain an empty result on standard error: an unknown task, or a schedule that is paused or not due."""
+    if chosen.task is None:
+        return
+    schedules = [schedule for schedule in await list_schedules(log) if schedule.task == chosen.task]
+    if not schedules and (unknown := await unknown_task(log, chosen.task)) is not None:
+        echo(f"effectlog: {one_line(unknown)}", err=True)
+    for schedule in schedules if chosen.state in (None, RunState.PENDING) else ():
+        does = f"makes the next run {ago(schedule.next_at)}"
+        if schedule.paused:
+            does = f"is paused: 'effectlog resume {shell_word(schedule.task)}' resumes it"
+        echo(f"effectlog: the schedule of {one_line(schedule.task)} {does}", err=True)

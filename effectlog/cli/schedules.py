@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from effectlog.model import ScheduleRecord
 
 
-# --- The ``schedules`` command, which lists the schedules of tasks ------------------------------------------
-
 _COLUMNS = (
     Column("TASK", flexible=True),
     Column("EVERY"),
@@ -53,9 +51,6 @@ def _last_run(schedule: ScheduleRecord) -> str:
     return f"{short_id(schedule.last_run)} {schedule.last_state or 'purged'}{skipped}"
 
 
-# --- The ``pause`` command, which pauses a task's schedule --------------------------------------------------
-
-
 @command
 @click.argument("task", metavar="TASK")
 def pause(cli: Invocation, task: str) -> None:
@@ -65,9 +60,6 @@ def pause(cli: Invocation, task: str) -> None:
     """
     cli.write(lambda log: log.pause(task))
     cli.report({"task": task, "paused": True}, f"the schedule of {one_line(task)} is paused")
-
-
-# --- The ``resume`` command, which resumes a task's schedule ------------------------------------------------
 
 
 @command

@@ -11,17 +11,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from msgspec import Struct
 
-from effectlog.cli.approvals import question_lines
+from effectlog.cli.approvals import QUESTION_COLUMNS, ended_by_rejection, question_lines, question_row
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
-from effectlog.cli.options import (
-    module_option,
-    watch_option,
-)
+from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.doctor.run_notes import notes_about
-from effectlog.error_info import type_name
-from effectlog.errors import EffectRejected
 from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.printable import (
     ago,
@@ -51,201 +46,83 @@ if TYPE_CHECKING:
 
     from effectlog.cli.doubts import Suggested
     from effectlog.log import EffectLog
-    from effectlog.model import (
-        AttemptRecord,
-        DoubtRecord,
-        EffectRecord,
-        ErrorInfo,
-        MarkRecord,
-        QuestionRecord,
-        RunRecord,
-    )
+    from effectlog.model import AttemptRecord, DoubtRecord, EffectRecord, ErrorInfo, MarkRecord, RunRecord
     from effectlog.runs.service import RunService
     from effectlog.store.rows import EffectRow, StoredRun
 
 T = TypeVar("T")
 
-# --- Formats a run's history as tables, abridging the long ones ---------------------------------------------
 
-NEWEST = 20
-"""Number of recent rows shown from a long table. Tables up to twice this length are shown in full."""
-_ATTEMPTS = (
-    Column("ATTEMPT", right=True),
-    Column("OUTCOME"),
-    Column("STARTED"),
-    Column("TOOK", right=True),
-    Column("WORKER", flexible=True),
-    Column("ERROR", flexible=True),
-)
-_EFFECTS = (
-    Column("EFFECT", flexible=True),
-    Column("STATE"),
-    Column("REQUESTS", right=True),
-    Column("ATTEMPT", right=True),
-    Column("FIRST REQUEST"),
-    Column("RESULT OR ERROR", flexible=True),
-)
-_MARKS = (
-    Column("MARK", flexible=True),
-    Column("KIND"),
-    Column("AT"),
-    Column("BY", flexible=True),
-    Column("VALUE", flexible=True),
-)
-_QUESTIONS = (
-    Column("APPROVAL", flexible=True),
-    Column("ANSWER"),
-    Column("AT"),
-    Column("BY", flexible=True),
-    Column("QUESTION AND REASON", flexible=True),
-)
+@command
+@click.argument("run_id", metavar="RUN")
+@click.option("--tree", is_flag=True, help="List the run and all its descendants.")
+@click.option("--all", "whole", is_flag=True, help="Show every record of a long run.")
+@watch_option
+@module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
+def show(
+    cli: Invocation, run_id: str, tree: bool, whole: bool, watch: bool, modules: tuple[str, ...]
+) -> None:
+    """Show one run: its attempts, its effects, and each doubt with the commands that resolve it.
 
-
-def history(record: RunRecord, *, whole: bool) -> Iterator[str]:
-    """Yield a table for each kind of record in the run, then the decisions and evidence for its effects.
-
-    With ``whole``, long tables are not abridged.
+    With --watch, the command exits when the run ends.
     """
-    chosen = _all if whole else _some
-    attempts = _grouped(record.attempts)
-    yield from _block(
-        "attempt", _ATTEMPTS, map(_outcome, record.attempts), attempts, chosen(attempts), _attempt
-    )
-    effects = chosen(record.effects, lambda effect: effect.state is EffectState.STARTED)
-    yield from _block("effect", _EFFECTS, map(_state, record.effects), record.effects, effects, _effect)
-    kinds = (mark.kind for mark in record.marks)
-    yield from _block("mark", _MARKS, kinds, record.marks, chosen(record.marks), _mark)
-    closed = [question for question in record.questions if not question.open]
-    yield from _block("approval", _QUESTIONS, map(_answer, closed), closed, chosen(closed), _question)
-    yield from (block for effect in effects if (block := "\n".join(_notes(effect))))
+    for module in modules:
+        load(module)
+
+    async def look(log: EffectLog) -> View:
+        service = log.run_service
+        named = await run_id_of(service, run_id)
+        if tree:
+            return await _view_tree(service, named, as_json=cli.as_json)
+        stored = await service.stored(named)
+        record = await service.record_of(stored)
+        ended = record.state.ended
+        if cli.as_json:
+            text = dumps(record)
+            return View(text, text, final=ended)
+        rows = {row.key: StoredDoubt(stored.row, row) for row in stored.effects}
+        open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
+        doubts = [doubt_record(doubt, service) for doubt in open_ones]
+        held = await service.held_among(stored.awaited)
+        failed = [named, *failed_runs(record.error)] if record.dead_letter else []
+        now = await _now(service, named, record)
+        around = _RunContext(held, now, trace_id_of(stored), await aftermath_of(service, failed))
+        open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
+        effects = [(record.task, row.name) for row in open_to_answers]
+        commands = await suggested(log, effects, cli.pasteable_store(), modules)
+        text = _described(record, stored, doubts, commands, around, whole=whole)
+        return View(text, (stored, held), final=ended)
+
+    cli.show(look, watch=watch)
 
 
-def value_text(value: object) -> str:
-    """Format a value as JSON, truncated if it would fill the screen."""
-    text = json.dumps(jsonable(value), ensure_ascii=False)
-    if len(text) <= NEWEST * width():
-        return text
-    return f"{text[: width() // 2]}… ({size(len(text))}; whole with --json)"
+_TREE = (Column("RUN"), Column("STATE"), Column("TASK", flexible=True), Column("NOTE", flexible=True))
 
 
-def _all(rows: Sequence[T], _: Callable[[T], bool] | None = None) -> Sequence[T]:
-    return rows
-
-
-def _some(rows: Sequence[T], is_open: Callable[[T], bool] | None = None) -> Sequence[T]:
-    """Return all rows of a short table. For a long table, return recent open rows, then the newest rows."""
-    if len(rows) <= 2 * NEWEST:
-        return rows
-    left = [] if is_open is None else list(filter(is_open, rows[:-NEWEST]))
-    return [*left[-NEWEST:], *rows[-NEWEST:]]
-
-
-def _block(
-    noun: str,
-    columns: Sequence[Column],
-    states: Iterable[str],
-    rows: Sequence[T],
-    chosen: Sequence[T],
-    cells: Callable[[T], tuple[object, ...]],
-) -> Iterator[str]:
-    """Yield a table of the chosen rows, preceded by totals if any rows are omitted."""
-    if not rows:
-        return
-    shown = table(columns, map(cells, chosen))
-    if len(chosen) < len(rows):
-        shown = f"{totals(noun, states)}. Newest and open rows only; --all shows all:\n{shown}"
-    yield shown
-
-
-def _grouped(attempts: Iterable[AttemptRecord]) -> list[list[AttemptRecord]]:
-    """Group consecutive attempts that were released or parked for the same reason."""
-    found: list[list[AttemptRecord]] = []
-    for (outcome, error), group in groupby(attempts, lambda attempt: (attempt.outcome, attempt.error)):
-        same = list(group)
-        together = outcome in ("released", "waited") and (outcome, error) != ("released", None)
-        found += [same] if together else [[attempt] for attempt in same]
-    return found
-
-
-def _outcome(attempt: AttemptRecord) -> str:
-    return attempt.outcome or "under way"
-
-
-def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
-    last = same[-1]
-    number, outcome, took = str(last.number), _outcome(last), ""
-    if len(same) > 1:
-        number, outcome = f"{same[0].number}-{number}", f"{outcome} {len(same)} times"
-    elif last.ended_at is not None:
-        took = span((last.ended_at - last.started_at).total_seconds())
-    return number, outcome, moment(last.started_at), took, last.worker, error_text(last.error)
-
-
-def _state(effect: EffectRecord) -> str:
-    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
-
-
-def _effect(effect: EffectRecord) -> tuple[object, ...]:
-    outcome = value_text(effect.result) if effect.state == "completed" else error_text(effect.error)
-    started = moment(effect.started_at)
-    return effect.key, _state(effect), effect.requests, effect.attempt, started, outcome
-
-
-def _mark(mark: MarkRecord) -> tuple[object, ...]:
-    value = moment(mark.value) if isinstance(mark.value, datetime) else value_text(mark.value)
-    return mark.key, mark.kind, moment(mark.at), mark.by, "" if mark.kind is MarkKind.OVER else value
-
-
-def _answer(question: QuestionRecord) -> str:
-    return question.answer or "void"
-
-
-def _question(question: QuestionRecord) -> tuple[object, ...]:
-    """Return the table row for a closed question. The JSON output has the question's full text."""
-    said = question.text if question.reason is None else f"{question.text} {question.reason}"
-    return question.effect_key, _answer(question), moment(question.answered_at), question.by, said
-
-
-def _notes(effect: EffectRecord) -> Iterator[str]:
-    """Yield the effect's resolver and evidence. For effects in doubt, ``doubt_lines`` shows these instead."""
-    if effect.in_doubt or not (effect.resolved_by or effect.evidence):
-        return
-    yield one_line(effect.key)
-    if effect.resolved_by:
-        yield f"  decided by  {one_line(effect.resolved_by)}"
-    for line in (effect.evidence or "").splitlines():
-        yield f"  evidence    {printable(line)}"
-
-
-# --- Formats a run and its descendants as an indented list for ``show --tree`` ------------------------------
-
-_COLUMNS = (Column("RUN"), Column("STATE"), Column("TASK", flexible=True), Column("NOTE", flexible=True))
-
-
-async def view_tree(service: RunService, run_id: str, *, as_json: bool) -> View:
+async def _view_tree(service: RunService, run_id: str, *, as_json: bool) -> View:
     """Return a view of the run and its descendants, each below its parent. Raises RunNotFound.
 
     The JSON output is a flat list, in which ``parent_id`` links each run to its parent.
     """
     found = [(0, await service.summary(run_id)), *await below(service, run_id)]
-    over = all(run.row.state.ended for _, run in found)
+    final = all(run.row.state.ended for _, run in found)
     if as_json:
         text = dumps([run_summary(run) for _, run in found])
-        return View(text, text, over=over)
+        return View(text, text, final=final)
     notes = await notes_about(service, [run for _, run in found], short_id)
     rows = [
         ("· " * depth + short_id(run.row.id), run.row.state, run.row.task, notes.about(run))
         for depth, run in found
     ]
-    return View(table(_COLUMNS, rows), (found, notes), over=over)
+    return View(table(_TREE, rows), (found, notes), final=final)
 
 
-# --- The ``show`` command, which prints a run's details, attempts, effects and pending decisions ------------
+# --- A run as text ------------------------------------------------------------------------------------------
 
 _TRACEBACK_LINES = 20
 
 
-class RunContext(Struct, frozen=True):
+class _RunContext(Struct, frozen=True):
     """Information about a run that is not part of its record."""
 
     held: Mapping[str, Sequence[str]]
@@ -257,25 +134,26 @@ class RunContext(Struct, frozen=True):
     """A description of the effects that ``on_dead=`` runs have performed since this run failed."""
 
 
-def described(
+def _described(
     record: RunRecord,
     stored: StoredRun,
     doubts: Sequence[DoubtRecord],
     commands: Suggested,
-    around: RunContext,
+    around: _RunContext,
     *,
     whole: bool,
 ) -> str:
     """Format the run as text. Unless ``whole`` is set, long tables show only totals, open and recent rows."""
-    parts = ["\n".join(_head(record, around)), *history(record, whole=whole)]
+    parts = ["\n".join(_head(record, around)), *_history(record, whole=whole)]
     questions = [question for question in record.questions if question.open]
-    most = len(doubts) + len(questions) if whole else NEWEST
+    most = len(doubts) + len(questions) if whole else _NEWEST
     parts += ["\n".join(doubt_lines(doubt, commands)) for doubt in doubts[:most]]
     parts += ["\n".join(question_lines(question, commands.store)) for question in questions[:most]]
     if (more := max(0, len(doubts) - most) + max(0, len(questions) - most)) > 0:
         parts.append(f"{more:,} more to decide: --all shows all")
     if record.waiting is not None and record.waiting.kind is MarkKind.SIGNAL:
-        parts.append(_send(record.id, record.waiting.key, commands.store))
+        send = effect_command("send", record.id, record.waiting.key, f"--by YOU{commands.store}", "JSON")
+        parts.append(f"your application sends that signal; if it got lost, send it yourself:\n    {send}")
     if record.error is not None and record.error.traceback:
         parts.append("\n".join(_traceback(record.error)))
     if around.aftermath is not None:
@@ -284,12 +162,6 @@ def described(
         parts += [_supply(record, row, commands) for row in stored.effects if row.value_missing]
         parts.append(_another_round(record, commands.store))
     return "\n\n".join(parts)
-
-
-def _send(run_id: str, key: str, store: str) -> str:
-    """Return instructions for sending the signal manually."""
-    command = effect_command("send", run_id, key, f"--by YOU{store}", "JSON")
-    return f"your application sends that signal; if it got lost, send it yourself:\n    {command}"
 
 
 def _another_round(record: RunRecord, store: str) -> str:
@@ -311,30 +183,33 @@ def _another_round(record: RunRecord, store: str) -> str:
 
 def _permanent_failure(record: RunRecord) -> str | None:
     """Describe the permanent effect failure or rejection that ended the run; None if a retry could help."""
-    told = record.error and (record.error.type, record.error.message)
+    ended_with = record.error and (record.error.type, record.error.message)
     for effect in record.effects:
-        if effect.final and effect.error is not None and (effect.error.type, effect.error.message) == told:
+        if (
+            effect.final
+            and effect.error is not None
+            and (effect.error.type, effect.error.message) == ended_with
+        ):
             return f"effect {shell_word(effect.key)} has failed permanently"
-    if record.error is not None and record.error.type == type_name(EffectRejected):
+    if ended_by_rejection(record):
         return "an effect of this run was not approved"
     return None
 
 
 def _supply(record: RunRecord, row: EffectRow, commands: Suggested) -> str:
     """Return instructions for supplying an effect's unstorable result. Every attempt fails until then."""
-    command = effect_command(
-        "resolve", record.id, row.key, f"{commands.applied(row.name)} --by YOU{commands.store}"
-    )
-    return f"to supply the result of effect {shell_word(row.key)}, which could not be stored:\n    {command}"
+    options = f"{commands.applied(row.name)} --by YOU{commands.store}"
+    resolve = effect_command("resolve", record.id, row.key, options)
+    return f"to supply the result of effect {shell_word(row.key)}, which could not be stored:\n    {resolve}"
 
 
-def _head(record: RunRecord, around: RunContext) -> Iterator[str]:
+def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
     facts: list[tuple[str, Any]] = [
         ("run", record.id),
         ("task", record.task),
         ("state", record.state + (" (a dead letter)" if record.dead_letter else "")),
-        ("args", ", ".join(f"{name}={value_text(value)}" for name, value in _arguments(record).items())),
-        ("result", value_text(record.result) if record.state == "succeeded" else None),
+        ("args", ", ".join(f"{name}={_value_text(value)}" for name, value in _arguments(record).items())),
+        ("result", _value_text(record.result) if record.state == "succeeded" else None),
         ("error", record.error and f"{record.error.type}: {record.error.message}"),
         ("key", record.idempotency_key),
         ("correlation", record.correlation_id),
@@ -386,44 +261,119 @@ def _traceback(error: ErrorInfo) -> Iterator[str]:
     yield from (printable(line) for line in lines[-_TRACEBACK_LINES:])
 
 
-@command
-@click.argument("run_id", metavar="RUN")
-@click.option("--tree", is_flag=True, help="List the run and all its descendants.")
-@click.option("--all", "whole", is_flag=True, help="Show every record of a long run.")
-@watch_option
-@module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
-def show(
-    cli: Invocation, run_id: str, tree: bool, whole: bool, watch: bool, modules: tuple[str, ...]
-) -> None:
-    """Show one run: its attempts, its effects, and each doubt with the commands that resolve it.
+# --- Tables of its history ----------------------------------------------------------------------------------
 
-    With --watch, the command exits when the run ends.
+_NEWEST = 20
+"""Number of recent rows shown from a long table. Tables up to twice this length are shown in full."""
+_ATTEMPTS = (
+    Column("ATTEMPT", right=True),
+    Column("OUTCOME"),
+    Column("STARTED"),
+    Column("TOOK", right=True),
+    Column("WORKER", flexible=True),
+    Column("ERROR", flexible=True),
+)
+_EFFECTS = (
+    Column("EFFECT", flexible=True),
+    Column("STATE"),
+    Column("REQUESTS", right=True),
+    Column("ATTEMPT", right=True),
+    Column("FIRST REQUEST"),
+    Column("RESULT OR ERROR", flexible=True),
+)
+_MARKS = (
+    Column("MARK", flexible=True),
+    Column("KIND"),
+    Column("AT"),
+    Column("BY", flexible=True),
+    Column("VALUE", flexible=True),
+)
+
+
+def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
+    """Yield a table for each kind of record in the run, then the decisions and evidence for its effects.
+
+    With ``whole``, long tables are not abridged.
     """
-    for module in modules:
-        load(module)
 
-    async def look(log: EffectLog) -> View:
-        service = log.run_service
-        named = await run_id_of(service, run_id)
-        if tree:
-            return await view_tree(service, named, as_json=cli.as_json)
-        stored = await service.stored(named)
-        record = await service.record_of(stored)
-        ended = record.state.ended
-        if cli.as_json:
-            text = dumps(record)
-            return View(text, text, over=ended)
-        rows = {row.key: StoredDoubt(stored.row, row) for row in stored.effects}
-        open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
-        doubts = [doubt_record(doubt, service) for doubt in open_ones]
-        held = await service.held_among(stored.awaited)
-        failed = [named, *failed_runs(record.error)] if record.dead_letter else []
-        now = await _now(service, named, record)
-        around = RunContext(held, now, trace_id_of(stored), await aftermath_of(service, failed))
-        open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
-        effects = [(record.task, row.name) for row in open_to_answers]
-        commands = await suggested(log, effects, cli.pasteable_store(), modules)
-        text = described(record, stored, doubts, commands, around, whole=whole)
-        return View(text, (stored, held), over=ended)
+    def recent(rows: Sequence[T], is_open: Callable[[T], bool] = lambda _: False) -> Sequence[T]:
+        """Return all rows of a short table. For a long one, return recent open rows, then the newest rows."""
+        if whole or len(rows) <= 2 * _NEWEST:
+            return rows
+        older = list(filter(is_open, rows[:-_NEWEST]))
+        return [*older[-_NEWEST:], *rows[-_NEWEST:]]
 
-    cli.show(look, watch=watch)
+    attempts = _grouped(record.attempts)
+    effects = recent(record.effects, lambda effect: effect.state is EffectState.STARTED)
+    closed = [question for question in record.questions if not question.open]
+    answers = (question.answer or "void" for question in closed)
+    for noun, columns, rows, shown, states in (
+        ("attempt", _ATTEMPTS, attempts, map(_attempt, recent(attempts)), map(_outcome, record.attempts)),
+        ("effect", _EFFECTS, record.effects, map(_effect, effects), map(_state, record.effects)),
+        ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
+        ("approval", QUESTION_COLUMNS, closed, map(question_row, recent(closed)), answers),
+    ):
+        cells = list(shown)
+        if len(cells) < len(rows):
+            yield f"{totals(noun, states)}. Newest and open rows only; --all shows all:\n{table(columns, cells)}"
+        elif cells:
+            yield table(columns, cells)
+    yield from (block for effect in effects if (block := "\n".join(_notes(effect))))
+
+
+def _value_text(value: object) -> str:
+    """Format a value as JSON, truncated if it would fill the screen."""
+    text = json.dumps(jsonable(value), ensure_ascii=False)
+    if len(text) <= _NEWEST * width():
+        return text
+    return f"{text[: width() // 2]}… ({size(len(text))}; whole with --json)"
+
+
+def _grouped(attempts: Iterable[AttemptRecord]) -> list[list[AttemptRecord]]:
+    """Group consecutive attempts that were released or parked for the same reason."""
+    found: list[list[AttemptRecord]] = []
+    for (outcome, error), group in groupby(attempts, lambda attempt: (attempt.outcome, attempt.error)):
+        same = list(group)
+        together = outcome in ("released", "waited") and (outcome, error) != ("released", None)
+        found += [same] if together else [[attempt] for attempt in same]
+    return found
+
+
+def _outcome(attempt: AttemptRecord) -> str:
+    return attempt.outcome or "under way"
+
+
+def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
+    last = same[-1]
+    number, outcome, took = str(last.number), _outcome(last), ""
+    if len(same) > 1:
+        number, outcome = f"{same[0].number}-{number}", f"{outcome} {len(same)} times"
+    elif last.ended_at is not None:
+        took = span((last.ended_at - last.started_at).total_seconds())
+    return number, outcome, moment(last.started_at), took, last.worker, error_text(last.error)
+
+
+def _state(effect: EffectRecord) -> str:
+    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
+
+
+def _effect(effect: EffectRecord) -> tuple[object, ...]:
+    outcome = _value_text(effect.result) if effect.state == "completed" else error_text(effect.error)
+    started = moment(effect.started_at)
+    return effect.key, _state(effect), effect.requests, effect.attempt, started, outcome
+
+
+def _mark(mark: MarkRecord) -> tuple[object, ...]:
+    value = moment(mark.value) if isinstance(mark.value, datetime) else _value_text(mark.value)
+    return mark.key, mark.kind, moment(mark.at), mark.by, "" if mark.kind is MarkKind.OVER else value
+
+
+def _notes(effect: EffectRecord) -> Iterator[str]:
+    """Yield the effect's resolver and evidence. For effects in doubt, ``doubt_lines`` shows these instead."""
+    if effect.in_doubt or not (effect.resolved_by or effect.evidence):
+        return
+    yield one_line(effect.key)
+    if effect.resolved_by:
+        yield f"  decided by  {one_line(effect.resolved_by)}"
+    for line in (effect.evidence or "").splitlines():
+        yield f"  evidence    {printable(line)}"

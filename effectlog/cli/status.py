@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from effectlog.cli.command import Invocation, command
-from effectlog.cli.options import (
-    usage_of,
-)
+from effectlog.cli.options import usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
 from effectlog.doctor.examination import examine
 from effectlog.inputs import read_moment
@@ -23,8 +21,6 @@ if TYPE_CHECKING:
     from effectlog.doctor.examination import Health, PendingFacts, WorkerFacts
     from effectlog.model import LimitRecord
 
-
-# --- The read-only ``doctor`` command, which reports the health of the store, workers and runs --------------
 
 _COMMAND = re.compile(r"'(effectlog [^']+)'")
 _PENDING = (
@@ -44,9 +40,36 @@ _WORKERS = (
 )
 
 
-def report(found: Health) -> str:
+@command
+@click.option(
+    "--since",
+    default="7d",
+    show_default=True,
+    metavar="D",
+    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
+)
+def doctor(cli: Invocation, since: str) -> None:
+    """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
+    now = datetime.now(UTC)
+    with usage_of("--since"):
+        recent = max(now - read_moment(since, now)[0], timedelta(0))
+    found = cli.read(lambda log: examine(log.run_service, recent))
+    if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
+        named = cli.pasteable_store()
+        found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
+    echo(dumps(found) if cli.as_json else _report(found))
+    if found.problems:
+        count = f"{counted(len(found.problems), 'problem')} found"
+        # Repeat the problems on standard error, because a scheduled job may capture only that stream.
+        raise Failure(
+            count if stderr_is_stdout() and not cli.as_json else f"{count}: {'; '.join(found.problems)}"
+        )
+
+
+def _report(found: Health) -> str:
     """Format the health report as text."""
-    parts = [_facts(found.store | found.clock), _states(found.states)]
+    counts = " · ".join(f"{state} {found.states.get(state, 0):,}" for state in RunState)
+    parts = [_facts(found.store | found.clock), f"{'runs':<14}{counts}"]
     if found.pending:
         parts.append(table(_PENDING, [_pending(row) for row in found.pending]))
     parts.append(table(_WORKERS, [_worker(row) for row in found.workers]) if found.workers else "no workers")
@@ -75,11 +98,6 @@ def _fact(name: str, value: object) -> str:
     return moment(value) if isinstance(value, datetime) else one_line(value)
 
 
-def _states(states: dict[str, int]) -> str:
-    counts = [f"{state} {states.get(state, 0):,}" for state in RunState]
-    return f"{'runs':<14}{' · '.join(counts)}"
-
-
 def _pending(row: PendingFacts) -> tuple[object, ...]:
     return row.task, f"{row.count:,}", ago(row.due_at), "yes" if row.known else "no", row.waits
 
@@ -95,35 +113,7 @@ def _worker(worker: WorkerFacts) -> tuple[object, ...]:
     )
 
 
-@command
-@click.option(
-    "--since",
-    default="7d",
-    show_default=True,
-    metavar="D",
-    help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
-)
-def doctor(cli: Invocation, since: str) -> None:
-    """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
-    now = datetime.now(UTC)
-    with usage_of("--since"):
-        recent = max(now - read_moment(since, now)[0], timedelta(0))
-    found = cli.read(lambda log: examine(log.run_service, recent))
-    if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
-        named = cli.pasteable_store()
-        found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
-    echo(dumps(found) if cli.as_json else report(found))
-    if found.problems:
-        told = f"{counted(len(found.problems), 'problem')} found"
-        # Repeat the problems on standard error, because a scheduled job may capture only that stream.
-        raise Failure(
-            told if stderr_is_stdout() and not cli.as_json else f"{told}: {'; '.join(found.problems)}"
-        )
-
-
-# --- The ``limits`` command, which lists the rate limits of destinations ------------------------------------
-
-_COLUMNS = (
+_LIMITS = (
     Column("LIMIT", flexible=True),
     Column("RATE"),
     Column("BURST"),
@@ -139,7 +129,7 @@ def limits(cli: Invocation) -> None:
     if cli.as_json:
         echo(dumps(found))
     elif found:
-        echo(table(_COLUMNS, [_row(limit) for limit in found]))
+        echo(table(_LIMITS, [_limit(limit) for limit in found]))
     else:
         echo(
             "no limits: only effects with destination= have a rate limit. It is stored on the first "
@@ -147,13 +137,10 @@ def limits(cli: Invocation) -> None:
         )
 
 
-def _row(limit: LimitRecord) -> tuple[object, ...]:
+def _limit(limit: LimitRecord) -> tuple[object, ...]:
     paused = "" if limit.paused_until is None else moment(limit.paused_until)
     goes = "now" if limit.queue_until is None and limit.paused_until is None else ago(limit.free_at)
     return limit.name, pace(limit.per_second), limit.burst, paused, goes
-
-
-# --- The ``ui`` command, which serves the web page to the local user ----------------------------------------
 
 
 @command

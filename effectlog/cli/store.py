@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
 from effectlog.cli.command import Invocation, check_store_file, command
-from effectlog.cli.options import (
-    checked_store,
-    duration,
-    json_option,
-)
+from effectlog.cli.options import checked_store, duration, json_option
 from effectlog.cli.output import Failure, echo, progress
 from effectlog.inputs import in_words, minutes_or_months, path_flaw
 from effectlog.model import RunState
@@ -28,10 +24,6 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog
     from effectlog.runs.service import RunService
     from effectlog.store.protocol import Store
-    from effectlog.testing.conformance import Report
-
-
-# --- The ``migrate`` command, which creates a store or updates its schema -----------------------------------
 
 
 @command
@@ -54,9 +46,6 @@ def _migration_summary(added: tuple[str, ...]) -> str:
     return f"the schema is brought up to date by {', '.join(name.removesuffix('.sql') for name in added)}"
 
 
-# --- The ``backup`` command, which copies a store while it is in use ----------------------------------------
-
-
 @command
 @click.argument("file")
 def backup(cli: Invocation, file: str) -> None:
@@ -66,8 +55,6 @@ def backup(cli: Invocation, file: str) -> None:
     cli.write(lambda log: log.backup(file))
     cli.report({"file": file}, f"{file}: a complete copy of the store, ready to open")
 
-
-# --- The ``purge`` command, which deletes runs that ended long ago ------------------------------------------
 
 _ENDED = tuple(state for state in RunState if state.ended)
 _COUNTED = 10_000
@@ -87,6 +74,9 @@ def purge(cli: Invocation, older_than: str, state: str | None, yes: bool) -> Non
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
 
+    def show_count(count: int) -> None:
+        progress(f"{counted(count, 'run')} so far")
+
     async def remove(log: EffectLog) -> int:
         if not yes and (ambiguity := minutes_or_months(older_than)):
             loss = await _loss(log.run_service, age, states)
@@ -96,7 +86,7 @@ def purge(cli: Invocation, older_than: str, state: str | None, yes: bool) -> Non
             )
         if not cli.as_json:
             echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
-        return await log.run_service.purge(age, states, _progress())
+        return await log.run_service.purge(age, states, show_count if sys.stderr.isatty() else None)
 
     count = cli.write(remove)
     cli.report({"purged": count}, f"{counted(count, 'run')} purged")
@@ -113,16 +103,6 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
     effects = counted(sum(one.completed for one in runs), "completed effect")
     bound = "more than" if _COUNTED in map(len, pages) else "up to"
     return f"{bound} {counted(len(runs), 'run')} with {keys} and {effects}"
-
-
-def _progress() -> Any:
-    """Return a callback that shows the running count, or None if standard error is not a terminal."""
-    if not sys.stderr.isatty():
-        return None
-    return lambda count: progress(f"{counted(count, 'run')} so far")
-
-
-# --- The ``check-store`` command, which tests a store against every required guarantee ----------------------
 
 
 @click.command(name="check-store")
@@ -147,17 +127,14 @@ def check_store(url: str | None, store: str | None, as_json: bool) -> None:
     if as_json:
         echo(dumps(report))
     else:
-        show(report)
+        for name in report.passed:
+            echo(f"given    {name}")
+        for name, reason in report.skipped.items():
+            echo(f"skipped  {name}: {one_line(reason)}")
+        for failure in report.failed:
+            echo(f"MISSING  {failure.name}: {one_line(failure.reason)}")
+        echo(
+            f"{report.store}: {counted(len(report.passed), 'guarantee')} given, {len(report.failed)} missing"
+        )
     if not report.ok:
         raise Failure(f"{report.store} lacks {', '.join(failure.name for failure in report.failed)}")
-
-
-def show(report: Report) -> None:
-    """Print one line per guarantee, then a summary line."""
-    for name in report.passed:
-        echo(f"given    {name}")
-    for name, reason in report.skipped.items():
-        echo(f"skipped  {name}: {one_line(reason)}")
-    for failure in report.failed:
-        echo(f"MISSING  {failure.name}: {one_line(failure.reason)}")
-    echo(f"{report.store}: {counted(len(report.passed), 'guarantee')} given, {len(report.failed)} missing")

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import logging
 import os
 import signal
 import time
 import warnings
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
@@ -36,358 +35,9 @@ from effectlog.user_warnings import warn
 from effectlog.worker.health_endpoint import Health, HealthEndpoint
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
 logger = logging.getLogger("effectlog")
-
-# --- Sends the worker command's logs, application logs and warnings to standard error -----------------------
-# An application's own logging configuration is preserved. An operator who sets a log format or level always
-# gets log output. Logged text can never be mistaken for a separate log record.
-
-_LEVELS = ["debug", "info", "warning", "error"]
-_SILENT_HANDLERS = (logging.NullHandler, logging.FileHandler)
-"""Handler types that write nothing to standard error."""
-_DRIVERS = ("aiosqlite", "asyncio", "psycopg")
-"""Libraries used by the store. Their debug output would flood the log and expose stored values."""
-_FIELDS = {
-    "run": "run_id",
-    "task": "task",
-    "attempt": "attempt",
-    "effect_key": "effect_key",
-    "idempotency_key": "idempotency_key",
-    "correlation_id": "correlation_id",
-    "trace_id": "trace_id",
-}
-"""Maps each field name in the output to its key in a log record's ``extra``."""
-_LEVEL, _FORMAT, _KEPT = "effectlog.log_level", "effectlog.log_format", "effectlog.warnings"
-
-
-def log_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the ``--log-level`` and ``--log-format`` options, which ``set_up`` reads."""
-    command = click.option(
-        "--log-format",
-        type=click.Choice(["text", "json"]),
-        default="text",
-        show_default=True,
-        envvar="EFFECTLOG_LOG_FORMAT",
-        show_envvar=True,
-        expose_value=False,
-        callback=_keep(_FORMAT),
-        help="Log as readable text, or as one JSON object per line.",
-    )(command)
-    return click.option(
-        "--log-level",
-        type=click.Choice(_LEVELS, case_sensitive=False),
-        default="info",
-        show_default=True,
-        envvar="EFFECTLOG_LOG_LEVEL",
-        show_envvar=True,
-        expose_value=False,
-        callback=_keep(_LEVEL),
-        help="Minimum level to log. Applies to the application's loggers as well.",
-    )(command)
-
-
-def _keep(name: str) -> Callable[[click.Context, click.Parameter, str], None]:
-    def callback(ctx: click.Context, parameter: click.Parameter, value: str) -> None:
-        given = ctx.get_parameter_source(parameter.name or "") is not ParameterSource.DEFAULT
-        ctx.meta[name] = value, given
-
-    return callback
-
-
-@contextmanager
-def warnings_kept() -> Iterator[None]:
-    """Buffer warnings during imports to log them later, since the imported modules may configure logging."""
-    kept: list[tuple[Any, ...]] = []
-    shown, warnings.showwarning = warnings.showwarning, lambda *warning: kept.append(warning)
-    try:
-        yield
-    except BaseException:
-        _show(kept, shown)  # Logging will never be configured, so print the warnings now.
-        raise
-    finally:
-        warnings.showwarning = shown
-    click.get_current_context().meta[_KEPT] = kept
-
-
-def _show(kept: list[tuple[Any, ...]], show: Callable[..., object]) -> None:
-    for warning in kept:
-        show(*warning)
-
-
-def set_up() -> None:
-    """Log to standard error, unless the application has configured logging. Redirect warnings to the log."""
-    # The application's dictConfig may have disabled this logger, which was created before that call.
-    logger.disabled = False
-    context = click.get_current_context()
-    (level, level_given), (form, form_given) = context.meta[_LEVEL], context.meta[_FORMAT]
-    theirs = [handler for handler in logging.root.handlers if not _is_exporter(handler)]
-    given = level_given or form_given
-    if not theirs or (given and all(isinstance(handler, _SILENT_HANDLERS) for handler in theirs)):
-        handler = logging.StreamHandler()
-        handler.setFormatter(JsonLines() if form == "json" else TextLines())
-        logging.root.addHandler(handler)
-        context.call_on_close(lambda: logging.root.removeHandler(handler))
-        if level_given or not theirs:
-            _set_level(logging.root, level.upper(), context)
-        for name in _DRIVERS if level == "debug" else ():
-            driver = logging.root.getChild(name)
-            if driver.level == logging.NOTSET:
-                _set_level(driver, logging.INFO, context)
-    elif given:
-        logger.warning(
-            "effectlog: the application or its launcher has already configured logging, so --log-level and "
-            "--log-format do nothing"
-        )
-    user_warnings.by_log = True
-    logging.captureWarnings(capture=True)
-    context.call_on_close(_reset)
-    _show(context.meta.pop(_KEPT, []), warnings.showwarning)
-
-
-def _is_exporter(handler: logging.Handler) -> bool:
-    """Whether this is an OpenTelemetry handler, which exports records without printing them."""
-    return any(kind.__module__.startswith("opentelemetry.") for kind in type(handler).__mro__)
-
-
-def _set_level(changed: logging.Logger, level: int | str, context: click.Context) -> None:
-    before = changed.level
-    changed.setLevel(level)
-    context.call_on_close(lambda: changed.setLevel(before))
-
-
-def _reset() -> None:
-    user_warnings.by_log = False
-    logging.captureWarnings(capture=False)
-
-
-def announce(line: str) -> None:
-    """Announce that the worker is ready: as a log record in JSON format, otherwise as a plain line."""
-    if click.get_current_context().meta[_FORMAT][0] == "json":
-        logger.info("%s", line)
-    else:
-        echo(line, err=True)
-
-
-class TextLines(logging.Formatter):
-    """Formats log records as text, with a UTC timestamp and the run that each record belongs to.
-
-    Continuation lines are indented, so untrusted text never appears at the start of a line.
-    """
-
-    def format(self, record: logging.LogRecord) -> str:
-        text = _message(record)
-        if record.name != logger.name:  # effectlog's own messages already start with the package name.
-            text = f"{record.name}: {text}"
-        where = _context_fields(record)
-        if where["run"] is not None and str(where["run"]) not in text:
-            text += f" (run {where['run']}, attempt {where['attempt']} of {where['task']})"
-        parts = (text, _exception(record), record.stack_info)
-        lines = printable("\n".join(part for part in parts if part).expandtabs())
-        time = _time(record).replace("+00:00", "Z")
-        return f"{time} {record.levelname} " + lines.replace("\n", "\n  ")
-
-
-class JsonLines(logging.Formatter):
-    """Formats each log record as a single-line ASCII JSON object."""
-
-    def format(self, record: logging.LogRecord) -> str:
-        """Return the JSON line, which always contains every field."""
-        line = {
-            "time": _time(record),
-            "level": record.levelname,
-            "logger": record.name,
-            "message": _message(record),
-            **_context_fields(record),
-            "exception": _exception(record),
-        }
-        return json.dumps(line, default=str)
-
-
-def _time(record: logging.LogRecord) -> str:
-    return utc(record.created).isoformat(timespec="milliseconds")
-
-
-def _context_fields(record: logging.LogRecord) -> dict[str, Any]:
-    """Return the record's run and trace fields, defaulting to those of the current attempt and span."""
-    fields, here, attempt = vars(record), current_request(), attempt_or_none()
-    found: dict[str, Any] = dict.fromkeys(
-        ("run", "task", "attempt", "effect_key", "idempotency_key", "correlation_id", "trace_id", "span_id")
-    )
-    if attempt is not None:
-        found |= {"run": attempt.run_id, "task": attempt.view.task, "attempt": attempt.view.number}
-        found["correlation_id"] = attempt.run.correlation_id
-        found["trace_id"] = telemetry.trace_id_of(attempt.run)
-        if user_warnings.show_effect_keys:
-            found["idempotency_key"] = attempt.run.idempotency_key
-            found["effect_key"] = here.key if here is not None else None
-    if (span := telemetry.current_ids()) is not None:
-        found["trace_id"], found["span_id"] = span
-    return found | {name: fields[field] for name, field in _FIELDS.items() if field in fields}
-
-
-def _exception(record: logging.LogRecord) -> str | None:
-    error = record.exc_info[1] if record.exc_info else None
-    return record.exc_text or (None if error is None else log_text(error))
-
-
-def _message(record: logging.LogRecord) -> str:
-    try:
-        return record.getMessage()
-    except Exception as error:  # A formatting error must not drop or replace the log line.
-        return f"{record.msg} ({type(error).__name__}: the arguments do not match the format)"
-
-
-# --- Selects a worker's EffectLog: a new one for ``--store``, or the application's for ``--log`` ------------
-
-
-def served_log(ctx: click.Context) -> EffectLog:
-    """Return the EffectLog that the command's options select, without opening it.
-
-    Raises UsageError if the options select no log, or conflict with the settings of the application's log.
-    """
-    address, store = ctx.params["log"], ctx.params["store"]
-    if address is not None:
-        log = find_log(address)
-        _check_options(ctx, address, log)
-        return log
-    if not store:
-        raise click.UsageError(
-            "Missing option '--store' (env var: 'EFFECTLOG_STORE'), or '--log MODULE:LOG'.", ctx
-        )
-    return log_on(store, create=True, lease=ctx.params["lease"])
-
-
-def find_log(address: str) -> EffectLog:
-    """Return the log named by ``MODULE:LOG``. LOG is an ``EffectLog`` or a function that returns one.
-
-    If there is no such log, raises ConfigurationError listing the module's logs.
-    """
-    module_name, colon, name = address.partition(":")
-    if not (module_name and colon and name):
-        raise ConfigurationError(f"log {address!r}: write MODULE:LOG, as in shop.app:log")
-    module = load(module_name)
-    found: Any = getattr(module, name, None)
-    if type(found) is FunctionType:  # isinstance() would also match task and effect wrappers.
-        found = found()
-    if isinstance(found, EffectLog):
-        return found
-    logs = sorted(name for name, value in vars(module).items() if isinstance(value, EffectLog))
-    raise ConfigurationError(
-        f"{address} is not an EffectLog or a function that returns one; module {module_name} has "
-        f"{', '.join(logs) or 'none'} at its top level"
-    )
-
-
-def _check_options(ctx: click.Context, address: str, log: EffectLog) -> None:
-    """Raise UsageError if ``--store`` or ``--lease`` (or its variable) differs from the log's own setting."""
-    store, lease = ctx.params["store"], ctx.params["lease"]
-    serves = log.run_service.engine.store.name
-    if store and resolve_store(store).name != serves:
-        _refuse(ctx, "store", f"{address} is on {serves}", "EffectLog(...)")
-    if ctx.get_parameter_source("lease") is not ParameterSource.DEFAULT and lease != log.run_service.lease:
-        _refuse(ctx, "lease", f"{address} has lease={log.run_service.lease:g}", "EffectLog(lease=)")
-
-
-def _refuse(ctx: click.Context, option: str, fact: str, where: str) -> None:
-    by_variable = ctx.get_parameter_source(option) is ParameterSource.ENVIRONMENT
-    variable = next(parameter.envvar for parameter in ctx.command.params if parameter.name == option)
-    given = variable if by_variable else f"--{option}"
-    raise click.UsageError(f"{given} contradicts --log: {fact}; leave it out, or change {where} there", ctx)
-
-
-# --- Makes a starting worker wait until its store is reachable ----------------------------------------------
-# The worker waits because supervisors give up on a process that keeps exiting. A permanent error, such as a
-# wrong password or a missing directory, still ends the worker immediately.
-
-WARNING_INTERVAL = 60.0
-"""Seconds between repeated warnings that the store is still unreachable."""
-_SILENT = 10.0
-"""Seconds before the first warning about an unresponsive store. A migration can take this long."""
-_USUAL = 1.0
-"""Seconds within which a store usually opens. After that, a temporary health endpoint is started."""
-_PAUSES = (0.25, 5.0)
-"""The initial and the maximum delay between connection attempts, in seconds."""
-
-
-class _StartupHealth(Health):
-    """The health status of a worker that has not opened its store yet."""
-
-    def __init__(self, store: str) -> None:
-        self.store = store
-        self.why = ""
-
-    def not_live(self) -> str:
-        """Always report the worker as live, because restarting it would not make the store reachable."""
-        return ""
-
-    def not_ready(self) -> str:
-        return self.why or "the store has not answered yet"
-
-
-async def open_once_reachable(log: EffectLog, health: str | None) -> None:
-    """Open the log as soon as its store is reachable. Raise StoreError if the failure is permanent.
-
-    While waiting, serve health checks at ``health`` (HOST:PORT). SIGTERM or SIGINT exits immediately, since
-    no work has started. Do nothing if the application opened the log during import, as Django projects do.
-    """
-    if log.run_service.engine.state == "open":
-        return
-    state = _StartupHealth(log.run_service.engine.store.name)
-    with _ended_by_signals():
-        opening = asyncio.ensure_future(_open(log, state))
-        await asyncio.wait({opening}, timeout=_USUAL)
-        if not opening.done():
-            with contextlib.nullcontext() if health is None else HealthEndpoint(health, state):
-                await _warn_until_open(opening, state)
-        await opening
-
-
-async def _open(log: EffectLog, state: _StartupHealth) -> None:
-    pause, longest = _PAUSES
-    while True:
-        try:
-            await log.open()
-        except StoreError as error:
-            if not error.transient:
-                raise
-            state.why = f"the store can't be reached: {error}"
-        else:
-            return
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, longest)
-
-
-async def _warn_until_open(opening: asyncio.Future[None], state: _StartupHealth) -> None:
-    """Log why the store is not open yet, periodically and whenever the reason changes."""
-    began, told = time.monotonic(), ""
-    tell_at = began + _SILENT
-    while not opening.done():
-        if state.why != told or time.monotonic() >= tell_at:
-            told, tell_at = state.why, time.monotonic() + WARNING_INTERVAL
-            logger.warning(
-                "effectlog: the worker waits for its store, and tries again: %s", state.not_ready()
-            )
-        await asyncio.wait({opening}, timeout=_USUAL)
-    if told and opening.exception() is None:
-        logger.warning("effectlog: the store can be reached after %.0f s", time.monotonic() - began)
-
-
-@contextlib.contextmanager
-def _ended_by_signals() -> Iterator[None]:
-    """Exit on SIGTERM or SIGINT. A container's PID 1 ignores these signals unless it installs a handler."""
-    earlier = {
-        number: signal.signal(number, lambda *_: os._exit(0)) for number in (signal.SIGTERM, signal.SIGINT)
-    }
-    try:
-        yield
-    finally:
-        for number, handler in earlier.items():
-            signal.signal(number, handler)
-
-
-# --- The ``worker`` command, which executes runs until it receives a stop signal ----------------------------
 
 
 @click.command()
@@ -429,7 +79,24 @@ def _ended_by_signals() -> Iterator[None]:
     metavar="HOST:PORT",
     help="Serve /live, /ready and /metrics at this address, such as 127.0.0.1:8081.",
 )
-@log_options
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"], case_sensitive=False),
+    default="info",
+    show_default=True,
+    envvar="EFFECTLOG_LOG_LEVEL",
+    show_envvar=True,
+    help="Minimum level to log. Applies to the application's loggers as well.",
+)
+@click.option(
+    "--log-format",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    show_default=True,
+    envvar="EFFECTLOG_LOG_FORMAT",
+    show_envvar=True,
+    help="Log as readable text, or as one JSON object per line.",
+)
 @json_option
 @partial(store_option, required=False)
 @click.pass_context
@@ -442,6 +109,8 @@ def worker(
     name: str | None,
     retention: str | None,
     health: str | None,
+    log_level: str,
+    log_format: str,
     as_json: bool,
     store: str | None,
     **_: Any,
@@ -456,11 +125,13 @@ def worker(
     """
     kept = None if retention is None else duration(retention, "--retention")
     odd_name = check_store_name(store) if store else None
-    with warnings_kept():
-        log = served_log(ctx)
+    with _warnings_kept() as early_warnings:
+        log = _served_log(ctx)
         for module in modules:
             load(module)
-    set_up()
+    _set_up_logging(ctx, log_level, log_format)
+    for warning in early_warnings:
+        warnings.showwarning(*warning)
     if odd_name:
         warn(odd_name)
     if retention is not None and (ambiguity := minutes_or_months(retention)):
@@ -471,7 +142,7 @@ def worker(
         raise ConfigurationError(f"{' and '.join(modules)}: no task is declared there; use @durable_task")
 
     async def serve() -> None:
-        await open_once_reachable(log, health)
+        await _open_once_reachable(log, health)
         try:
             serving = log.worker(concurrency=concurrency, name=name, retention=kept)
             where = log.run_service.engine.store.name
@@ -480,7 +151,10 @@ def worker(
                 line += f"; it purges runs {in_words(kept)} after their end"
 
             def ready() -> None:
-                announce(line)
+                if log_format == "json":
+                    logger.info("%s", line)
+                else:
+                    echo(line, err=True)
                 if as_json:
                     echo(dumps({"worker": serving.name, "store": where, "tasks": tasks}))
 
@@ -495,6 +169,295 @@ def worker(
     _on_signals(signal.SIG_IGN)
 
 
-def _on_signals(handler: Any) -> None:
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, handler)
+def _on_signals(handler: Any) -> dict[int, Any]:
+    """Set the handler of SIGTERM and SIGINT, and return the earlier handlers."""
+    return {number: signal.signal(number, handler) for number in (signal.SIGTERM, signal.SIGINT)}
+
+
+def _is_given(ctx: click.Context, option: str) -> bool:
+    return ctx.get_parameter_source(option) is not ParameterSource.DEFAULT
+
+
+# --- Choosing the log ---------------------------------------------------------------------------------------
+
+
+def _served_log(ctx: click.Context) -> EffectLog:
+    """Return the EffectLog that the command's options select, without opening it.
+
+    Raises UsageError if the options select no log, or conflict with the settings of the application's log.
+    """
+    address, store = ctx.params["log"], ctx.params["store"]
+    if address is not None:
+        log = _find_log(address)
+        _check_options(ctx, address, log)
+        return log
+    if not store:
+        raise click.UsageError(
+            "Missing option '--store' (env var: 'EFFECTLOG_STORE'), or '--log MODULE:LOG'.", ctx
+        )
+    return log_on(store, create=True, lease=ctx.params["lease"])
+
+
+def _find_log(address: str) -> EffectLog:
+    """Return the log named by ``MODULE:LOG``. LOG is an ``EffectLog`` or a function that returns one.
+
+    If there is no such log, raises ConfigurationError listing the module's logs.
+    """
+    module_name, colon, name = address.partition(":")
+    if not (module_name and colon and name):
+        raise ConfigurationError(f"log {address!r}: write MODULE:LOG, as in shop.app:log")
+    module = load(module_name)
+    found: Any = getattr(module, name, None)
+    if type(found) is FunctionType:  # isinstance() would also match task and effect wrappers.
+        found = found()
+    if isinstance(found, EffectLog):
+        return found
+    logs = sorted(name for name, value in vars(module).items() if isinstance(value, EffectLog))
+    raise ConfigurationError(
+        f"{address} is not an EffectLog or a function that returns one; module {module_name} has "
+        f"{', '.join(logs) or 'none'} at its top level"
+    )
+
+
+def _check_options(ctx: click.Context, address: str, log: EffectLog) -> None:
+    """Raise UsageError if ``--store`` or ``--lease`` (or its variable) differs from the log's own setting."""
+    store, lease = ctx.params["store"], ctx.params["lease"]
+    serves = log.run_service.engine.store.name
+    if store and resolve_store(store).name != serves:
+        _refuse(ctx, "store", f"{address} is on {serves}", "EffectLog(...)")
+    if _is_given(ctx, "lease") and lease != log.run_service.lease:
+        _refuse(ctx, "lease", f"{address} has lease={log.run_service.lease:g}", "EffectLog(lease=)")
+
+
+def _refuse(ctx: click.Context, option: str, fact: str, where: str) -> None:
+    by_variable = ctx.get_parameter_source(option) is ParameterSource.ENVIRONMENT
+    variable = next(parameter.envvar for parameter in ctx.command.params if parameter.name == option)
+    given = variable if by_variable else f"--{option}"
+    raise click.UsageError(f"{given} contradicts --log: {fact}; leave it out, or change {where} there", ctx)
+
+
+# --- Waiting for the store ----------------------------------------------------------------------------------
+# The worker waits because supervisors give up on a process that keeps exiting. A permanent error, such as a
+# wrong password or a missing directory, still ends the worker immediately.
+
+_WARNING_INTERVAL = 60.0
+"""Seconds between repeated warnings that the store is still unreachable."""
+_SILENT = 10.0
+"""Seconds before the first warning about an unresponsive store. A migration can take this long."""
+_USUAL = 1.0
+"""Seconds within which a store usually opens. After that, a temporary health endpoint is started."""
+_PAUSES = (0.25, 5.0)
+"""The initial and the maximum delay between connection attempts, in seconds."""
+
+
+class _StartupHealth(Health):
+    """The health status of a worker that has not opened its store yet."""
+
+    def __init__(self, store: str) -> None:
+        self.store = store
+        self.why = ""
+
+    def not_live(self) -> str:
+        """Always report the worker as live, because restarting it would not make the store reachable."""
+        return ""
+
+    def not_ready(self) -> str:
+        return self.why or "the store has not answered yet"
+
+
+async def _open_once_reachable(log: EffectLog, health: str | None) -> None:
+    """Open the log as soon as its store is reachable. Raise StoreError if the failure is permanent.
+
+    While waiting, serve health checks at ``health`` (HOST:PORT). SIGTERM or SIGINT exits immediately, since
+    no work has started. Do nothing if the application opened the log during import, as Django projects do.
+    """
+    if log.run_service.engine.state == "open":
+        return
+    state = _StartupHealth(log.run_service.engine.store.name)
+    # A container's PID 1 ignores these signals unless it installs a handler.
+    earlier = _on_signals(lambda *_: os._exit(0))
+    try:
+        opening = asyncio.ensure_future(_open(log, state))
+        await asyncio.wait({opening}, timeout=_USUAL)
+        if not opening.done():
+            with nullcontext() if health is None else HealthEndpoint(health, state):
+                await _warn_until_open(opening, state)
+        await opening
+    finally:
+        for number, handler in earlier.items():
+            signal.signal(number, handler)
+
+
+async def _open(log: EffectLog, state: _StartupHealth) -> None:
+    pause, longest = _PAUSES
+    while True:
+        try:
+            await log.open()
+        except StoreError as error:
+            if not error.transient:
+                raise
+            state.why = f"the store can't be reached: {error}"
+        else:
+            return
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, longest)
+
+
+async def _warn_until_open(opening: asyncio.Future[None], state: _StartupHealth) -> None:
+    """Log why the store is not open yet, periodically and whenever the reason changes."""
+    began, logged = time.monotonic(), ""
+    log_at = began + _SILENT
+    while not opening.done():
+        if state.why != logged or time.monotonic() >= log_at:
+            logged, log_at = state.why, time.monotonic() + _WARNING_INTERVAL
+            logger.warning(
+                "effectlog: the worker waits for its store, and tries again: %s", state.not_ready()
+            )
+        await asyncio.wait({opening}, timeout=_USUAL)
+    if logged and opening.exception() is None:
+        logger.warning("effectlog: the store can be reached after %.0f s", time.monotonic() - began)
+
+
+# --- Logging ------------------------------------------------------------------------------------------------
+# An application's own logging configuration is preserved. An operator who sets a log format or level always
+# gets log output. Logged text can never be mistaken for a separate log record.
+
+_SILENT_HANDLERS = (logging.NullHandler, logging.FileHandler)
+"""Handler types that write nothing to standard error."""
+_DRIVERS = ("aiosqlite", "asyncio", "psycopg")
+"""Libraries used by the store. Their debug output would flood the log and expose stored values."""
+_FIELDS = {
+    "run": "run_id",
+    "task": "task",
+    "attempt": "attempt",
+    "effect_key": "effect_key",
+    "idempotency_key": "idempotency_key",
+    "correlation_id": "correlation_id",
+    "trace_id": "trace_id",
+}
+"""Maps each field name in the output to its key in a log record's ``extra``."""
+
+
+@contextmanager
+def _warnings_kept() -> Iterator[list[tuple[Any, ...]]]:
+    """Buffer warnings during imports to log them later, since the imported modules may configure logging."""
+    kept: list[tuple[Any, ...]] = []
+    shown, warnings.showwarning = warnings.showwarning, lambda *warning: kept.append(warning)
+    try:
+        yield kept
+    except BaseException:
+        for warning in kept:  # Logging will never be configured, so print the warnings now.
+            shown(*warning)
+        raise
+    finally:
+        warnings.showwarning = shown
+
+
+def _set_up_logging(ctx: click.Context, level: str, form: str) -> None:
+    """Log to standard error, unless the application has configured logging. Redirect warnings to the log."""
+    # The application's dictConfig may have disabled this logger, which was created before that call.
+    logger.disabled = False
+    level_given = _is_given(ctx, "log_level")
+    theirs = [handler for handler in logging.root.handlers if not _is_exporter(handler)]
+    given = level_given or _is_given(ctx, "log_format")
+    if not theirs or (given and all(isinstance(handler, _SILENT_HANDLERS) for handler in theirs)):
+        handler = logging.StreamHandler()
+        handler.setFormatter(JsonLines() if form == "json" else _TextLines())
+        logging.root.addHandler(handler)
+        ctx.call_on_close(lambda: logging.root.removeHandler(handler))
+        if level_given or not theirs:
+            _set_level(logging.root, level.upper(), ctx)
+        for name in _DRIVERS if level == "debug" else ():
+            driver = logging.root.getChild(name)
+            if driver.level == logging.NOTSET:
+                _set_level(driver, logging.INFO, ctx)
+    elif given:
+        logger.warning(
+            "effectlog: the application or its launcher has already configured logging, so --log-level and "
+            "--log-format do nothing"
+        )
+    user_warnings.by_log = True
+    logging.captureWarnings(capture=True)
+    ctx.call_on_close(_stop_logging_warnings)
+
+
+def _stop_logging_warnings() -> None:
+    user_warnings.by_log = False
+    logging.captureWarnings(capture=False)
+
+
+def _set_level(changed: logging.Logger, level: int | str, ctx: click.Context) -> None:
+    ctx.call_on_close(partial(changed.setLevel, changed.level))
+    changed.setLevel(level)
+
+
+def _is_exporter(handler: logging.Handler) -> bool:
+    """Whether this is an OpenTelemetry handler, which exports records without printing them."""
+    return any(kind.__module__.startswith("opentelemetry.") for kind in type(handler).__mro__)
+
+
+class _TextLines(logging.Formatter):
+    """Formats log records as text, with a UTC timestamp and the run that each record belongs to.
+
+    Continuation lines are indented, so untrusted text never appears at the start of a line.
+    """
+
+    def format(self, record: logging.LogRecord) -> str:
+        text = _message(record)
+        if record.name != logger.name:  # effectlog's own messages already start with the package name.
+            text = f"{record.name}: {text}"
+        where = _context_fields(record)
+        if where["run"] is not None and str(where["run"]) not in text:
+            text += f" (run {where['run']}, attempt {where['attempt']} of {where['task']})"
+        parts = (text, _exception(record), record.stack_info)
+        lines = printable("\n".join(part for part in parts if part).expandtabs())
+        time = _time(record).replace("+00:00", "Z")
+        return f"{time} {record.levelname} " + lines.replace("\n", "\n  ")
+
+
+class JsonLines(logging.Formatter):
+    """Formats each log record as a single-line ASCII JSON object."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the JSON line, which always contains every field."""
+        line = {
+            "time": _time(record),
+            "level": record.levelname,
+            "logger": record.name,
+            "message": _message(record),
+            **_context_fields(record),
+            "exception": _exception(record),
+        }
+        return json.dumps(line, default=str)
+
+
+def _time(record: logging.LogRecord) -> str:
+    return utc(record.created).isoformat(timespec="milliseconds")
+
+
+def _context_fields(record: logging.LogRecord) -> dict[str, Any]:
+    """Return the record's run and trace fields, defaulting to those of the current attempt and span."""
+    fields, here, attempt = vars(record), current_request(), attempt_or_none()
+    found: dict[str, Any] = dict.fromkeys((*_FIELDS, "span_id"))
+    if attempt is not None:
+        found |= {"run": attempt.run_id, "task": attempt.view.task, "attempt": attempt.view.number}
+        found["correlation_id"] = attempt.run.correlation_id
+        found["trace_id"] = telemetry.trace_id_of(attempt.run)
+        if user_warnings.show_effect_keys:
+            found["idempotency_key"] = attempt.run.idempotency_key
+            found["effect_key"] = here.key if here is not None else None
+    if (span := telemetry.current_ids()) is not None:
+        found["trace_id"], found["span_id"] = span
+    return found | {name: fields[field] for name, field in _FIELDS.items() if field in fields}
+
+
+def _exception(record: logging.LogRecord) -> str | None:
+    error = record.exc_info[1] if record.exc_info else None
+    return record.exc_text or (None if error is None else log_text(error))
+
+
+def _message(record: logging.LogRecord) -> str:
+    try:
+        return record.getMessage()
+    except Exception as error:  # A formatting error must not drop or replace the log line.
+        return f"{record.msg} ({type(error).__name__}: the arguments do not match the format)"

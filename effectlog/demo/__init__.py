@@ -4,18 +4,14 @@ A destination and two workers run as separate processes. The demo uses only the 
 line, and the core does not depend on it. The demo never leaves a process or file behind.
 """
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from effectlog.demo.runner import Outcome
+import json
+import sys
+import time
 
 
-def run_demo(*, quiet: bool = False) -> list[Outcome]:
-    """Run all three scenarios and return their outcomes. Also print the outcomes, unless ``quiet`` is set."""
-    import asyncio  # noqa: PLC0415 - the demo's child processes import this package but don't need this
-
-    from effectlog.demo.runner import play_all  # noqa: PLC0415
-
-    return asyncio.run(play_all(quiet=quiet))
+def report(event: str, **facts: object) -> None:
+    """Print a child process's event as a JSON line, with the monotonic time that all processes share."""
+    line = json.dumps({"event": event, "at": time.monotonic(), **facts})
+    # Use a single write, so that lines from different threads don't interleave.
+    sys.stdout.write(f"{line}\n")
+    sys.stdout.flush()

@@ -15,7 +15,7 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
-from effectlog.demo.events import tell
+from effectlog.demo import report
 
 _PATIENCE = 10.0
 """Maximum number of seconds to delay a response."""
@@ -26,7 +26,7 @@ CREATE TABLE effects (id INTEGER PRIMARY KEY, charged TEXT NOT NULL, key TEXT UN
 """
 
 
-class Book:
+class _Book:
     """Records requests and accepted charges separately. A charge and its key are stored atomically."""
 
     def __init__(self, path: str) -> None:
@@ -52,39 +52,33 @@ class Book:
             return self._counts(order)
 
     def _counts(self, order: str) -> dict[str, int]:
-        return {table: self._count(table, order) for table in ("requests", "effects")}
-
-    def _count(self, table: str, order: str) -> int:
-        (count,) = self._db.execute(
-            f"SELECT count(*) FROM {table} WHERE charged = ?",  # noqa: S608 - the table name is a constant
-            (order,),
-        ).fetchone()
-        return int(count)
+        query = "SELECT count(*) FROM {} WHERE charged = ?"
+        return {
+            table: self._db.execute(query.format(table), (order,)).fetchone()[0]
+            for table in ("requests", "effects")
+        }
 
 
 class _Handler(BaseHTTPRequestHandler):
-    book: Book
+    book: _Book
 
     def do_POST(self) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         number, made, counts = self.book.charge(body["order"], body["cents"], self.headers["Idempotency-Key"])
-        tell("accepted" if made else "duplicate", order=body["order"], nth=counts["effects"])
+        report("accepted" if made else "duplicate", order=body["order"], nth=counts["effects"])
         if self.path.startswith("/slow/") and counts["requests"] == 1:
-            self._wait_until_hung_up()
-        self._answer({"charge": f"ch_{number}"})
+            self.connection.settimeout(_PATIENCE)
+            with suppress(OSError):
+                self.connection.recv(1)  # Returns when the client disconnects.
+        self._respond({"charge": f"ch_{number}"})
 
     def do_GET(self) -> None:
-        self._answer(self.book.counts(self.path.rpartition("/")[2]))
+        self._respond(self.book.counts(self.path.rpartition("/")[2]))
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class's name
         """Suppress the access log, because the demo prints its own timeline."""
 
-    def _wait_until_hung_up(self) -> None:
-        self.connection.settimeout(_PATIENCE)
-        with suppress(OSError):
-            self.connection.recv(1)
-
-    def _answer(self, body: dict[str, Any]) -> None:
+    def _respond(self, body: dict[str, Any]) -> None:
         data = json.dumps(body).encode()
         with suppress(OSError):  # The demo may have killed the client on purpose.
             self.send_response(200)
@@ -98,9 +92,9 @@ def main(path: str) -> None:
     """Serve requests until the demo exits."""
     from effectlog.demo import exit_with_parent  # noqa: F401, PLC0415 - importing it is using it
 
-    handler = type("Handler", (_Handler,), {"book": Book(path)})
+    handler = type("Handler", (_Handler,), {"book": _Book(path)})
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
-    tell("listening", url=f"http://127.0.0.1:{server.server_address[1]}")
+    report("listening", url=f"http://127.0.0.1:{server.server_address[1]}")
     server.serve_forever()
 
 

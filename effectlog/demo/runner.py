@@ -21,15 +21,12 @@ from effectlog.errors import EffectLogError
 from effectlog.log import EffectLog
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+    from collections.abc import AsyncIterator, Iterator, Sequence
     from datetime import datetime
 
     from effectlog.decorators.task import Task
     from effectlog.model import RunRecord
     from effectlog.runs.run import Run
-
-
-# --- The demo's three scenarios and their expected counts ---------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,27 +82,126 @@ PARTS = (
     ),
 )
 
-# --- Starts the demo's child processes, collects their events, and always kills them at the end -------------
 
-PATIENCE = 15.0
+# --- Running the scenarios ----------------------------------------------------------------------------------
+
+_CENTS = 1999
+
+
+@dataclass(slots=True)
+class _Setup:
+    """The setup that every scenario starts with: one store, one destination and two workers."""
+
+    processes: _Processes
+    log: EffectLog
+    url: str
+    store: str
+    running: contextlib.AsyncExitStack
+    workers: list[_Child] = field(default_factory=list)
+
+    async def fill(self) -> None:
+        """Start workers until there are two, reusing the survivor of the previous scenario."""
+        modules = ("effectlog.demo.tasks", "effectlog.demo.exit_with_parent")
+        command = ("effectlog", "worker", *modules, "--store", self.store)
+        missing = range(2 - len(self.workers))
+        new = [await self.running.enter_async_context(self.processes.child(*command)) for _ in missing]
+        for child in new:
+            await self.processes.wait_until("a worker serves", "serving", child=child)
+        self.workers += new
+
+
+async def play_all(*, quiet: bool) -> list[Outcome]:
+    """Run every scenario in a temporary directory, and print the outcomes unless ``quiet`` is set."""
+    began = time.monotonic()
+    _end_on_sigterm()
+    outcomes: list[Outcome] = []
+    async with _set_up() as setup:
+        if not quiet:
+            _print_opening(setup.url)
+        for number, part in enumerate(PARTS, 1):
+            outcomes.append(await _play(part, setup))
+            if not quiet:
+                _print_outcome(number, outcomes[-1])
+    if not quiet:
+        verdict(outcomes, time.monotonic() - began)
+    return outcomes
+
+
+@contextlib.asynccontextmanager
+async def _set_up() -> AsyncIterator[_Setup]:
+    processes = _Processes()
+    with tempfile.TemporaryDirectory(prefix="effectlog-demo-") as folder:
+        store = str(Path(folder) / "store.db")
+        # The stack exits first, so no process has a file open when the directory is removed.
+        async with contextlib.AsyncExitStack() as running:
+            log = await running.enter_async_context(EffectLog(store))
+            destination = ("effectlog.demo.destination", str(Path(folder) / "destination.db"))
+            await running.enter_async_context(processes.child(*destination))
+            listening = await processes.wait_until("the destination listens", "listening")
+            yield _Setup(processes, log, listening.facts["url"], store, running)
+
+
+def _end_on_sigterm() -> None:
+    """Make SIGTERM stop the demo and all its child processes, as Ctrl-C does."""
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    if task is None:
+        return
+    try:
+        loop.add_signal_handler(signal.SIGTERM, task.cancel)
+    except NotImplementedError:  # The Windows event loop does not support signal handlers.
+        signal.signal(signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(task.cancel))
+
+
+async def _play(part: Part, setup: _Setup) -> Outcome:
+    processes, url = setup.processes, setup.url
+    await setup.fill()
+    run = await setup.log.enqueue(part.task, f"{url}{part.path}", part.order, _CENTS)
+    sent = await processes.wait_until("a worker sends the charge", "send", order=part.order)
+    await processes.wait_until("the destination accepts it", "accepted", order=part.order)
+    if part.killed_after == "completed":
+        await _completed(run)
+    sent.child.kill()
+    setup.workers.remove(sent.child)
+    await run.result(timeout=_PATIENCE)
+    record = await run.record()
+    seen = await asyncio.to_thread(_get_json, f"{url}/counts/{part.order}")
+    counts = Counts(len(record.attempts), seen["requests"], seen["effects"])
+    events = [event for event in processes.events if event.facts.get("order") == part.order]
+    return Outcome(part, counts, tuple(sorted(_moments(events, sent, record))))
+
+
+async def _completed(run: Run[Any]) -> None:
+    """Wait until the effect's result is in the journal, where a crash can no longer lose it."""
+    async with asyncio.timeout(_PATIENCE):
+        while not any(effect.finished_at for effect in (await run.record()).effects):  # noqa: ASYNC110 - poll
+            await asyncio.sleep(0.001)
+
+
+def _get_json(url: str) -> Any:
+    with urllib.request.urlopen(url, timeout=_PATIENCE) as response:  # noqa: S310 - our own http URL
+        return json.load(response)
+
+
+# --- Child processes ----------------------------------------------------------------------------------------
+
+_PATIENCE = 15.0
 """Timeout for each step of the demo, in seconds."""
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class _Event:
     """An event reported by a child process. ``at`` uses the monotonic clock that all processes share."""
 
     name: str
     at: float
-    child: Child
+    child: _Child
     facts: dict[str, Any]
 
 
 @dataclass(slots=True, eq=False)
-class Child:
+class _Child:
     process: asyncio.subprocess.Process
     killed_at: float | None = None
-    last_words: str = ""
 
     def kill(self) -> None:
         """Send SIGKILL, so that the process has no chance to record anything."""
@@ -114,25 +210,26 @@ class Child:
 
 
 @dataclass(slots=True, eq=False)
-class Processes:
+class _Processes:
     """Starts child processes and collects the events that they report."""
 
-    events: list[Event] = field(default_factory=list)
+    events: list[_Event] = field(default_factory=list)
     _news: asyncio.Condition = field(default_factory=asyncio.Condition)
 
-    async def told(self, what: str, wanted: Callable[[Event], bool]) -> Event:
-        """Wait for a matching event, or raise EffectLogError on timeout."""
+    async def wait_until(self, what: str, name: str, **facts: object) -> _Event:
+        """Wait for an event with this name and these facts, or raise EffectLogError on timeout."""
         try:
-            async with asyncio.timeout(PATIENCE), self._news:
+            async with asyncio.timeout(_PATIENCE), self._news:
                 while True:
-                    if found := next(filter(wanted, self.events), None):
-                        return found
+                    for event in self.events:
+                        if event.name == name and facts.items() <= event.facts.items():
+                            return event
                     await self._news.wait()
         except TimeoutError:
-            raise EffectLogError(f"the demo timed out after {PATIENCE:.0f} s waiting until {what}") from None
+            raise EffectLogError(f"the demo timed out after {_PATIENCE:.0f} s waiting until {what}") from None
 
     @contextlib.asynccontextmanager
-    async def child(self, *arguments: str) -> AsyncIterator[Child]:
+    async def child(self, *arguments: str) -> AsyncIterator[_Child]:
         """Run ``python -m …`` for the duration of the ``async with`` block."""
         process = await asyncio.create_subprocess_exec(
             sys.executable,
@@ -144,7 +241,7 @@ class Processes:
             # Only the demo receives Ctrl-C, and it then kills its child processes.
             start_new_session=True,
         )
-        child = Child(process)
+        child = _Child(process)
         listeners = [
             asyncio.create_task(self._read_stdout(child)),
             asyncio.create_task(self._read_stderr(child)),
@@ -158,27 +255,26 @@ class Processes:
             for listener in listeners:
                 listener.cancel()
 
-    async def _read_stdout(self, child: Child) -> None:
+    async def _read_stdout(self, child: _Child) -> None:
         assert child.process.stdout is not None  # noqa: S101 - it was started with a pipe
         async for line in child.process.stdout:
             facts = json.loads(line)
-            await self._add(Event(facts.pop("event"), facts.pop("at"), child, facts))
+            await self._add(_Event(facts.pop("event"), facts.pop("at"), child, facts))
 
-    async def _read_stderr(self, child: Child) -> None:
-        """Watch standard error for the worker's ready message, and keep the last line for troubleshooting."""
+    async def _read_stderr(self, child: _Child) -> None:
+        """Watch standard error for the worker's ready message."""
         assert child.process.stderr is not None  # noqa: S101 - as above
         async for line in child.process.stderr:
-            child.last_words = line.decode(errors="replace").strip()
-            if " serves " in child.last_words:
-                await self._add(Event("serving", time.monotonic(), child, {}))
+            if b" serves " in line:
+                await self._add(_Event("serving", time.monotonic(), child, {"child": child}))
 
-    async def _add(self, event: Event) -> None:
+    async def _add(self, event: _Event) -> None:
         async with self._news:
             self.events.append(event)
             self._news.notify_all()
 
 
-# --- Orders a demo scenario's events by the clock that all processes share ----------------------------------
+# --- The timeline -------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -214,23 +310,19 @@ SIGKILL = "is killed: SIGKILL"
 TAKEOVER = "takes over: attempt 2"
 
 
-def timeline(told: list[Event], first: Event, record: RunRecord) -> tuple[Moment, ...]:
-    """Return the events in order, starting at the first request. The worker that sent it is labelled A."""
-    return tuple(sorted(_moments(told, first, record)))
-
-
-def _moments(told: list[Event], first: Event, record: RunRecord) -> Iterator[Moment]:
-    for event in told:
+def _moments(events: list[_Event], first: _Event, record: RunRecord) -> Iterator[Moment]:
+    """Yield the timeline, counted from the first request. The worker that sent it is labelled A."""
+    for event in events:
         who, what = _words(event, first)
         yield Moment(event.at - first.at, who, what)
     if first.child.killed_at is not None:
         yield Moment(first.child.killed_at - first.at, "A", SIGKILL)
-    yield Moment(_shared(record.attempts[-1].started_at) - first.at, "B", TAKEOVER)
+    yield Moment(_monotonic(record.attempts[-1].started_at) - first.at, "B", TAKEOVER)
     if record.finished_at is not None:
-        yield Moment(_shared(record.finished_at) - first.at, "B", f"is done: the run {record.state}")
+        yield Moment(_monotonic(record.finished_at) - first.at, "B", f"is done: the run {record.state}")
 
 
-def _words(event: Event, first: Event) -> tuple[str, str]:
+def _words(event: _Event, first: _Event) -> tuple[str, str]:
     if event.name == "send":
         return ("A", "sends the charge") if event is first else ("B", "sends the charge again")
     if event.name == "accepted":
@@ -238,50 +330,36 @@ def _words(event: Event, first: Event) -> tuple[str, str]:
     return "destination", "recognises the key: a duplicate, answered as the first"
 
 
-def _shared(wall: datetime) -> float:
+def _monotonic(wall: datetime) -> float:
     """Convert a wall-clock time from the store to the monotonic clock that events use."""
     return wall.timestamp() - (time.time() - time.monotonic())
 
 
-# --- Prints the demo's output, in lines short enough for a README -------------------------------------------
+# --- Output -------------------------------------------------------------------------------------------------
+# The lines are short enough for a README.
 
 
-def opening(url: str) -> None:
+def _print_opening(url: str) -> None:
     """Print the introduction, before any worker is killed."""
     click.secho("A worker charges a card and dies before it can record the charge.", bold=True)
     click.echo(f"Destination: {url}, with its own file. Workers A and B: one store, lease 30 s.")
 
 
-def played(number: int, outcome: Outcome) -> None:
+def _print_outcome(number: int, outcome: Outcome) -> None:
     """Print one scenario's timeline and counts."""
     click.echo()
     click.secho(f"{number}. {outcome.part.title}", bold=True)
     for moment in outcome.moments:
-        click.echo(_line(moment))
-    click.echo(f"   {_counted(outcome)}")
-    click.echo(f"   {outcome.part.moral if outcome.as_promised else _broken(outcome)}")
-
-
-def _line(moment: Moment) -> str:
-    line = f"{moment.at * 1000:8.0f} ms  {moment.who:<11}  {moment.what}"
-    return click.style(line, fg="red") if moment.what == SIGKILL else line
-
-
-def _counted(outcome: Outcome) -> str:
-    counts = outcome.counts
-    return click.style(
-        f"attempts {counts.attempts} · requests {counts.requests} · accepted effects {counts.effects}",
-        bold=True,
-    )
-
-
-def _broken(outcome: Outcome) -> str:
-    promised = outcome.part.promised
-    return click.style(
+        line = f"{moment.at * 1000:8.0f} ms  {moment.who:<11}  {moment.what}"
+        click.echo(click.style(line, fg="red") if moment.what == SIGKILL else line)
+    counts, promised = outcome.counts, outcome.part.promised
+    seen = f"attempts {counts.attempts} · requests {counts.requests} · accepted effects {counts.effects}"
+    broken = (
         f"NOT AS PROMISED: {promised.attempts} attempts, {promised.requests} requests and "
-        f"{promised.effects} accepted effects were expected",
-        fg="red",
+        f"{promised.effects} accepted effects were expected"
     )
+    click.echo(f"   {click.style(seen, bold=True)}")
+    click.echo(f"   {outcome.part.moral if outcome.as_promised else click.style(broken, fg='red')}")
 
 
 def verdict(outcomes: Sequence[Outcome], seconds: float) -> None:
@@ -292,121 +370,3 @@ def verdict(outcomes: Sequence[Outcome], seconds: float) -> None:
     promised = f"{kept} of {len(outcomes)} parts as promised"
     text = f"{promised}; takeover within {slowest:.0f} ms; {seconds:.1f} s in all"
     click.secho(text, bold=True, fg="green" if kept == len(outcomes) else "red")
-
-
-# --- Runs each demo scenario: enqueues a charge, kills its worker, and lets another worker finish -----------
-
-_CENTS = 1999
-
-
-@dataclass(slots=True)
-class Scenarios:
-    """The setup that every scenario starts with: one store, one destination and two workers."""
-
-    stage: Processes
-    log: EffectLog
-    url: str
-    store: str
-    running: contextlib.AsyncExitStack
-    workers: list[Child] = field(default_factory=list)
-
-    async def fill(self) -> None:
-        """Start workers until there are two, reusing the survivor of the previous scenario."""
-        command = (
-            "effectlog",
-            "worker",
-            "effectlog.demo.tasks",
-            "effectlog.demo.exit_with_parent",
-            "--store",
-            self.store,
-        )
-        new = [await self._started(*command) for _ in range(2 - len(self.workers))]
-        for child in new:
-            await self.stage.told("a worker serves", _serving(child))
-        self.workers += new
-
-    async def _started(self, *command: str) -> Child:
-        return await self.running.enter_async_context(self.stage.child(*command))
-
-    def kill(self, child: Child) -> None:
-        child.kill()
-        self.workers.remove(child)
-
-
-async def play_all(*, quiet: bool) -> list[Outcome]:
-    """Run every scenario in a temporary directory, and print the outcomes unless ``quiet`` is set."""
-    began = time.monotonic()
-    _end_on_sigterm()
-    outcomes: list[Outcome] = []
-    async with _set_up() as theatre:
-        if not quiet:
-            opening(theatre.url)
-        for number, part in enumerate(PARTS, 1):
-            outcomes.append(await _play(part, theatre))
-            if not quiet:
-                played(number, outcomes[-1])
-    if not quiet:
-        verdict(outcomes, time.monotonic() - began)
-    return outcomes
-
-
-@contextlib.asynccontextmanager
-async def _set_up() -> AsyncIterator[Scenarios]:
-    stage = Processes()
-    with tempfile.TemporaryDirectory(prefix="effectlog-demo-") as folder:
-        store = str(Path(folder) / "store.db")
-        # The stack exits first, so no process has a file open when the directory is removed.
-        async with contextlib.AsyncExitStack() as running:
-            log = await running.enter_async_context(EffectLog(store))
-            destination = ("effectlog.demo.destination", str(Path(folder) / "destination.db"))
-            await running.enter_async_context(stage.child(*destination))
-            listening = await stage.told("the destination listens", lambda event: event.name == "listening")
-            yield Scenarios(stage, log, listening.facts["url"], store, running)
-
-
-def _end_on_sigterm() -> None:
-    """Make SIGTERM stop the demo and all its child processes, as Ctrl-C does."""
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
-    if task is None:
-        return
-    try:
-        loop.add_signal_handler(signal.SIGTERM, task.cancel)
-    except NotImplementedError:  # The Windows event loop does not support signal handlers.
-        signal.signal(signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(task.cancel))
-
-
-async def _play(part: Part, theatre: Scenarios) -> Outcome:
-    stage, url = theatre.stage, theatre.url
-    await theatre.fill()
-    run = await theatre.log.enqueue(part.task, f"{url}{part.path}", part.order, _CENTS)
-    sent = await stage.told("a worker sends the charge", _about(part, "send"))
-    await stage.told("the destination accepts it", _about(part, "accepted"))
-    if part.killed_after == "completed":
-        await _completed(run)
-    theatre.kill(sent.child)
-    await run.result(timeout=PATIENCE)
-    record = await run.record()
-    seen = await asyncio.to_thread(_get_json, f"{url}/counts/{part.order}")
-    counts = Counts(len(record.attempts), seen["requests"], seen["effects"])
-    told = [event for event in stage.events if event.facts.get("order") == part.order]
-    return Outcome(part, counts, timeline(told, sent, record))
-
-
-def _serving(child: object) -> Callable[[Event], bool]:
-    return lambda event: event.name == "serving" and event.child is child
-
-
-def _about(part: Part, name: str) -> Callable[[Event], bool]:
-    return lambda event: event.name == name and event.facts.get("order") == part.order
-
-
-async def _completed(run: Run[Any]) -> None:
-    """Wait until the effect's result is in the journal, where a crash can no longer lose it."""
-    async with asyncio.timeout(PATIENCE):
-        while not any(effect.finished_at for effect in (await run.record()).effects):  # noqa: ASYNC110 - poll
-            await asyncio.sleep(0.001)
-
-
-def _get_json(url: str) -> Any:
-    with urllib.request.urlopen(url, timeout=PATIENCE) as answer:  # noqa: S310 - our own http URL
-        return json.load(answer)

@@ -7,7 +7,7 @@ import threading
 import urllib.request
 
 from effectlog import current_attempt, durable_task, effect, operation_id
-from effectlog.demo.events import tell
+from effectlog.demo import report
 
 
 @effect(key="charge:{order}")
@@ -45,7 +45,7 @@ def _post(destination: str, order: str, cents: int, key: str | None) -> str:
     headers = {"Content-Type": "application/json"} | ({"Idempotency-Key": key} if key else {})
     body = json.dumps({"order": order, "cents": cents}).encode()
     request = urllib.request.Request(f"{destination}/charges", body, headers)  # noqa: S310 - our own http URL
-    tell("send", order=order)
-    with urllib.request.urlopen(request, timeout=30) as answer:  # noqa: S310 - as above
-        charged: str = json.load(answer)["charge"]
+    report("send", order=order)
+    with urllib.request.urlopen(request, timeout=30) as response:  # noqa: S310 - as above
+        charged: str = json.load(response)["charge"]
     return charged

@@ -18,22 +18,12 @@ from effectlog.store.rules.cron import is_ahead
 from effectlog.worker.maintenance import SILENT_AFTER
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
     from datetime import datetime, timedelta
 
     from effectlog.model import RunSummary
     from effectlog.runs.service import RunService
-    from effectlog.store.protocol import WorkerRow
     from effectlog.store.rows import StoredDoubt
-
-
-# --- Data classes for the health data that ``doctor`` collects ----------------------------------------------
-
-
-def _ends_of(task: str) -> Iterator[str]:
-    while task:
-        task = task.partition(".")[2]
-        yield task
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +54,13 @@ class WorkerFacts:
         A task has both names if its module was imported from the module's own directory.
         """
         names = set(self.tasks)
-        return tuple(task for task in self.tasks if names.isdisjoint(_ends_of(task)))
+        return tuple(task for task in self.tasks if names.isdisjoint(_suffixes(task)))
+
+
+def _suffixes(task: str) -> Iterator[str]:
+    while task:
+        task = task.partition(".")[2]
+        yield task
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +127,120 @@ class Health:
         return tuple(worker for worker in self.alive if not worker.silent)
 
 
-# --- Lists the workers registered in a store and determines which are alive ---------------------------------
+# --- Collecting the facts -----------------------------------------------------------------------------------
+
+_NEWEST = 500
+"""Maximum number of pending or waiting runs to inspect individually."""
+_DEAD = 100
+"""Maximum number of dead letters to check for later effects of ``on_dead=`` runs."""
+_DOUBTS = 5_000
+"""Maximum number of effects in doubt to inspect, oldest first."""
+_APART = frozenset({"states", "pending", "waiting_tasks", "oldest_doubt_at", "clock", "without_session"})
+
+
+async def examine(log: RunService, since: timedelta) -> Health:
+    """Collect health data and identify problems. Ignore dead letters that are older than ``since``."""
+    store = log.engine.store
+    health: dict[str, Any] = await log.engine.read(store.health())
+    lapsed = await log.engine.read(log.lapsed())
+    workers = await workers_of(log, {run.owner for run in lapsed}, health.get("without_session", ()))
+    known = known_tasks(worker for worker in workers if not worker.silent)
+    slots = await slot_usage(log, [row["task"] for row in health["pending"]], workers)
+    now = store.clock.wall()
+    pending = [
+        await _read_pending(log, row, slots[row["task"]], now, known=row["task"] in known)
+        for row in health["pending"]
+    ]
+    all_schedules = await log.engine.read(store.schedules())
+    schedules = [row for row in all_schedules if not row.paused]
+    doubt, left = health["oldest_doubt_at"], await _left_in_doubt(log)
+    failed_after = now - since.total_seconds()
+    dead = [
+        one
+        for one in left
+        if one.run.state is RunState.FAILED and (one.run.finished_at or 0.0) >= failed_after
+    ]
+    found = Health(
+        store={name: value for name, value in health.items() if name not in _APART},
+        clock={"clock": health.get("clock"), "wall": utc(now)},
+        states=health["states"],
+        pending=tuple(pending),
+        workers=workers,
+        stuck=tuple(run.id for run in lapsed),
+        held=tuple(run.row.id for run in await log.find(RunFilter(RunState.HELD))),
+        oldest_doubt_at=None if doubt is None else utc(doubt),
+        dead_letters=(dead_letters := await _read_dead_letters(log, failed_after)),
+        dead_in_doubt=len(dead),
+        doubts=len(left),
+        questions=len(await log.open_questions()),
+        aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
+        if dead_letters
+        else None,
+        unreadable=await unreadable(log),
+        ring=await _read_ring(log, health),
+        unserved_waits={
+            task: count for task, count in health.get("waiting_tasks", {}).items() if task not in known
+        },
+        unserved_schedules=tuple(row.task for row in schedules if row.task not in known),
+        paused=tuple(row.task for row in all_schedules if row.paused),
+        schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
+    )
+    found.problems.extend(problems(found, now, _since_option(since)))
+    return found
+
+
+def _since_option(span: timedelta) -> str:
+    """Format a duration as a value for ``--since``."""
+    seconds = round(span.total_seconds())
+    return f"{seconds}s" if seconds % 86400 else f"{seconds // 86400}d"
+
+
+async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
+    """Return the doubts, among the oldest ``_DOUBTS``, that no attempt will resolve without an operator."""
+    store = log.engine.store
+    if not isinstance(store, ListsDoubts):
+        return []
+    found = await log.engine.read(store.unsettled(_DOUBTS))
+    return [doubt for doubt in found if doubt.run.state.settled]
+
+
+async def _read_dead_letters(log: RunService, since: float) -> dict[str, int]:
+    store = log.engine.store
+    if not isinstance(store, CountsDeadLetters):
+        return {}
+    return await log.engine.read(store.dead_letters(since))
+
+
+async def _read_ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
+    """Return a cycle of runs that wait for each other, searching only the newest waiting runs."""
+    if not health.get("waiting", {}).get(MarkKind.RESULT):
+        return ()
+    found = await log.find(RunFilter(RunState.WAITING, limit=_NEWEST))
+    left = {run.row.id: run.awaited for run in found if run.awaited}
+    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
+        for run_id in ends:
+            del left[run_id]
+    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
+        if ring := await log.engine.read(ring_of(log.engine.store, run_id, awaited)):
+            return (run_id, *ring)
+    return ()
+
+
+async def unreadable(log: RunService) -> tuple[RunSummary, ...]:
+    """Return recent pending runs that workers released repeatedly because they could not decode the data."""
+    found = await log.find(RunFilter(RunState.PENDING, limit=_NEWEST))
+    given_back = [one for one in found if one.row.error and one.row.error.type == UNREADABLE_HERE]
+    return tuple(run_summary(one) for one in given_back if one.attempts > 1)
+
+
+async def _read_pending(
+    log: RunService, row: dict[str, Any], slots: SlotUsage, now: float, *, known: bool
+) -> PendingFacts:
+    waits = slots.awaited() if known and row["due_at"] <= now else ""
+    if not waits and known and slots.running:
+        newest = await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
+        waits = slots.awaited(key_busy=any(run.key_busy for run in newest))
+    return PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, slots.running > 0, waits)
 
 
 async def workers_of(
@@ -146,11 +255,18 @@ async def workers_of(
     dead = await log.engine.read(store.liveness.dead(frozenset(row.owner for row in rows)))
     oldest = store.clock.wall() - SILENT_AFTER
     return tuple(
-        _facts(
-            row,
+        WorkerFacts(
+            row.worker,
+            row.host,
+            row.pid,
+            row.concurrency,
             alive=row.owner not in dead,
+            reported_at=utc(row.beat_at),
+            claimed_at=None if row.claimed_at is None else utc(row.claimed_at),
+            tasks=row.tasks,
             silent=row.owner in late or row.beat_at < oldest,
             cut_off=row.owner in cut_off,
+            limits=row.limits,
         )
         for row in rows
     )
@@ -161,26 +277,10 @@ def known_tasks(workers: Iterable[WorkerFacts]) -> frozenset[str]:
     return frozenset(task for worker in workers if worker.alive for task in worker.tasks)
 
 
-def _facts(row: WorkerRow, *, alive: bool, **more: bool) -> WorkerFacts:
-    claimed = None if row.claimed_at is None else utc(row.claimed_at)
-    return WorkerFacts(
-        row.worker,
-        row.host,
-        row.pid,
-        row.concurrency,
-        alive,
-        utc(row.beat_at),
-        claimed,
-        row.tasks,
-        limits=row.limits,
-        **more,
-    )
-
-
-# --- Determines whether a due run waits for a slot of its task, its concurrency key or a worker -------------
+# --- Concurrency slots --------------------------------------------------------------------------------------
 # Run lists, ``show``, the web page and ``doctor`` all share these messages.
 
-_MOST = 10_000
+_MOST_RUNNING = 10_000
 """Maximum number of running runs to count per task."""
 
 
@@ -227,46 +327,28 @@ async def slot_usage(
     shared = {task: {other for one in able[task] for other in one.tasks} for task in wanted}
     names = sorted(set(wanted).union(*shared.values()))
     running = dict(zip(names, await asyncio.gather(*(_running(log, name) for name in names)), strict=True))
-    return {task: await _places(log, task, able[task], shared[task], running) for task in wanted}
-
-
-async def _places(
-    log: RunService, task: str, able: Sequence[WorkerFacts], shared: Iterable[str], running: Mapping[str, int]
-) -> SlotUsage:
-    found = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
-    limits = [one.limits[task] for one in able if task in one.limits]
-    places = sum(one.concurrency for one in able)
-    taken = sum(running[name] for name in shared)
-    return SlotUsage(
-        running=running[task],
-        example=found[0].row.id if found else None,
-        limit=min(limits, default=None),
-        workers=places,
-        free=max(0, places - taken),
-    )
+    usage = {}
+    for task in wanted:
+        newest = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
+        slots = sum(one.concurrency for one in able[task])
+        usage[task] = SlotUsage(
+            running=running[task],
+            example=newest[0].row.id if newest else None,
+            limit=min((one.limits[task] for one in able[task] if task in one.limits), default=None),
+            workers=slots,
+            free=max(0, slots - sum(running[name] for name in shared[task])),
+        )
+    return usage
 
 
 async def _running(log: RunService, task: str) -> int:
-    query, store = RunFilter(RunState.RUNNING, task, limit=_MOST), log.engine.store
+    query, store = RunFilter(RunState.RUNNING, task, limit=_MOST_RUNNING), log.engine.store
     if isinstance(store, SumsUpRuns):
         return await log.engine.read(store.count(query))
     return len(await log.find(query))
 
 
-# --- Reports database sessions of other programs that block workers -----------------------------------------
-
-
-def foreign_lock_problems(store: Mapping[str, Any]) -> list[str]:
-    """Return a problem message for each foreign lock that prevents workers from claiming a task's runs."""
-    return [
-        f"no run of {row['task']} is claimed: a session of the role {row['role']} holds the lock that "
-        f"workers need to claim runs. End the session with pg_terminate_backend({row['pid']}), and let only "
-        "workers connect to the database"
-        for row in store.get("turns_of_strangers", [])
-    ]
-
-
-# --- Derives the problems that need an operator from the collected health data ------------------------------
+# --- Finding the problems -----------------------------------------------------------------------------------
 # Every problem message says what to do. Conditions that workers handle automatically are not reported.
 
 _LATE = 60.0
@@ -310,7 +392,8 @@ def problems(found: Health, now: float, since: str = "7d") -> list[str]:
     noted += [_waiting(task, count, found) for task, count in found.unserved_waits.items()]
     noted += [_schedule(task) for task in found.unserved_schedules]
     noted += [_schedule_ahead(task) for task in found.schedules_ahead]
-    noted += [_wal(found), _doubt(found, now), *foreign_lock_problems(found.store)]
+    noted += [_wal(found), _doubt(found, now)]
+    noted += [_foreign_lock(row) for row in found.store.get("turns_of_strangers", [])]
     noted += [_transaction(row) for row in found.store.get("open_transactions", [])]
     return [problem for problem in noted if problem]
 
@@ -320,13 +403,13 @@ def _held(found: Health) -> str:
     if not count:
         return ""
     lists = [f"'effectlog {name}'" for name in ("doubts", "questions") if getattr(found, name)]
-    told = f"{counted(count, 'run')} held for a decision: "
+    text = f"{counted(count, 'run')} held for a decision: "
     if lists:
-        told += f"{' and '.join(lists)} {'list' if len(lists) > 1 else 'lists'} what to decide, "
-    told += f"'effectlog show {shell_word(found.held[0])}' shows one of them"
+        text += f"{' and '.join(lists)} {'list' if len(lists) > 1 else 'lists'} what to decide, "
+    text += f"'effectlog show {shell_word(found.held[0])}' shows one of them"
     if found.doubts < _MANY:
-        return told
-    return f"{told}; after an outage, 'effectlog ask' and 'effectlog reconcile' resolve many doubts at once"
+        return text
+    return f"{text}; after an outage, 'effectlog ask' and 'effectlog reconcile' resolve many doubts at once"
 
 
 def _dead_letters(found: Health, since: str) -> str:
@@ -334,12 +417,12 @@ def _dead_letters(found: Health, since: str) -> str:
     if not count:
         return ""
     tasks = ", ".join(f"{task} ({number})" for task, number in found.dead_letters.items())
-    told = (
+    text = (
         f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why; fix the "
         f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
         f"{sent_by_retry(found.dead_in_doubt)}"
     )
-    return told if found.aftermath is None else f"{told}. But look first: {found.aftermath}"
+    return text if found.aftermath is None else f"{text}. But look first: {found.aftermath}"
 
 
 def _ring(found: Health) -> str:
@@ -438,36 +521,31 @@ def _schedule_ahead(task: str) -> str:
 
 
 def _worker(worker: WorkerFacts, found: Health, now: float) -> str:
+    who = f"worker {worker.name} (pid {worker.pid} on {worker.host})"
     ahead = worker.reported_at.timestamp() - now
     if ahead > _STEPPED:
         return f"worker {worker.name} reported {span(ahead)} in the future: a wall clock was stepped back"
     if worker.silent:
-        return _silent(worker, found, -ahead)
+        # Reported only if no other worker is responsive, or if pending runs depend on this one.
+        missed = any(row.task in worker.tasks and not row.known for row in found.pending)
+        if found.working and not missed:
+            return ""
+        return (
+            f"{who} gave its last sign of life {span(max(0.0, -ahead))} ago, and its process was not seen to "
+            "end: it is stopped (SIGSTOP, a debugger, a paused machine) or its loop is blocked. Resume it, "
+            f"or start another and kill this one once 'ps -p {worker.pid}' there shows that this is "
+            "still the worker"
+        )
     if worker.cut_off:
         return (
-            f"worker {worker.name} (pid {worker.pid} on {worker.host}) has no session with the server, so it "
-            "claims no run and starts no effect: its log says why; free a connection for it "
-            "(max_connections, its role's limit)"
+            f"{who} has no session with the server, so it claims no run and starts no effect: its log says "
+            "why; free a connection for it (max_connections, its role's limit)"
         )
     waiting = any(row.task in worker.tasks and _late(row, now) for row in found.pending)
     looked = worker.claimed_at
     if waiting and not _full(found) and (looked is None or now - looked.timestamp() > _LATE):
-        who = f"worker {worker.name} (pid {worker.pid} on {worker.host})"
         return f"{who} is alive but does not claim: restart it"
     return ""
-
-
-def _silent(worker: WorkerFacts, found: Health, seconds: float) -> str:
-    """Report a silent worker if no other worker is responsive, or if pending runs depend on that worker."""
-    missed = any(row.task in worker.tasks and not row.known for row in found.pending)
-    if found.working and not missed:
-        return ""
-    return (
-        f"worker {worker.name} (pid {worker.pid} on {worker.host}) gave its last sign of life "
-        f"{span(max(0.0, seconds))} ago, and its process was not seen to end: it is stopped (SIGSTOP, a "
-        "debugger, a paused machine) or its loop is blocked. Resume it, or start another and kill this one "
-        f"once 'ps -p {worker.pid}' there shows that this is still the worker"
-    )
 
 
 def _late(row: PendingFacts, now: float) -> bool:
@@ -486,122 +564,14 @@ def _wal(found: Health) -> str:
     return f"the write-ahead log takes {size(wal)}: some process keeps an old read transaction open; end it"
 
 
+def _foreign_lock(row: dict[str, Any]) -> str:
+    return (
+        f"no run of {row['task']} is claimed: a session of the role {row['role']} holds the lock that "
+        f"workers need to claim runs. End the session with pg_terminate_backend({row['pid']}), and let only "
+        "workers connect to the database"
+    )
+
+
 def _transaction(row: dict[str, Any]) -> str:
     who = f"pid {row['pid']}" + (f", {row['application']}" if row["application"] else "")
     return f"a transaction ({who}) has kept runs locked for {span(row['seconds'])}: end it"
-
-
-# --- Collects health data about the store, workers and runs, without writing to the store -------------------
-
-_NEWEST = 500
-"""Maximum number of pending or waiting runs to inspect individually."""
-_DEAD = 100
-"""Maximum number of dead letters to check for later effects of ``on_dead=`` runs."""
-_DOUBTS = 5_000
-"""Maximum number of effects in doubt to inspect, oldest first."""
-_APART = frozenset({"states", "pending", "waiting_tasks", "oldest_doubt_at", "clock", "without_session"})
-
-
-async def examine(log: RunService, since: timedelta) -> Health:
-    """Collect health data and identify problems. Ignore dead letters that are older than ``since``."""
-    store = log.engine.store
-    health: dict[str, Any] = await log.engine.read(store.health())
-    lapsed = await log.engine.read(log.lapsed())
-    workers = await workers_of(log, {run.owner for run in lapsed}, health.get("without_session", ()))
-    known = known_tasks(worker for worker in workers if not worker.silent)
-    places = await slot_usage(log, [row["task"] for row in health["pending"]], workers)
-    now = store.clock.wall()
-    pending = [
-        await _read_pending(log, row, places[row["task"]], now, known=row["task"] in known)
-        for row in health["pending"]
-    ]
-    all_schedules = await log.engine.read(store.schedules())
-    schedules = [row for row in all_schedules if not row.paused]
-    doubt, left = health["oldest_doubt_at"], await _left_in_doubt(log)
-    failed_after = now - since.total_seconds()
-    dead = [
-        one
-        for one in left
-        if one.run.state is RunState.FAILED and (one.run.finished_at or 0.0) >= failed_after
-    ]
-    found = Health(
-        store={name: value for name, value in health.items() if name not in _APART},
-        clock={"clock": health.get("clock"), "wall": utc(now)},
-        states=health["states"],
-        pending=tuple(pending),
-        workers=workers,
-        stuck=tuple(run.id for run in lapsed),
-        held=tuple(run.row.id for run in await log.find(RunFilter(RunState.HELD))),
-        oldest_doubt_at=None if doubt is None else utc(doubt),
-        dead_letters=(dead_letters := await _read_dead_letters(log, failed_after)),
-        dead_in_doubt=len(dead),
-        doubts=len(left),
-        questions=len(await log.open_questions()),
-        aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
-        if dead_letters
-        else None,
-        unreadable=await unreadable(log),
-        ring=await _read_ring(log, health),
-        unserved_waits={
-            task: count for task, count in health.get("waiting_tasks", {}).items() if task not in known
-        },
-        unserved_schedules=tuple(row.task for row in schedules if row.task not in known),
-        paused=tuple(row.task for row in all_schedules if row.paused),
-        schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
-    )
-    found.problems.extend(problems(found, now, _typed(since)))
-    return found
-
-
-def _typed(span: timedelta) -> str:
-    """Format a duration as a value for ``--since``."""
-    seconds = round(span.total_seconds())
-    return f"{seconds}s" if seconds % 86400 else f"{seconds // 86400}d"
-
-
-async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
-    """Return the doubts, among the oldest ``_DOUBTS``, that no attempt will resolve without an operator."""
-    store = log.engine.store
-    if not isinstance(store, ListsDoubts):
-        return []
-    found = await log.engine.read(store.unsettled(_DOUBTS))
-    return [doubt for doubt in found if doubt.run.state.settled]
-
-
-async def _read_dead_letters(log: RunService, since: float) -> dict[str, int]:
-    store = log.engine.store
-    if not isinstance(store, CountsDeadLetters):
-        return {}
-    return await log.engine.read(store.dead_letters(since))
-
-
-async def _read_ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
-    """Return a cycle of runs that wait for each other, searching only the newest waiting runs."""
-    if not health.get("waiting", {}).get(MarkKind.RESULT):
-        return ()
-    found = await log.find(RunFilter(RunState.WAITING, limit=_NEWEST))
-    left = {run.row.id: run.awaited for run in found if run.awaited}
-    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
-        for run_id in ends:
-            del left[run_id]
-    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
-        if ring := await log.engine.read(ring_of(log.engine.store, run_id, awaited)):
-            return (run_id, *ring)
-    return ()
-
-
-async def unreadable(log: RunService) -> tuple[RunSummary, ...]:
-    """Return recent pending runs that workers released repeatedly because they could not decode the data."""
-    found = await log.find(RunFilter(RunState.PENDING, limit=_NEWEST))
-    given_back = [one for one in found if one.row.error and one.row.error.type == UNREADABLE_HERE]
-    return tuple(run_summary(one) for one in given_back if one.attempts > 1)
-
-
-async def _read_pending(
-    log: RunService, row: dict[str, Any], places: SlotUsage, now: float, *, known: bool
-) -> PendingFacts:
-    waits = places.awaited() if known and row["due_at"] <= now else ""
-    if not waits and known and places.running:
-        newest = await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
-        waits = places.awaited(key_busy=any(run.key_busy for run in newest))
-    return PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, places.running > 0, waits)

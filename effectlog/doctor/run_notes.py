@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from effectlog.doctor.examination import SlotUsage
-    from effectlog.model import RunSummary
     from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredSummary
 
@@ -29,8 +28,8 @@ async def notes_about(
     workers, now = await workers_of(service), service.engine.store.clock.wall()
     known = known_tasks(workers)
     due = [run.row for run in runs if run.row.state is RunState.PENDING and run.row.due_at <= now]
-    places = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
-    return Notes(gone, held, known, places, now, short)
+    slots = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
+    return Notes(gone, held, known, slots, now, short)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +42,7 @@ class Notes:
     """The held runs that listed runs await, each mapped to its effects in doubt."""
     known: frozenset[str]
     """The tasks that live workers can execute."""
-    places: Mapping[str, SlotUsage]
+    slots: Mapping[str, SlotUsage]
     """The slot usage of each task that has a due run in the list."""
     now: float = field(compare=False)
     """The wall-clock time at which this data was read."""
@@ -57,24 +56,24 @@ class Notes:
             return f"in doubt: {self.at_work(run, in_doubt) if at_work else ', '.join(in_doubt)}"
         if run.row.state is RunState.RUNNING:
             return "lost its owner; waits for a worker" if owner_gone else _running(run)
-        if run.row.state is RunState.PENDING:
-            return self._pending(run, run_summary(run))
-        return self._resting(run_summary(run))
-
-    def _pending(self, run: StoredSummary, summary: RunSummary) -> str:
+        summary = run_summary(run)
         error = error_text(summary.error)
-        if summary.error is not None and summary.error.type == UNREADABLE_HERE:
-            return f"given back: {summary.error.message}"
-        when = self.why_not_begun(run)
-        return f"{when}, after {error}" if error else when
+        if run.row.state is RunState.PENDING:
+            if summary.error is not None and summary.error.type == UNREADABLE_HERE:
+                return f"given back: {summary.error.message}"
+            return self.why_not_begun(run) + (f", after {error}" if error else "")
+        if summary.waiting is not None:
+            served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
+            return f"waits for {awaited(summary.waiting, self.held, self.short)}{served}"
+        return error
 
     def why_not_begun(self, run: StoredSummary) -> str:
         """Describe whether a pending run is waiting for a worker, its due time, or a slot."""
         if run.row.task not in self.known:
             return "no worker knows it" if self.known else "no worker is alive"
-        places, waits = self.places.get(run.row.task), ""
-        if places is not None and run.row.due_at <= self.now:
-            waits = places.awaited(key_busy=run.key_busy, crashes=run.row.crashes, short=self.short)
+        slots, waits = self.slots.get(run.row.task), ""
+        if slots is not None and run.row.due_at <= self.now:
+            waits = slots.awaited(key_busy=run.key_busy, crashes=run.row.crashes, short=self.short)
         return waits or f"due {ago(utc(run.row.due_at))}"
 
     def at_work(self, run: StoredSummary, resting: Sequence[str]) -> str:
@@ -85,17 +84,10 @@ class Notes:
         beside = f"beside {counted(others, 'other')}" if others else "while the run continues"
         return f"{', '.join(resting)} waits in the worker {beside}"
 
-    def _resting(self, summary: RunSummary) -> str:
-        error = error_text(summary.error)
-        if summary.waiting is not None:
-            served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
-            return f"waits for {awaited(summary.waiting, self.held, self.short)}{served}"
-        return error
-
 
 def _running(run: StoredSummary) -> str:
     """Describe when the run's attempt started, which worker executes it, and which effects are in flight."""
     since = "" if run.running_since is None else f"since {ago(utc(run.running_since))} "
     effects = ", ".join(effect.key for effect in run.unsettled)
-    asked = "; asked to cancel" if run.row.cancel_requested else ""
-    return f"{since}on {run.worker}" + (f", in {effects}" if effects else "") + asked
+    cancelling = "; asked to cancel" if run.row.cancel_requested else ""
+    return f"{since}on {run.worker}" + (f", in {effects}" if effects else "") + cancelling

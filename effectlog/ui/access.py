@@ -33,9 +33,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import StoredRun
 
 
-# --- Authorizes every page view and action through the application's callback -------------------------------
-
-
 class Action(StrEnum):
     """A permission that a visitor can have."""
 
@@ -57,7 +54,7 @@ Authorize: TypeAlias = "Callable[[Request, str, str], str | Awaitable[str | None
 
 
 class Visitor:
-    """The sender of an HTTP request."""
+    """The sender of an HTTP request, whom the application's callback authorizes for each view and action."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
@@ -65,8 +62,8 @@ class Visitor:
 
     async def name_for(self, action: Action, name: str = "") -> str | None:
         """Return the visitor's name if the action is allowed, otherwise None."""
-        answer = self._authorize(self._request, action.value, name)
-        return await answer if isawaitable(answer) else answer
+        who = self._authorize(self._request, action.value, name)
+        return await who if isawaitable(who) else who
 
     async def may(self, action: Action, name: str = "") -> bool:
         """Whether the visitor may perform the action. Used to hide forms that would be refused."""
@@ -109,7 +106,7 @@ def _refusal(action: Action, name: str) -> HTTPException:
     return HTTPException(403, f"You may not {action.value}{what} here.")
 
 
-# --- Adds security headers to every response and refuses cross-origin form posts ----------------------------
+# --- Headers and origin -------------------------------------------------------------------------------------
 
 _HEADERS = {
     "Content-Security-Policy": (
@@ -164,7 +161,8 @@ def _cross_origin_error(headers: Headers) -> str:
     )
 
 
-# --- Parses posted forms; callers must authorize the visitor before reading a form --------------------------
+# --- Posted forms -------------------------------------------------------------------------------------------
+# Callers must authorize the visitor before reading a form.
 
 WITH_A_VALUE = 4 * 1024 * 1024
 """Maximum bytes in a form with a result. Fits a percent-encoded value of the default maximum size."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 from starlette.applications import Starlette
@@ -12,7 +13,7 @@ from starlette.staticfiles import StaticFiles
 
 from effectlog.errors import EffectLogError, RunNotFound
 from effectlog.ui import decisions, one_run, overview, runs
-from effectlog.ui.access import Guard
+from effectlog.ui.access import Action, Guard
 from effectlog.ui.render import page
 
 if TYPE_CHECKING:
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog
     from effectlog.ui.access import Authorize
 
+_FORM = ["GET", "POST"]
 _ROUTES = [
     Route("/", overview.needs_you, name="needs you"),
     Route("/runs", runs.runs),
@@ -29,15 +31,17 @@ _ROUTES = [
     Route("/workers", overview.workers),
     Route("/limits", overview.limits),
     Route("/schedules", overview.schedules),
-    Route("/schedules/pause/{task:path}", overview.pause, methods=["GET", "POST"]),
-    Route("/schedules/resume/{task:path}", overview.resume, methods=["GET", "POST"]),
-    Route("/retry", runs.many, methods=["GET", "POST"]),
-    Route("/cancel", runs.many, methods=["GET", "POST"]),
+    Route("/schedules/pause/{task:path}", partial(overview.switch, act="pause"), methods=_FORM, name="pause"),
+    Route(
+        "/schedules/resume/{task:path}", partial(overview.switch, act="resume"), methods=_FORM, name="resume"
+    ),
+    Route("/retry", runs.many, methods=_FORM),
+    Route("/cancel", runs.many, methods=_FORM),
     Route("/runs/{run_id}", one_run.one_run),
-    Route("/runs/{run_id}/retry", runs.retry, methods=["GET", "POST"]),
-    Route("/runs/{run_id}/cancel", runs.cancel, methods=["GET", "POST"]),
-    Route("/runs/{run_id}/resolve", decisions.resolve, methods=["GET", "POST"]),
-    Route("/runs/{run_id}/questions/{question_id}", decisions.answer, methods=["GET", "POST"]),
+    Route("/runs/{run_id}/retry", partial(runs.one, action=Action.RETRY), methods=_FORM, name="retry"),
+    Route("/runs/{run_id}/cancel", partial(runs.one, action=Action.CANCEL), methods=_FORM, name="cancel"),
+    Route("/runs/{run_id}/resolve", decisions.resolve, methods=_FORM),
+    Route("/runs/{run_id}/questions/{question_id}", decisions.answer, methods=_FORM),
     Mount("/static", StaticFiles(packages=[("effectlog.ui", "static")])),
 ]
 
@@ -69,9 +73,9 @@ async def _refused(request: Request, error: Exception) -> Response:
     if not isinstance(error, HTTPException):
         raise error
     title = _TITLES.get(error.status_code, "Not done")
-    answer = page(request, "message.html", status=error.status_code, title=title, text=error.detail)
-    answer.headers.update(error.headers or {})
-    return answer
+    response = page(request, "message.html", status=error.status_code, title=title, text=error.detail)
+    response.headers.update(error.headers or {})
+    return response
 
 
 async def _unknown(request: Request, error: Exception) -> Response:

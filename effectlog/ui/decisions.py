@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
-from starlette.responses import RedirectResponse
 
 from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInDoubt
 from effectlog.keys import operation_id
@@ -24,7 +24,7 @@ from effectlog.ui.access import (
     json_value,
     number,
 )
-from effectlog.ui.render import page
+from effectlog.ui.render import page, redirect
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog
     from effectlog.store.rows import EffectRow, StoredRun
 
-
-# --- The paginated list of effects in doubt -----------------------------------------------------------------
 
 _PAGE = 50
 
@@ -63,11 +61,8 @@ async def doubts(request: Request) -> Response:
     )
 
 
-# --- The form for resolving a doubt, which ties the decision to the state that was displayed ----------------
-
-
 async def resolve(request: Request) -> Response:
-    """Show a doubt and its choices on GET, and record the visitor's decision on POST."""
+    """Show a doubt and its choices on GET. On POST, record the decision if the doubt is still as shown."""
     log: EffectLog = request.app.state.log
     visitor = Visitor(request)
     stored = await visitor.run(request.path_params["run_id"])
@@ -77,7 +72,7 @@ async def resolve(request: Request) -> Response:
         if not await visitor.may(Action.LOOK, stored.row.task):
             await visitor.require_of(stored, Action.RESOLVE, "")  # A script may have only this permission.
         form = link = await fields(request, largest=WITH_A_VALUE)
-    row = _named(stored, link)
+    row = _named_effect(stored, link)
     if row is None:
         await visitor.require_of(stored, Action.LOOK, stored.row.task)
         raise HTTPException(404, f"Run {stored.row.id} has no such effect.")
@@ -86,35 +81,28 @@ async def resolve(request: Request) -> Response:
     effect = next(effect for effect in record.effects if effect.key == row.key)
     doubt = doubt_record(StoredDoubt(stored.row, row), log.run_service) if effect.in_doubt else None
     example = (await expected(log.run_service, record.task, effect.name)).example
-    shown: dict[str, Any] = {
-        "run": record,
-        "effect": effect,
-        "doubt": doubt,
-        "who": who,
-        "example": example,
-        "unlike": "",
-    }
+    show = partial(
+        page, request, "resolve.html", run=record, effect=effect, doubt=doubt, who=who, example=example
+    )
     if request.method != "POST":
-        return page(request, "resolve.html", told="", given={}, **shown)
+        return show(warning="", given={}, unlike="")
     if form is None:
         form = await fields(request, largest=WITH_A_VALUE)
     requests, typed = int(number(form, "requests")), form.get("value", "").strip()
     try:
-        answer = await like_earlier(log.run_service, record.id, effect.key, _answer(form))
+        answer = await like_earlier(log.run_service, record.id, effect.key, _choice(form))
         decided = decision(answer, who, form.get("evidence") or None, requests)
         look = None if agreed(form, typed) else compared(log.run_service, decided.answer, _refuse)
         await log.run_service.resolve(record.id, effect.key, decided, look=look)
     except FormError as error:
-        shown["unlike"] = digest(typed) if isinstance(error, _UnlikeEarlierError) else ""
-        return page(
-            request, "resolve.html", status=422, told=f"{error} Nothing was decided.", given=form, **shown
-        )
+        unlike = digest(typed) if isinstance(error, _UnlikeEarlierError) else ""
+        return show(status=422, warning=f"{error} Nothing was decided.", given=form, unlike=unlike)
     except (NotInDoubt, ActionRefused, DecodingError, EncodingError) as error:
-        return page(request, "resolve.html", status=409, told=str(error), given=form, **shown)
-    return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)
+        return show(status=409, warning=str(error), given=form, unlike="")
+    return redirect(request, f"/runs/{record.id}")
 
 
-def _named(run: StoredRun, link: Mapping[str, str]) -> EffectRow | None:
+def _named_effect(run: StoredRun, link: Mapping[str, str]) -> EffectRow | None:
     """Return the effect that the URL identifies by its first operation id or, in older links, by its key."""
     wanted = link.get("effect")
     if wanted is None:
@@ -126,11 +114,11 @@ class _UnlikeEarlierError(FormError):
     """The entered result looks unlike the effect's earlier results, so the visitor must confirm it."""
 
 
-def _refuse(told: str) -> None:
-    raise _UnlikeEarlierError(f"Check the result: {told}.")
+def _refuse(reason: str) -> None:
+    raise _UnlikeEarlierError(f"Check the result: {reason}.")
 
 
-def _answer(form: Mapping[str, str]) -> Applied | NotApplied:
+def _choice(form: Mapping[str, str]) -> Applied | NotApplied:
     match form.get("choice"):
         case "applied":
             return Applied(json_value(form.get("value", "")))
@@ -141,11 +129,8 @@ def _answer(form: Mapping[str, str]) -> Applied | NotApplied:
     raise FormError("Choose what happened.")
 
 
-# --- The approval form, which ties an answer to the exact question that was displayed -----------------------
-
-
 async def answer(request: Request) -> Response:
-    """Show the full question on GET, and record the approval or rejection on POST."""
+    """Show the full question on GET, and record the answer to exactly that question on POST."""
     log: EffectLog = request.app.state.log
     visitor = Visitor(request)
     stored = await visitor.run(request.path_params["run_id"])
@@ -156,9 +141,9 @@ async def answer(request: Request) -> Response:
         await visitor.require_of(stored, Action.LOOK, record.task)
         raise HTTPException(404, f"Run {record.id} has no such question.")
     who = await visitor.require_of(stored, Action.APPROVE, question.effect)
-    shown: dict[str, Any] = {"run": record, "question": question, "who": who}
+    show = partial(page, request, "answer.html", run=record, question=question, who=who)
     if request.method != "POST":
-        return page(request, "answer.html", late="", **shown)
+        return show(late="")
     form = await fields(request)
     try:
         match form.get("answer"):
@@ -170,5 +155,5 @@ async def answer(request: Request) -> Response:
             case _:
                 raise HTTPException(422, "Choose Approve or Reject. Nothing was decided.")
     except ActionRefused as error:
-        return page(request, "answer.html", status=409, late=str(error), **shown)
-    return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)
+        return show(status=409, late=str(error))
+    return redirect(request, f"/runs/{record.id}")

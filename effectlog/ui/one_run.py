@@ -5,32 +5,109 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from effectlog.printable import totals
+from effectlog.doctor.examination import known_tasks, workers_of
+from effectlog.doctor.run_notes import notes_about
+from effectlog.model import MarkKind, RunState
+from effectlog.printable import ago, awaited, totals
 from effectlog.runs.tree import above, below
 from effectlog.ui.access import Action, Visitor
-from effectlog.ui.overview import why_it_waits
 from effectlog.ui.render import page
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
     from starlette.requests import Request
     from starlette.responses import Response
 
     from effectlog.log import EffectLog
-    from effectlog.model import AttemptRecord, EffectRecord, MarkRecord, QuestionRecord, RunRecord
+    from effectlog.model import AttemptRecord, EffectRecord, RunRecord
     from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredSummary
 
 
-# --- Abridges a long table to its totals, open rows and last rows, or paginates it --------------------------
+_RELATIVES = 50
+_NAMED = 3
+
+
+async def one_run(request: Request) -> Response:
+    """Show a run's stored data. Values and tracebacks require the ``values`` permission."""
+    visitor = Visitor(request)
+    log: EffectLog = request.app.state.log
+    stored = await visitor.run(request.path_params["run_id"])
+    await visitor.require_of(stored, Action.LOOK, stored.row.task)
+    run = await log.run_service.record_of(stored)
+    given = request.query_params
+    outcomes = [attempt.outcome or "under way" for attempt in run.attempts]
+    answers = ["open" if question.open else question.answer or "void" for question in run.questions]
+    effects = _excerpt("effect", run.effects, list(map(_state, run.effects)), ["in doubt", "started"], given)
+    questions = _excerpt("question", run.questions, answers, ["open"], given)
+    return page(
+        request,
+        "run.html",
+        run=run,
+        attempts=_excerpt("attempt", run.attempts, outcomes, ["under way"], given),
+        effects=effects,
+        questions=questions,
+        marks=_excerpt("mark", run.marks, [mark.kind for mark in run.marks], [], given),
+        timeline=_timeline(run, datetime.now(UTC)),
+        waits=await _why_it_waits(log.run_service, run),
+        relatives=await _relatives(log.run_service, run.id),
+        values=await visitor.may(Action.VALUES, run.task),
+        may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},
+        may_approve=await visitor.may_each(Action.APPROVE, [q.effect for q in questions.rows]),
+        may_resolve=await visitor.may_each(
+            Action.RESOLVE, [effect.name for effect in effects.rows if effect.in_doubt]
+        ),
+    )
+
+
+async def _why_it_waits(log: RunService, run: RunRecord) -> str:
+    """Explain why no worker is executing the run. Return an empty string if it is running or has ended."""
+    if run.state is RunState.WAITING and run.waiting is not None:
+        held = await log.held_among(run.waiting.run_ids)
+        text = f"It waits for {awaited(run.waiting, held)}. No worker executes it meanwhile."
+        if run.waiting.kind is not MarkKind.SIGNAL:
+            return text
+        return f"{text} Your application sends that signal; if it got lost, 'effectlog show' has the command."
+    if run.state is RunState.HELD:
+        asked = [question.effect_key for question in run.questions if question.open]
+        keys = [*(effect.key for effect in run.effects if effect.in_doubt), *asked]
+        named = ", ".join(keys[:_NAMED]) or "An effect of this run"
+        more = f" and {len(keys) - _NAMED:,} more" if len(keys) > _NAMED else ""
+        return f"{named}{more} {'wait' if len(keys) > 1 else 'waits'} for a decision."
+    if run.state is not RunState.PENDING:
+        return ""
+    workers = await workers_of(log)
+    if run.task not in known_tasks(workers):
+        alive = any(worker.alive for worker in workers)
+        return f"No live worker knows the task {run.task}." if alive else "No worker is alive."
+    if run.due_at.timestamp() > log.engine.store.clock.wall():
+        return f"It is due {ago(run.due_at)}."
+    summary = await log.summary(run.id)
+    return f"It is due, and {(await notes_about(log, [summary])).why_not_begun(summary)}."
+
+
+async def _relatives(log: RunService, run_id: str) -> list[tuple[int, StoredSummary]]:
+    """Return the ancestors, the run and its descendants, each with its depth; empty without relatives."""
+    run = await log.summary(run_id)
+    up = [*await above(log, run, _RELATIVES), run]
+    down = await below(log, run_id, _RELATIVES)
+    tree = [*enumerate(up), *((len(up) - 1 + depth, child) for depth, child in down)]
+    return tree if len(tree) > 1 else []
+
+
+def _state(effect: EffectRecord) -> str:
+    return "in doubt" if effect.in_doubt else effect.state
+
+
+# --- Long tables --------------------------------------------------------------------------------------------
 
 _LAST = 20
 _MOST_OPEN = 100
 _PAGE = 500
 
 
-class Excerpt(NamedTuple):
+class _Excerpt(NamedTuple):
     """The displayed part of a table. ``totals`` counts rows by state, and is empty for a short table."""
 
     name: str
@@ -42,41 +119,40 @@ class Excerpt(NamedTuple):
     """The number of the next page's first row, or 0 if there is no next page."""
 
 
-def excerpt(
+def _excerpt(
     noun: str,
     rows: Sequence[Any],
-    state: Callable[[Any], str],
+    states: Sequence[str],
     still_open: Collection[str],
     given: Mapping[str, str],
-) -> Excerpt:
-    """Select the rows to display.
+) -> _Excerpt:
+    """Abridge a long table to its totals, open rows and last rows, or paginate it.
 
-    ``state`` returns a row's state. Rows whose state is in ``still_open`` are shown even if they are old.
+    ``states`` has each row's state. Rows whose state is in ``still_open`` are shown even if they are old.
     ``given`` holds the query parameters: ``all`` names the table to paginate, and ``from`` its first row.
     """
     name = f"{noun}s"
     if len(rows) <= 2 * _LAST:
-        return Excerpt(name, rows)
-    states = [state(row) for row in rows]
-    told = totals(noun, states)
+        return _Excerpt(name, rows)
+    text = totals(noun, states)
     if given.get("all") == name:
         number = given.get("from", "")[:9]
         begins = min(max(int(number) if number.isdecimal() else 1, 1), len(rows))
         later = begins + _PAGE
-        return Excerpt(name, rows[begins - 1 : later - 1], told, begins, later if later <= len(rows) else 0)
+        return _Excerpt(name, rows[begins - 1 : later - 1], text, begins, later if later <= len(rows) else 0)
     found = list(zip(rows, states, strict=True))
     opened = [row for row, each in found if each in still_open][:_MOST_OPEN]
     last = [row for row, each in found[-_LAST:] if each not in still_open]
-    return Excerpt(name, [*opened, *last], told)
+    return _Excerpt(name, [*opened, *last], text)
 
 
-# --- Lays out a run's attempts and requests on a time axis, with one lane per worker ------------------------
+# --- The timeline -------------------------------------------------------------------------------------------
 
 _NARROWEST = 0.6
 """The minimum width that keeps a bar visible, as a percentage of the axis."""
 
 
-class Bar(NamedTuple):
+class _Bar(NamedTuple):
     """The time span of an attempt or effect. ``left`` and ``width`` are percentages of the axis."""
 
     left: float
@@ -85,23 +161,23 @@ class Bar(NamedTuple):
     title: str
 
 
-class Lane(NamedTuple):
+class _Lane(NamedTuple):
     """One worker's attempts, and the effects whose last request that worker made."""
 
     worker: str
-    attempts: tuple[Bar, ...]
-    effects: tuple[Bar, ...]
+    attempts: tuple[_Bar, ...]
+    effects: tuple[_Bar, ...]
 
 
-class Timeline(NamedTuple):
+class _Timeline(NamedTuple):
     """A run's time axis, with lanes ordered by when each worker first claimed the run."""
 
     start: datetime
     end: datetime
-    lanes: tuple[Lane, ...]
+    lanes: tuple[_Lane, ...]
 
 
-def timeline(run: RunRecord, now: datetime) -> Timeline | None:
+def _timeline(run: RunRecord, now: datetime) -> _Timeline | None:
     """Return the run's timeline, or None if the run has no attempts yet."""
     if not run.attempts:
         return None
@@ -109,8 +185,8 @@ def timeline(run: RunRecord, now: datetime) -> Timeline | None:
     end = max([_end(attempt, now) for attempt in run.attempts])
     axis = _Axis(start, end)
     workers = dict.fromkeys(attempt.worker for attempt in run.attempts)
-    lanes = tuple(Lane(worker, *_bars(axis, run, worker, now)) for worker in workers)
-    return Timeline(start, end, lanes)
+    lanes = tuple(_Lane(worker, *_bars(axis, run, worker, now)) for worker in workers)
+    return _Timeline(start, end, lanes)
 
 
 def _end(attempt: AttemptRecord, now: datetime) -> datetime:
@@ -121,14 +197,14 @@ class _Axis(NamedTuple):
     start: datetime
     end: datetime
 
-    def bar(self, since: datetime, until: datetime, kind: str, title: str) -> Bar:
+    def bar(self, since: datetime, until: datetime, kind: str, title: str) -> _Bar:
         length = max((self.end - self.start).total_seconds(), 0.001)
         left = min(max((since - self.start).total_seconds() / length * 100, 0.0), 100 - _NARROWEST)
         width = max((until - since).total_seconds() / length * 100, _NARROWEST)
-        return Bar(round(left, 2), round(min(width, 100 - left), 2), kind, title)
+        return _Bar(round(left, 2), round(min(width, 100 - left), 2), kind, title)
 
 
-def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[tuple[Bar, ...]]:
+def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[tuple[_Bar, ...]]:
     attempts = [attempt for attempt in run.attempts if attempt.worker == worker]
     yield _merge_overlapping(
         axis.bar(
@@ -145,96 +221,23 @@ def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[t
             effect.started_at,
             effect.finished_at or _end(numbers[effect.attempt], now),
             "in-doubt" if effect.in_doubt else effect.state,
-            f"{effect.key}: {_state(effect)}",
+            f"{effect.key}: {_state(effect)}, {effect.requests} request{'' if effect.requests == 1 else 's'}",
         )
         for effect in run.effects
         if effect.attempt in numbers
     )
 
 
-def _merge_overlapping(bars: Iterable[Bar]) -> tuple[Bar, ...]:
+def _merge_overlapping(bars: Iterable[_Bar]) -> tuple[_Bar, ...]:
     """Merge bars that would be drawn on top of each other, because a run may have thousands."""
-    places: dict[tuple[str, int, int], list[Bar]] = {}
+    places: dict[tuple[str, int, int], list[_Bar]] = {}
     for bar in bars:
         place = bar.kind, round(bar.left / _NARROWEST), round(bar.width / _NARROWEST)
         places.setdefault(place, []).append(bar)
     return tuple(alike[0] if len(alike) == 1 else _joined(alike) for alike in places.values())
 
 
-def _joined(bars: list[Bar]) -> Bar:
+def _joined(bars: list[_Bar]) -> _Bar:
     left, right = min(bar.left for bar in bars), max(bar.left + bar.width for bar in bars)
     first = bars[0]
-    return Bar(left, round(right - left, 2), first.kind, f"{first.title}, and {len(bars) - 1:,} more")
-
-
-def _state(effect: EffectRecord) -> str:
-    requests = f"{effect.requests} request{'' if effect.requests == 1 else 's'}"
-    return f"{'in doubt' if effect.in_doubt else effect.state}, {requests}"
-
-
-# --- The run detail page: status, timeline of attempts, journal and related runs ----------------------------
-
-_RELATIVES = 50
-
-
-class Relative(NamedTuple):
-    """A run in the same parent-child tree as the displayed run."""
-
-    depth: int
-    run: StoredSummary
-
-
-async def _relatives(log: RunService, run_id: str) -> list[Relative]:
-    """Return the run's ancestors, the run and its descendants, or an empty list if it has no relatives."""
-    run = await log.summary(run_id)
-    up = [*await above(log, run, _RELATIVES), run]
-    down = await below(log, run_id, _RELATIVES)
-    tree = [*enumerate(up), *((len(up) - 1 + depth, child) for depth, child in down)]
-    return [Relative(depth, relative) for depth, relative in tree] if len(tree) > 1 else []
-
-
-async def one_run(request: Request) -> Response:
-    """Show a run's stored data. Values and tracebacks require the ``values`` permission."""
-    visitor = Visitor(request)
-    log: EffectLog = request.app.state.log
-    stored = await visitor.run(request.path_params["run_id"])
-    await visitor.require_of(stored, Action.LOOK, stored.row.task)
-    run = await log.run_service.record_of(stored)
-    given = request.query_params
-    tables: dict[str, Any] = {
-        "attempts": excerpt("attempt", run.attempts, _attempt, ["under way"], given),
-        "effects": excerpt("effect", run.effects, _effect, ["in doubt", "started"], given),
-        "questions": excerpt("question", run.questions, _question, ["open"], given),
-        "marks": excerpt("mark", run.marks, _mark, [], given),
-    }
-    return page(
-        request,
-        "run.html",
-        run=run,
-        **tables,
-        timeline=timeline(run, datetime.now(UTC)),
-        waits=await why_it_waits(log.run_service, run),
-        relatives=await _relatives(log.run_service, run.id),
-        values=await visitor.may(Action.VALUES, run.task),
-        may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},
-        may_approve=await visitor.may_each(Action.APPROVE, [q.effect for q in tables["questions"].rows]),
-        may_resolve=await visitor.may_each(
-            Action.RESOLVE, [effect.name for effect in tables["effects"].rows if effect.in_doubt]
-        ),
-    )
-
-
-def _attempt(attempt: AttemptRecord) -> str:
-    return attempt.outcome or "under way"
-
-
-def _effect(effect: EffectRecord) -> str:
-    return "in doubt" if effect.in_doubt else effect.state
-
-
-def _question(question: QuestionRecord) -> str:
-    return "open" if question.open else question.answer or "void"
-
-
-def _mark(mark: MarkRecord) -> str:
-    return mark.kind
+    return _Bar(left, round(right - left, 2), first.kind, f"{first.title}, and {len(bars) - 1:,} more")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
-from starlette.responses import HTMLResponse
+from starlette.responses import HTMLResponse, RedirectResponse
 
 from effectlog.keys import operation_id
 from effectlog.printable import ago, awaited, counted, error_text, moment, pace, printable, span
@@ -64,3 +64,8 @@ def page(request: Request, template: str, *, status: int = 200, **shown: Any) ->
         base=request.scope.get("root_path", ""), path=request.url.path, now=datetime.now(UTC), **shown
     )
     return HTMLResponse(html, status)
+
+
+def redirect(request: Request, path: str) -> RedirectResponse:
+    """Send the browser to a path of this application, wherever it is mounted."""
+    return RedirectResponse(request.scope.get("root_path", "") + path, 303)

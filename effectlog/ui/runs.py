@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Struct
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
-from starlette.responses import RedirectResponse
 
 from effectlog.doctor.run_notes import notes_about
 from effectlog.errors import ActionRefused, NotInDoubt
@@ -23,7 +23,7 @@ from effectlog.runs.tree import aftermath_of
 from effectlog.store.protocol import ListsDoubts, RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
 from effectlog.ui.overview import MOST, cause_of, count
-from effectlog.ui.render import page
+from effectlog.ui.render import page, redirect
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -36,82 +36,6 @@ if TYPE_CHECKING:
     from effectlog.ui.overview import Cause
 
 
-# --- Selects runs by URL parameters: task, state, error, age, or a shared cause of failure ------------------
-
-_NAMES = ("state", "task", "error", "parent_id")
-AGES = {
-    "hour": timedelta(hours=1),
-    "day": timedelta(days=1),
-    "week": timedelta(weeks=1),
-    "month": timedelta(days=30),
-}
-
-
-class Found(NamedTuple):
-    """One page of selected runs, newest first. ``before`` is the cursor for the next page, if any."""
-
-    runs: list[StoredSummary]
-    before: str | None
-
-
-class Chosen(Struct, frozen=True):
-    """The selection of runs that a URL's query parameters describe."""
-
-    link: dict[str, str]
-    """Query parameters that repeat this selection in other links. They contain no line breaks."""
-    filters: dict[str, Any]
-    """The filters to pass to ``run_filter``. Meaningless if ``is_over`` is true."""
-    cause: Cause | None = None
-    is_over: bool = False
-    """Whether the selected cause no longer matches any dead letter."""
-
-    async def find(self, log: RunService, query: RunFilter) -> Found:
-        """Return the next page of runs. ``query`` must have been built from ``filters``."""
-        runs = [] if self.is_over else await log.find(query)
-        before = runs[-1].row.id if runs and len(runs) == query.limit else None
-        return Found([run for run in runs if self._takes(run)], before)
-
-    def _takes(self, run: StoredSummary) -> bool:
-        """Whether the error type matches exactly. The filter also finds same-named types of other modules."""
-        return self.cause is None or (run.row.error is not None and run.row.error.type == self.cause.error)
-
-    async def count(self, log: RunService, query: RunFilter) -> int:
-        """Count the selected runs. A result of ``MOST + 1`` means "more than ``MOST``"."""
-        if self.is_over:
-            return 0
-        if self.cause is not None:
-            return sum(
-                query.task in (None, row.task) and (query.since or 0) <= row.created_at
-                for row in self.cause.rows
-            )
-        if query.message is not None:
-            return len(await log.find(replace(query, limit=MOST + 1)))
-        return await count(log, query)
-
-
-async def chosen(log: RunService, given: Mapping[str, str]) -> Chosen:
-    """Build a selection from query parameters, ignoring empty ones.
-
-    The exception is ``message``, which older links use: an empty value selects errors that have no message.
-    """
-    link = {name: given[name] for name in (*_NAMES, "since", "cause") if given.get(name)}
-    cause = None
-    if "cause" in link:
-        cause = await cause_of(log, link["cause"])
-        link = {name: link[name] for name in ("task", "since", "cause") if name in link}
-        link["state"] = RunState.FAILED
-    elif "message" in given:
-        link["message"] = folded(given["message"])
-    filters: dict[str, Any] = {name: link[name] for name in (*_NAMES, "message") if name in link}
-    if cause is not None:
-        filters |= {"error": cause.error or None, "message": cause.message}
-    if age := AGES.get(link.get("since", "")):
-        filters["since"] = age
-    return Chosen(link, filters, cause, is_over="cause" in link and cause is None)
-
-
-# --- The read-only list of runs, with filters and pagination ------------------------------------------------
-
 _PAGE = 50
 
 
@@ -122,35 +46,31 @@ async def runs(request: Request) -> Response:
     service: RunService = request.app.state.log.run_service
     given = request.query_params
     wanted = given.get("find", "").strip(BLANKS)
-    wish = await chosen(service, given)
+    selected = await _selection(service, given)
     if wanted:
-        found = Found(await _named(service, wanted), None)
+        found = _Found(await _search(service, wanted), None)
         if len(found.runs) == 1:
-            return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{found.runs[0].row.id}", 303)
+            return redirect(request, f"/runs/{found.runs[0].row.id}")
     else:
-        query = run_filter("runs", wish.filters, before=given.get("before") or None, limit=_PAGE)  # type: ignore[arg-type]
-        found = await wish.find(service, query)
-    notes = await notes_about(service, found.runs, _end)
+        query = run_filter("runs", selected.filters, before=given.get("before") or None, limit=_PAGE)  # type: ignore[arg-type]
+        found = await selected.find(service, query)
+    notes = await notes_about(service, found.runs, lambda run_id: run_id[-8:])
     return page(
         request,
         "runs.html",
         runs=[(run_summary(run), notes.about(run)) for run in found.runs],
-        filters=wish.link,
-        cause=wish.cause,
+        filters=selected.link,
+        cause=selected.cause,
         wanted=wanted,
         before=found.before,
         all_states=list(RunState),
-        ages=list(AGES),
-        may_retry=await visitor.may(Action.RETRY, wish.link.get("task", "")),
-        may_cancel=await visitor.may(Action.CANCEL, wish.link.get("task", "")),
+        ages=list(_AGES),
+        may_retry=await visitor.may(Action.RETRY, selected.link.get("task", "")),
+        may_cancel=await visitor.may(Action.CANCEL, selected.link.get("task", "")),
     )
 
 
-def _end(run_id: str) -> str:
-    return run_id[-8:]
-
-
-async def _named(service: RunService, wanted: str) -> list[StoredSummary]:
+async def _search(service: RunService, wanted: str) -> list[StoredSummary]:
     """Find runs by idempotency key, correlation id, operation id, or a prefix or suffix of the run id."""
     found = await runs_keyed_like(service, wanted, _PAGE)
     found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
@@ -164,21 +84,14 @@ async def _named(service: RunService, wanted: str) -> list[StoredSummary]:
     return found + [await service.summary(run_id) for run_id in ids[:_PAGE] if run_id not in listed]
 
 
-# --- Confirmation pages for retrying or cancelling runs, tied to the state that was displayed ---------------
+# --- Retry and cancel ---------------------------------------------------------------------------------------
 
 _CHUNK = 1000
 """Maximum number of runs that one POST retries or cancels, to keep each request short."""
 
 
-async def retry(request: Request) -> Response:
-    return await _one(request, Action.RETRY)
-
-
-async def cancel(request: Request) -> Response:
-    return await _one(request, Action.CANCEL)
-
-
-async def _one(request: Request, action: Action) -> Response:
+async def one(request: Request, action: Action) -> Response:
+    """Ask for confirmation on GET. On POST, retry or cancel the run if it is still as shown."""
     log: RunService = request.app.state.log.run_service
     visitor = Visitor(request)
     stored = await visitor.run(request.path_params["run_id"])
@@ -186,15 +99,9 @@ async def _one(request: Request, action: Action) -> Response:
     record = await log.record_of(stored)
     seen = f"{record.state} {len(record.attempts)}"
     since = await aftermath_of(log, [record.id]) if action is Action.RETRY else None
-    shown: dict[str, Any] = {
-        "action": action.value,
-        "run": record,
-        "seen": seen,
-        "since": since,
-        "sure": digest(since or ""),
-    }
+    show = partial(page, request, "act_on_run.html", action=action.value, run=record, seen=seen, since=since)
     if request.method != "POST":
-        return page(request, "act_on_run.html", **shown)
+        return show(sure=digest(since or ""))
     form = await fields(request)
     if form.get("seen") != seen:
         raise HTTPException(
@@ -203,12 +110,12 @@ async def _one(request: Request, action: Action) -> Response:
             "attempts. Nothing was done.",
         )
     if since is not None and not agreed(form, since):
-        return page(request, "act_on_run.html", status=409, **shown)
+        return show(status=409, sure=digest(since))
     if action is Action.RETRY:
         await log.retry(record.id)
     else:
         await log.cancel(record.id)
-    return RedirectResponse(f"{request.scope.get('root_path', '')}/runs/{record.id}", 303)
+    return redirect(request, f"/runs/{record.id}")
 
 
 async def many(request: Request) -> Response:
@@ -223,27 +130,36 @@ async def many(request: Request) -> Response:
             await visitor.require(action)  # A script may have only this permission.
         form = link = await fields(request)
     await visitor.require(action, link.get("task", ""))
-    wish = await chosen(log, link)
+    selected = await _selection(log, link)
     otherwise = RunState.FAILED if action is Action.RETRY else None
-    query = bulk_filter(f"{action.value}_runs", wish.filters, before=None, otherwise=otherwise)  # type: ignore[arg-type]
-    shown: dict[str, Any] = {"action": action.value, "filters": wish.link, "cause": wish.cause, "most": MOST}
+    query = bulk_filter(f"{action.value}_runs", selected.filters, before=None, otherwise=otherwise)  # type: ignore[arg-type]
+    shown: dict[str, Any] = {
+        "action": action.value,
+        "filters": selected.link,
+        "cause": selected.cause,
+        "most": MOST,
+    }
     if request.method != "POST":
         now = log.engine.store.clock.wall()
-        return page(request, "act_on_many.html", found=await wish.count(log, query), counted_at=now, **shown)
+        return page(
+            request, "act_on_many.html", found=await selected.count(log, query), counted_at=now, **shown
+        )
     if form is None:
         form = await fields(request)
-    done = await _chunk(log, action, form, await wish.find(log, _next(query, form)))
+    done = await _act_on_chunk(log, action, form, await selected.find(log, _next_chunk(query, form)))
     return page(request, "acted_on_many.html", sure=form.get("sure"), **shown, **done)
 
 
-def _next(query: RunFilter, form: Mapping[str, str]) -> RunFilter:
+def _next_chunk(query: RunFilter, form: Mapping[str, str]) -> RunFilter:
     before = form.get("before")
     if before and not RUN_ID.fullmatch(before):
         raise HTTPException(422, "This form is damaged. Nothing was done. Reload the form.")
     return replace(query, limit=_CHUNK, before=before or None)
 
 
-async def _chunk(log: RunService, action: Action, form: Mapping[str, str], found: Found) -> dict[str, Any]:
+async def _act_on_chunk(
+    log: RunService, action: Action, form: Mapping[str, str], found: _Found
+) -> dict[str, Any]:
     """Retry or cancel the next chunk of the runs that the confirmation page counted."""
 
     async def act(run_id: str) -> None:
@@ -259,12 +175,12 @@ async def _chunk(log: RunService, action: Action, form: Mapping[str, str], found
     earlier = {name: int(number(form, name, 0)) for name in ("done", "left_out")}
     ids = [run.row.id for run in found.runs if _was_there(run, counted_at)]
     done, refused = await side_by_side(ids, act)
-    one, because = next(iter(refused.items()), (form.get("one", ""), ""))
+    first, because = next(iter(refused.items()), (form.get("one", ""), ""))
     return {
         "counted_at": counted_at,
         "done": earlier["done"] + len(done),
         "left_out": earlier["left_out"] + len(refused),
-        "one": one,
+        "one": first,
         "because": because,
         "before": found.before,
     }
@@ -273,3 +189,77 @@ async def _chunk(log: RunService, action: Action, form: Mapping[str, str], found
 def _was_there(run: StoredSummary, counted_at: float) -> bool:
     """Whether the run already matched when the runs were counted. The user confirmed only those runs."""
     return (run.row.finished_at or run.created_at) <= counted_at
+
+
+# --- Selecting runs by URL ----------------------------------------------------------------------------------
+
+_NAMES = ("state", "task", "error", "parent_id")
+_AGES = {
+    "hour": timedelta(hours=1),
+    "day": timedelta(days=1),
+    "week": timedelta(weeks=1),
+    "month": timedelta(days=30),
+}
+
+
+class _Found(NamedTuple):
+    """One page of selected runs, newest first. ``before`` is the cursor for the next page, if any."""
+
+    runs: list[StoredSummary]
+    before: str | None
+
+
+class _Selection(Struct, frozen=True):
+    """The selection of runs that a URL's query parameters describe."""
+
+    link: dict[str, str]
+    """Query parameters that repeat this selection in other links. They contain no line breaks."""
+    filters: dict[str, Any]
+    """The filters to pass to ``run_filter``. Meaningless if ``cause_gone`` is true."""
+    cause: Cause | None = None
+    cause_gone: bool = False
+    """Whether the selected cause no longer matches any dead letter."""
+
+    async def find(self, log: RunService, query: RunFilter) -> _Found:
+        """Return the next page of runs. ``query`` must have been built from ``filters``."""
+        runs = [] if self.cause_gone else await log.find(query)
+        before = runs[-1].row.id if runs and len(runs) == query.limit else None
+        return _Found([run for run in runs if self._takes(run)], before)
+
+    def _takes(self, run: StoredSummary) -> bool:
+        """Whether the error type matches exactly. The filter also finds same-named types of other modules."""
+        return self.cause is None or (run.row.error is not None and run.row.error.type == self.cause.error)
+
+    async def count(self, log: RunService, query: RunFilter) -> int:
+        """Count the selected runs. A result of ``MOST + 1`` means "more than ``MOST``"."""
+        if self.cause_gone:
+            return 0
+        if self.cause is not None:
+            return sum(
+                query.task in (None, row.task) and (query.since or 0) <= row.created_at
+                for row in self.cause.rows
+            )
+        if query.message is not None:
+            return len(await log.find(replace(query, limit=MOST + 1)))
+        return await count(log, query)
+
+
+async def _selection(log: RunService, given: Mapping[str, str]) -> _Selection:
+    """Build a selection from query parameters, ignoring empty ones.
+
+    The exception is ``message``, which older links use: an empty value selects errors that have no message.
+    """
+    link = {name: given[name] for name in (*_NAMES, "since", "cause") if given.get(name)}
+    cause = None
+    if "cause" in link:
+        cause = await cause_of(log, link["cause"])
+        link = {name: link[name] for name in ("task", "since", "cause") if name in link}
+        link["state"] = RunState.FAILED
+    elif "message" in given:
+        link["message"] = folded(given["message"])
+    filters: dict[str, Any] = {name: link[name] for name in (*_NAMES, "message") if name in link}
+    if cause is not None:
+        filters |= {"error": cause.error or None, "message": cause.message}
+    if age := _AGES.get(link.get("since", "")):
+        filters["since"] = age
+    return _Selection(link, filters, cause, cause_gone="cause" in link and cause is None)

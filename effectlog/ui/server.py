@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 _ENDS = (signal.SIGTERM, signal.SIGINT)
 
 
-class Login:
+class _Login:
     """Middleware that accepts the printed token once, and afterwards requires the session cookie."""
 
     def __init__(self, app: ASGIApp, port: int) -> None:
@@ -48,10 +48,10 @@ class Login:
         self.address = f"http://127.0.0.1:{port}/?token={self._token}"
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        app = self._app if scope["type"] != "http" else self._answer(Request(scope))
+        app = self._app if scope["type"] != "http" else self._app_for(Request(scope))
         await app(scope, receive, send)
 
-    def _answer(self, request: Request) -> ASGIApp:
+    def _app_for(self, request: Request) -> ASGIApp:
         # Accept any port, because a remote editor may forward the server to a different port.
         if request.headers.get("host", "").partition(":")[0] not in ("127.0.0.1", "localhost"):
             return PlainTextResponse("This server accepts only the hosts 127.0.0.1 and localhost.", 421)
@@ -64,13 +64,13 @@ class Login:
                 "Open the address that 'effectlog ui' printed. It works once; restart to get a new address.",
                 401,
             )
-        answer = RedirectResponse("/", 303, {"Cache-Control": "no-store", "Referrer-Policy": "no-referrer"})
+        response = RedirectResponse("/", 303, {"Cache-Control": "no-store", "Referrer-Policy": "no-referrer"})
         if request.method == "GET":  # Link previews send HEAD, which must not use up the token.
             self._token = None
             # Browsers omit a "strict" cookie after a click on another site, such as a web terminal on
             # "localhost". "lax" is safe because ``Guard`` refuses cross-origin posts.
-            answer.set_cookie(self._cookie, self._session, httponly=True, samesite="lax")
-        return answer
+            response.set_cookie(self._cookie, self._session, httponly=True, samesite="lax")
+        return response
 
 
 class _Server(uvicorn.Server):
@@ -104,7 +104,7 @@ async def serve(
         allowed |= set(Action) - {Action.VALUES}
     with socket.create_server(("127.0.0.1", port)) as listening:
         page = asgi(log, lambda _, action, __: who if action in allowed else None)
-        login = Login(page, listening.getsockname()[1])
+        login = _Login(page, listening.getsockname()[1])
         config = uvicorn.Config(login, access_log=False, log_level="warning", lifespan="off")
         ready(login.address)
         await _Server(config).serve([listening])
