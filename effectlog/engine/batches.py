@@ -1,4 +1,7 @@
-"""Group commit: queues commands, applies them in batches, and returns each outcome to its caller."""
+"""Group commit: queues commands, applies them in batches, and returns each outcome to its caller.
+
+Each submission gets exactly one result or error. It is applied only after all earlier ones of its chain.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,8 @@ import logging
 import threading
 import time
 from collections import deque
-from typing import TYPE_CHECKING, NamedTuple
+from itertools import compress, islice
+from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakSet
 
 from msgspec import Struct, field
@@ -20,32 +24,95 @@ from effectlog.store.rules.working_set import needs
 
 if TYPE_CHECKING:
     import asyncio
-    import concurrent.futures
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
+    from concurrent.futures import Future
 
-    from effectlog.engine.run_ends import Waiters
     from effectlog.store.commands import Chain, Command, Outcome
     from effectlog.store.protocol import Apply, Store, Threaded
 
 logger = logging.getLogger("effectlog")
 
-# --- Queues commands for the engine in order, and delivers their outcomes to the callers --------------------
-# The queue is independent of the store and the engine's loop. Each entry gets exactly one result or error.
 
 PATIENCE = 2.0
 """Minimum seconds to retry a command while another session's transaction locks its run."""
-
 LATE = 10.0
 """Extra seconds to retry recording an outcome past its deadline. It may be the effect's only evidence."""
+LINGER = 0.0005
+"""Seconds that a batch of only *completed* records waits to share a commit with the run's next record."""
+BATCH_LIMIT = 512
+"""Maximum commands per transaction, so that a heartbeat never waits long."""
+ENGINE_THREAD = "effectlog-engine"
+STUCK = 0.25
+"""Seconds without a response from the store before the engine checks the deadlines of waiting entries."""
 
 
-class Submission(Struct, eq=False):
-    """Commands submitted together, with the callback or future that receives their outcomes."""
+# --- Delivering results -------------------------------------------------------------------------------------
+
+
+class Recipient(Struct, eq=False, kw_only=True):
+    """A caller that receives one result or error, through a future on its event loop or a callback."""
+
+    future: asyncio.Future[Any] | None = None
+    resolve: Callable[[Any, BaseException | None], None] | None = None
+    delivered: bool = False
+
+
+Delivery = tuple[Recipient, object, BaseException | None]
+"""A recipient with its result, or with the error to raise instead."""
+
+# Prevents double delivery: a slow store may return an outcome just as the entry times out.
+_delivering = threading.Lock()
+
+
+def deliver(deliveries: Sequence[Delivery]) -> None:
+    """Deliver results or errors, waking each waiting event loop only once."""
+    with _delivering:
+        new = [delivery for delivery in deliveries if not delivery[0].delivered]
+        for recipient, _, _ in new:
+            recipient.delivered = True
+    by_loop: dict[asyncio.AbstractEventLoop, list[Delivery]] = {}
+    defect: BaseException | None = None
+    for recipient, result, error in new:
+        if recipient.future is not None:
+            by_loop.setdefault(recipient.future.get_loop(), []).append((recipient, result, error))
+        elif recipient.resolve is not None:
+            try:
+                recipient.resolve(result, error)
+            except BaseException as ours:  # The remaining recipients still need their results.
+                defect = ours
+    for loop, waiting in by_loop.items():
+        # If the event loop has closed, it has no callers left to notify.
+        with contextlib.suppress(RuntimeError):
+            loop.call_soon_threadsafe(_settle_all, waiting)
+    if defect is not None:
+        raise defect
+
+
+def fail(recipients: Sequence[Recipient], error: BaseException) -> None:
+    deliver([(recipient, None, error) for recipient in recipients])
+
+
+def _settle_all(deliveries: Sequence[Delivery]) -> None:
+    for recipient, result, error in deliveries:
+        if recipient.future is not None and not recipient.future.done():
+            settle(recipient.future, result, error)
+
+
+def settle(future: asyncio.Future[Any] | Future[Any], result: object, error: BaseException | None) -> None:
+    if error is not None:
+        future.set_exception(error)
+    else:
+        future.set_result(result)
+
+
+# --- The queue ----------------------------------------------------------------------------------------------
+
+
+class Submission(Recipient):
+    """Commands submitted together. The result is the list of their outcomes."""
 
     commands: Sequence[Command]
     chain: Chain | None = None
-    resolve: Callable[[list[Outcome] | None, BaseException | None], None] | None = None
-    waiter: asyncio.Future[list[Outcome]] | None = None
     until: float = 0.0
     """The monotonic deadline for retrying while the store is temporarily unavailable."""
     insist: bool = False
@@ -55,121 +122,34 @@ class Submission(Struct, eq=False):
     late: bool = False
     """Whether the deadline has already been extended once by ``LATE``."""
     since: float = field(default_factory=time.monotonic)
-    answered: bool = False
-    _known: dict[int, Outcome] | None = None
-    """The outcomes received so far, by command index, while the other commands await a retry."""
+    outcomes: Sequence[Outcome] = ()
+    blocked: Sequence[Command] = ()
+    """The commands whose latest outcome is *busy*. A retry applies only these."""
 
-    @property
-    def left(self) -> Sequence[Command]:
-        """The commands that still have to be applied."""
-        known = self._known
-        return self.commands if not known else [x for i, x in enumerate(self.commands) if i not in known]
-
-    @property
-    def patient_until(self) -> float:
-        """The retry deadline that applies while another session's transaction locks the run."""
-        return max(self.until, self.since + PATIENCE)
-
-    def is_over(self, now: float, *, locked: bool = False) -> bool:
-        """Whether the retry deadline has passed.
+    def has_expired(self, now: float, *, locked: bool = False) -> bool:
+        """Whether the retry deadline has passed. ``locked``: another session's transaction locks the run.
 
         An outcome's deadline is extended once by ``LATE``, because the process may have been suspended.
         """
-        over = now >= (self.patient_until if locked else self.until)
+        over = now >= (max(self.until, self.since + PATIENCE) if locked else self.until)
         if over and self.linger and not self.late:
             self.late = True
             self.until = now + LATE
             return False
         return over
 
-    def take(self, outcomes: list[Outcome]) -> list[Outcome] | None:
-        """Add the remaining commands' outcomes. Return all outcomes, or None while any command is busy."""
-        if not self._known and not any(map(is_busy, outcomes)):
-            return outcomes
-        known = self._known = self._known or {}
-        places = [i for i in range(len(self.commands)) if i not in known]
-        known.update(
-            (i, outcome) for i, outcome in zip(places, outcomes, strict=True) if not is_busy(outcome)
-        )
-        return None if len(known) < len(self.commands) else [known[i] for i in range(len(self.commands))]
+    def take(self, outcomes: Iterator[Outcome]) -> None:
+        """Consume this entry's share of a batch's outcomes."""
+        if self.blocked:
+            self.outcomes = [next(outcomes) if is_busy(earlier) else earlier for earlier in self.outcomes]
+        else:
+            self.outcomes = list(islice(outcomes, len(self.commands)))
+        self.blocked = list(compress(self.commands, map(is_busy, self.outcomes)))
 
 
 def is_busy(outcome: Outcome) -> bool:
     """Whether the command was refused because another session's transaction blocked it."""
     return isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.BUSY
-
-
-# Prevents double delivery: a slow store may return an outcome just as the entry times out.
-_answering = threading.Lock()
-
-Answer = tuple[Submission, "list[Outcome] | None", "BaseException | None"]
-
-
-def deliver(answers: Sequence[Answer]) -> None:
-    """Deliver outcomes or errors, waking each waiting event loop only once."""
-    by_loop: dict[asyncio.AbstractEventLoop, list[Answer]] = {}
-    defect: BaseException | None = None
-    for answer in _unanswered(answers):
-        entry, outcomes, error = answer
-        if entry.waiter is not None:
-            by_loop.setdefault(entry.waiter.get_loop(), []).append(answer)
-        elif entry.resolve is not None:
-            try:
-                entry.resolve(outcomes, error)
-            except BaseException as ours:  # The remaining entries still need their outcomes.
-                defect = ours
-    for loop, waiting in by_loop.items():
-        # If the event loop has closed, it has no callers left to notify.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(_settle, waiting)
-    if defect is not None:
-        raise defect
-
-
-def _unanswered(answers: Sequence[Answer]) -> list[Answer]:
-    with _answering:
-        mine = [answer for answer in answers if not answer[0].answered]
-        for entry, _, _ in mine:
-            entry.answered = True
-    return mine
-
-
-def fail(entries: Sequence[Submission], error: BaseException) -> None:
-    deliver([(entry, None, error) for entry in entries])
-
-
-def _settle(answers: Sequence[Answer]) -> None:
-    for entry, outcomes, error in answers:
-        waiter = entry.waiter
-        if waiter is None or waiter.done():
-            continue
-        if error is not None:
-            waiter.set_exception(error)
-        else:
-            waiter.set_result(outcomes or [])
-
-
-def into(
-    done: concurrent.futures.Future[list[Outcome]],
-) -> Callable[[list[Outcome] | None, BaseException | None], None]:
-    """Return a ``resolve`` callback that completes the future ``done``."""
-
-    def resolve(outcomes: list[Outcome] | None, error: BaseException | None) -> None:
-        if error is not None:
-            done.set_exception(error)
-        else:
-            done.set_result(outcomes or [])
-
-    return resolve
-
-
-LINGER = 0.0005
-"""Seconds that a batch of only *completed* records waits to share a commit with the run's next record."""
-BATCH_LIMIT = 512
-"""Maximum commands per transaction, so that a heartbeat never waits long."""
-ENGINE_THREAD = "effectlog-engine"
-STUCK = 0.25
-"""Seconds without a response from the store before the engine checks the deadlines of waiting entries."""
 
 
 class SubmissionQueue:
@@ -183,35 +163,31 @@ class SubmissionQueue:
         """Wakes a thread that is delaying a commit when an entry arrives or the queue closes."""
         self.closing = False
         """Whether the queue has stopped accepting entries."""
-        self._waiting: deque[Submission] = deque()
+        self.waiting: deque[Submission] = deque()
         self._with_store: Sequence[Submission] = ()
         self._taken_at = 0.0
-
-    def __bool__(self) -> bool:
-        return bool(self._waiting)
 
     @property
     def idle(self) -> bool:
         """Whether the queue is empty and the store is not applying a batch."""
-        return not self._waiting and not self._with_store
-
-    def add(self, entry: Submission) -> None:
-        """Append an entry. The caller must hold the lock."""
-        self._waiting.append(entry)
+        return not self.waiting and not self._with_store
 
     def linger(self) -> float:
         """Return the seconds that the commit may still be delayed to include another record, or 0."""
         with self.lock:  # Other threads may be adding entries.
-            if self.closing or not self._waiting or not all(entry.linger for entry in self._waiting):
+            if self.closing or not self.waiting:
                 return 0.0
-            return max(0.0, self._waiting[0].since + LINGER - time.monotonic())
+            for entry in self.waiting:
+                if not entry.linger:
+                    return 0.0
+            return max(0.0, self.waiting[0].since + LINGER - time.monotonic())
 
     def take(self) -> list[Submission]:
         """Remove and return the next batch for the store."""
         batch: list[Submission] = []
         size = 0
         with self.lock:
-            waiting = self._waiting
+            waiting = self.waiting
             while waiting and (not batch or size + len(waiting[0].commands) <= BATCH_LIMIT):
                 entry = waiting.popleft()
                 size += len(entry.commands)
@@ -223,7 +199,7 @@ class SubmissionQueue:
         """Note that the batch has finished. Put the entries in ``again`` at the front of the queue."""
         with self.lock:
             self._with_store = ()
-            self._waiting.extendleft(reversed(again))
+            self.waiting.extendleft(reversed(again))
 
     def take_late(self) -> list[Submission]:
         """Remove and return the expired entries if the store has been unresponsive for ``STUCK`` seconds.
@@ -234,11 +210,11 @@ class SubmissionQueue:
         with self.lock:
             if not self._with_store or now - self._taken_at < STUCK:
                 return []
-            waiting = (entry for entry in (*self._with_store, *self._waiting) if not entry.answered)
-            late = [entry for entry in waiting if entry.until and entry.is_over(now)]
+            waiting = (entry for entry in (*self._with_store, *self.waiting) if not entry.delivered)
+            late = [entry for entry in waiting if entry.until and entry.has_expired(now)]
             for entry in late:
                 with contextlib.suppress(ValueError):  # The store has already received the entry.
-                    self._waiting.remove(entry)
+                    self.waiting.remove(entry)
             return late
 
     def oldest_calls(self) -> list[Submission]:
@@ -246,8 +222,8 @@ class SubmissionQueue:
         with self.lock:
             calls = [
                 entry
-                for entry in (*self._with_store, *self._waiting)
-                if entry.chain is not None and not (entry.insist or entry.answered)
+                for entry in (*self._with_store, *self.waiting)
+                if entry.chain is not None and not (entry.insist or entry.delivered)
             ]
         return [entry for entry in calls if entry.chain is calls[0].chain]
 
@@ -260,15 +236,13 @@ class SubmissionQueue:
     def empty(self) -> list[Submission]:
         """Remove and return all entries, including the batch that the store is applying."""
         with self.lock:
-            rest = [*self._with_store, *self._waiting]
+            rest = [*self._with_store, *self.waiting]
             self._with_store = ()
-            self._waiting.clear()
+            self.waiting.clear()
             return rest
 
 
-# --- Applies batches to the store, and splits a failed batch to isolate the entry at fault ------------------
-# ``Batches`` has no queue and never sleeps: it returns entries that need a retry to the engine. An entry is
-# applied only if all earlier entries of its chain have been applied.
+# --- Applying batches ---------------------------------------------------------------------------------------
 
 
 class Failure(NamedTuple):
@@ -279,17 +253,19 @@ class Failure(NamedTuple):
 
 
 class Batches:
-    """Applies batches, on the engine's loop or on the store's own thread, but never on both at a time."""
+    """Applies batches, on the engine's loop or on the store's own thread, but never on both at a time.
+
+    ``Batches`` never sleeps: it returns the entries that need a retry to the engine.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self.outage = Outage()
-        self.waiters: Waiters | None = None
-        """The callers to notify when a batch ends a run."""
+        self.report_ends: Callable[[list[Command], list[Outcome]], None] = lambda *_: None
+        """Notifies the callers that wait for the runs that a batch has ended."""
         self.commits = 0
         self._news = False
-        """Whether listeners still need to be notified of a commit that unblocks a caller or makes work due.
-        """
+        """Whether a commit since the last notification unblocks a caller or makes work due."""
         self._due = False
         """Whether a commit since the last notification created runs that are due immediately."""
         self.errors: WeakSet[StoreError] = WeakSet()
@@ -297,10 +273,10 @@ class Batches:
 
     async def apply(self, batch: list[Submission]) -> list[Submission]:
         """Commit a batch. Return the entries to retry after a delay."""
-        batch = self._to_do(batch)
+        batch, commands = _to_apply(batch)
         if not batch:
             return []
-        began, commands = time.monotonic(), _commands(batch)
+        began = time.monotonic()
         try:
             outcomes = await self._store.apply(commands)
         except Exception as error:
@@ -310,10 +286,10 @@ class Batches:
 
     def apply_here(self, batch: list[Submission], apply: Apply) -> Failure | None:
         """Commit a batch on this thread. Return any failure, which the caller must pass to ``after``."""
-        batch = self._to_do(batch)
+        batch, commands = _to_apply(batch)
         if not batch:
             return None
-        began, commands = time.monotonic(), _commands(batch)
+        began = time.monotonic()
         try:
             outcomes = apply(commands)
         except Exception as error:
@@ -323,21 +299,32 @@ class Batches:
     def _succeed(
         self, batch: list[Submission], commands: list[Command], outcomes: list[Outcome], began: float
     ) -> Failure | None:
+        """Deliver the outcomes. Return the entries that other sessions' transactions still block, if any."""
         self.commits += 1
-        self.outage.answered("write")
-        if self.waiters:
-            self.waiters.committed(commands, outcomes)
-        self._news = self._news or any(map(_is_news, commands, outcomes))
-        self._due = self._due or any(map(_is_due, commands, outcomes))
-        busy = self._hand_out(batch, outcomes)
+        if self.outage.failing_since:
+            self.outage.answered("write")
+        if any(map(_is_news, commands, outcomes)):
+            self.report_ends(commands, outcomes)
+            self._news = True
+            self._due = self._due or any(map(_is_due, commands, outcomes))
+        done: list[Delivery] = []
+        busy: list[Submission] = []
+        remaining = iter(outcomes)
+        for entry in batch:
+            entry.take(remaining)
+            if entry.blocked:
+                busy.append(entry)
+            else:
+                done.append((entry, entry.outcomes, None))
+        deliver(done)
         telemetry.committed(self._store.name, len(outcomes), time.monotonic() - began)
         return Failure(busy, _kept_locked(busy)) if busy else None
 
-    def notify_listeners(self, tell: Callable[[bool], None]) -> None:
-        """Call ``tell`` if a commit since the last notification may matter to a listener."""
+    def notify_listeners(self, notify: Callable[[bool], None]) -> None:
+        """Call ``notify`` if a commit since the last notification may matter to a listener."""
         if self._news:
             due, self._news, self._due = self._due, False, False
-            tell(due)
+            notify(due)
 
     def _failure(self, batch: list[Submission], error: Exception, began: float) -> Failure:
         if isinstance(error, StoreError):
@@ -348,32 +335,6 @@ class Batches:
         defect.__cause__ = error
         return Failure(batch, defect)
 
-    @staticmethod
-    def _to_do(batch: list[Submission]) -> list[Submission]:
-        """Fail the entries whose chain is broken. Return the entries that still need an outcome."""
-        broken = [entry for entry in batch if entry.chain is not None and entry.chain.broken is not None]
-        for entry in broken:
-            assert entry.chain is not None  # noqa: S101 - see above
-            deliver([(entry, None, entry.chain.broken)])
-        return [entry for entry in batch if not entry.answered]
-
-    @staticmethod
-    def _hand_out(batch: list[Submission], outcomes: list[Outcome]) -> list[Submission]:
-        """Deliver the outcomes. Return the entries that are still blocked by other sessions' transactions."""
-        answers: list[Answer] = []
-        busy: list[Submission] = []
-        at = 0
-        for entry in batch:
-            end = at + len(entry.left)
-            whole = entry.take(outcomes[at:end])
-            at = end
-            if whole is None:
-                busy.append(entry)
-            else:
-                answers.append((entry, whole, None))
-        deliver(answers)
-        return busy
-
     async def after(self, failure: Failure) -> list[Submission]:
         """Handle a failed batch. Return the entries to retry after a delay."""
         batch, error = failure
@@ -381,12 +342,14 @@ class Batches:
             return await self._apply_apart(batch)
         now = time.monotonic()
         # A store that is closed or gone never recovers.
-        for_good = isinstance(error, StoreClosed) or error.reason is StoreTrouble.STORE_GONE
+        permanent = isinstance(error, StoreClosed) or error.reason is StoreTrouble.STORE_GONE
         locked = error.reason is StoreTrouble.RUN_LOCKED
         again = [
             entry
             for entry in batch
-            if not for_good and (error.transient or entry.insist) and not entry.is_over(now, locked=locked)
+            if not permanent
+            and (error.transient or entry.insist)
+            and not entry.has_expired(now, locked=locked)
         ]
         self.give_up([entry for entry in batch if entry not in again], error)
         return again
@@ -428,12 +391,21 @@ def _is_due(command: Command, outcome: Outcome) -> bool:
     return any(run.due_at_once for run in command.runs)
 
 
-def _commands(batch: Sequence[Submission]) -> list[Command]:
-    return [command for entry in batch for command in entry.left]
+def _to_apply(batch: list[Submission]) -> tuple[list[Submission], list[Command]]:
+    """Fail the entries whose chain is broken. Return the entries and commands that still need an outcome."""
+    entries: list[Submission] = []
+    commands: list[Command] = []
+    for entry in batch:
+        if entry.chain is not None and entry.chain.broken is not None:
+            fail([entry], entry.chain.broken)
+        elif not entry.delivered:
+            entries.append(entry)
+            commands += entry.blocked or entry.commands
+    return entries, commands
 
 
 def _kept_locked(entries: Sequence[Submission]) -> StoreError:
-    runs = ", ".join(sorted(needs(_commands(entries)).runs))
+    runs = ", ".join(sorted(needs([command for entry in entries for command in entry.blocked]).runs))
     return StoreError(
         f"run {runs} is locked by another session's open transaction; end that session if it is idle in a "
         "transaction, but never if it waits for a standby (wait_event 'SyncRep')",
@@ -442,13 +414,11 @@ def _kept_locked(entries: Sequence[Submission]) -> StoreError:
     )
 
 
-# --- Commits directly on the store's thread, if it has one, saving two thread switches per record -----------
-# The engine's loop handles all failures, and the fast path pauses until it has done so. The fast path and the
-# loop never commit at the same time, so records stay in order.
-
-
 class FastPath:
-    """Passes batches from the queue to the store, bypassing the engine's loop. Off if ``store`` is None.
+    """Commits on the store's own thread, saving two thread switches per record. Off if ``store`` is None.
+
+    The engine's loop handles all failures, and the fast path pauses until it has done so. The fast path and
+    the loop never commit at the same time, so records stay in order.
 
     ``committed`` is called after each commit that listeners care about. ``stopped`` is called when the
     engine's loop must take over. Both callbacks run on the store's thread.
@@ -457,71 +427,63 @@ class FastPath:
     def __init__(
         self,
         store: Threaded | None,
-        inbox: SubmissionQueue,
+        queue: SubmissionQueue,
         batches: Batches,
         *,
         committed: Callable[[bool], None],
         stopped: Callable[[], None],
     ) -> None:
         self._store = store
-        self._inbox = inbox
+        self._queue = queue
         self._batches = batches
         self._committed = committed
         self._stopped = stopped
-        self._open = store is not None
+        self.is_open = store is not None
+        """Whether new submissions use the fast path."""
         self._working = False
         self._failure: Failure | BaseException | None = None
 
     @property
-    def resting(self) -> bool:
+    def idle(self) -> bool:
         """Whether the fast path has no commit in progress and no unhandled failure."""
         return not self._working and self._failure is None
 
-    @property
-    def is_open(self) -> bool:
-        """Whether new submissions use the fast path."""
-        return self._open
-
     def go(self) -> bool:
         """Start committing the queue, or return False if the engine's loop must. Requires the queue lock."""
-        if not self._open:
+        if self._store is None or not self.is_open:
             return False
         if self._working:
-            self._inbox.more.notify()
+            self._queue.more.notify()
             return True
-        self._working = self._hand_over()
+        try:
+            self._store.hand_over(self._commit)
+            self._working = True
+        except StoreError:  # The engine's loop will call the store itself and get the error.
+            self.is_open = False
         return self._working
 
     def reopen(self) -> None:
         """Re-enable the fast path after the engine's loop has handled all failures."""
-        with self._inbox.lock:
-            if not self._open and self._store is not None:
-                self._open = True
-                if self._inbox:
+        with self._queue.lock:
+            if not self.is_open and self._store is not None:
+                self.is_open = True
+                if self._queue.waiting:
                     self.go()
 
     def take_failure(self) -> Failure | None:
         """Return and clear the fast path's last failure."""
-        with self._inbox.lock:
+        with self._queue.lock:
             failure, self._failure = self._failure, None
         if isinstance(failure, BaseException):
             raise failure
         return failure
 
-    def _hand_over(self) -> bool:
-        assert self._store is not None  # noqa: S101 - the fast path is only open with a store
-        try:
-            self._store.hand_over(self._commit)
-        except StoreError:  # The engine's loop will call the store itself and get the error.
-            self._open = False
-        return self._open
-
     def _commit(self, apply: Apply) -> None:
         """Commit one batch. Batches are scheduled separately, so other work can use the store's thread."""
-        with self._inbox.lock:
-            while (seconds := self._inbox.linger()) > 0:
-                self._inbox.more.wait(seconds)
-            batch = self._inbox.take()
+        with self._queue.lock:
+            while (seconds := self._queue.linger()) > 0:
+                self._queue.more.wait(seconds)
+            batch = self._queue.take()
         failure: Failure | BaseException | None
         try:
             failure = self._batches.apply_here(batch, apply)
@@ -529,12 +491,14 @@ class FastPath:
             failure = error
         if failure is None:
             self._batches.notify_listeners(self._committed)
-        with self._inbox.lock:
+        with self._queue.lock:
             if failure is not None:
-                self._open = False
+                self.is_open = False
                 self._failure = failure
             else:
-                self._inbox.returned()
-            self._working = failure is None and bool(self._inbox) and self._hand_over()
-            if not self._open or (self._inbox.closing and not self._working):
+                self._queue.returned()
+            self._working = False
+            if self._queue.waiting:
+                self.go()
+            if not self.is_open or (self._queue.closing and not self._working):
                 self._stopped()

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-import concurrent.futures
 import contextlib
 import logging
 import math
@@ -36,9 +35,9 @@ from effectlog.engine.batches import (
     Submission,
     SubmissionQueue,
     fail,
-    into,
+    settle,
 )
-from effectlog.engine.run_ends import Changes, EndWatch
+from effectlog.engine.run_ends import Changes, EndWatch, woken
 from effectlog.engine.store_outage import OwnTransactions
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
 from effectlog.store.protocol import Concurrent, threaded
@@ -48,11 +47,9 @@ from effectlog.validation import checked_size
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from contextlib import AbstractContextManager
-    from weakref import WeakSet
 
     from effectlog.codec import Codec
     from effectlog.context import Request
-    from effectlog.engine.store_outage import Outage
     from effectlog.keys import Seals
     from effectlog.store.commands import Chain, Command, Outcome, Renew
     from effectlog.store.protocol import Store
@@ -60,127 +57,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
-
-# --- Detects gevent and eventlet patches that replace threads or their blocking primitives ------------------
-# With green threads, any blocking call delays the heartbeat, and a thread that waits for another can hang
-# forever. effectlog can't keep its guarantees then. Patched sockets are safe if threads don't share them.
-
-_NEEDED = ("threading", "thread", "queue", "selectors")
-"""Modules that must not be patched. ``thread`` is eventlet's name for ``threading``."""
-
-
-def refuse_green_threads() -> None:
-    """Raise ConfigurationError if gevent or eventlet has patched threads or their blocking primitives."""
-    gevent: Any = sys.modules.get("gevent.monkey")
-    eventlet: Any = sys.modules.get("eventlet.patcher")
-    for name, is_patched in (
-        ("gevent", getattr(gevent, "is_module_patched", None)),
-        ("eventlet", getattr(eventlet, "is_monkey_patched", None)),
-    ):
-        if is_patched is None:
-            continue
-        patched = [module for module in _NEEDED if is_patched(module)]
-        if is_patched("select") and _polls():
-            patched.append("select")
-        if patched:
-            raise ConfigurationError(
-                f"{name} has patched this process's {', '.join(patched)}, and effectlog needs the real ones "
-                "for its heartbeat and its store: open the log in a process without monkey patching "
-                "(gunicorn: a worker class such as gthread)"
-            )
-
-
-def _polls() -> bool:
-    """Whether event loops wait with ``select.poll``.
-
-    ``selectors`` falls back to ``poll`` if gevent patched ``select`` before ``selectors`` was imported.
-    """
-    return selectors.DefaultSelector is getattr(selectors, "PollSelector", None)
-
-
-def own_socket(made_elsewhere: socket.socket) -> socket.socket:
-    """Rewrap a socket for the calling thread. Under gevent, a socket works only in its own thread."""
-    return socket.socket(fileno=made_elsewhere.detach())
-
-
-# --- Tracks futures that must fail if their event loop dies before completing them --------------------------
-# A thread that waits on a future doesn't check whether the loop is still alive. After ``fail`` is called,
-# every pending future fails, including futures that are added later.
-
-
-class PendingFutures:
-    """The futures that one event loop has not completed yet."""
-
-    def __init__(self) -> None:
-        self._futures: set[Future[Any]] = set()
-        self._error: Callable[[], BaseException] | None = None
-
-    def add(self, future: Future[T]) -> Future[T]:
-        self._futures.add(future)
-        future.add_done_callback(self._futures.discard)
-        if self._error is not None:  # Check after adding, so that a concurrent ``fail`` can't be missed.
-            self._answer(future)
-        return future
-
-    def fail(self, error: Callable[[], BaseException]) -> None:
-        """Fail all pending futures, because the event loop has ended."""
-        self._error = error
-        for future in list(self._futures):
-            self._answer(future)
-
-    def _answer(self, future: Future[Any]) -> None:
-        assert self._error is not None  # noqa: S101 - set by ``fail``
-        with contextlib.suppress(InvalidStateError):  # The future has completed meanwhile.
-            future.set_exception(self._error())
-
-
-# --- Runs callers' coroutines, such as store reads, on the engine's loop ------------------------------------
-# Every call gets a result or an error. ``end`` stops all running calls, which then raise StoreClosed.
-
-
-class Calls:
-    """The calls made while the store is open. Their store errors are added to ``errors``."""
-
-    def __init__(
-        self, closed: Callable[[], StoreClosed], errors: WeakSet[StoreError], outage: Outage
-    ) -> None:
-        self._closed = closed
-        self._errors = errors
-        self._outage = outage
-        self._tasks: set[asyncio.Task[Any]] = set()
-        self._ended = False
-
-    async def answered(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Return the coroutine's result, or raise StoreClosed on shutdown. Must run as a separate task."""
-        task = asyncio.current_task()
-        assert task is not None  # noqa: S101 - see the docstring
-        self._tasks.add(task)
-        telemetry.leave_out_statements()  # The task inherits its caller's context, not the thread's.
-        began = time.monotonic()
-        try:
-            return await coroutine
-        except StoreError as error:
-            self._errors.add(error)
-            self._outage.failed("read", error, began)
-            raise
-        except asyncio.CancelledError:
-            if self._ended:
-                raise self._closed() from None
-            raise
-        finally:
-            self._tasks.discard(task)
-
-    async def end(self) -> None:
-        """Cancel all calls, including calls that were submitted but have not started yet."""
-        for _ in range(2):
-            await asyncio.sleep(0)  # Let calls that were submitted before the close start running.
-        self._ended = True
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-
-# --- Runs the background event loop that owns the store and mediates all access to it -----------------------
 
 _BACKOFF = (0.02, 1.0)
 
@@ -207,19 +83,20 @@ class Engine:
         self._pid = os.getpid()
         self._signalled = False
         self._watched = False
-        self._inbox = SubmissionQueue()
-        self._owed = PendingFutures()
+        self._queue = SubmissionQueue()
+        self._pending = PendingFutures()
         self._died: BaseException | None = None
         self._fast = FastPath(
             threaded(self.store),
-            self._inbox,
+            self._queue,
             self._batches,
-            committed=self.changes.tell,
+            committed=self.changes.notify,
             stopped=self._signal_soon,
         )
-        self._calls = Calls(self.closed_error, self._batches.errors, self.outage)
+        self._calls: set[asyncio.Task[Any]] = set()
+        self._calls_cancelled = False
         self._ends = EndWatch(self.store, self.changes, soon=self._soon, note=self.note)
-        self._batches.waiters = self._ends.waiters
+        self._batches.report_ends = self._ends.waiters.committed
 
     @property
     def commits(self) -> int:
@@ -248,7 +125,7 @@ class Engine:
 
     # --- lifecycle -----------------------------------------------------------------------------
 
-    def start(self) -> concurrent.futures.Future[None]:
+    def start(self) -> Future[None]:
         """Start the thread. Return a future that completes when the store opens, or fails if it can't.
 
         Raises ConfigurationError if the engine is already running, or if threads are monkey-patched.
@@ -260,11 +137,11 @@ class Engine:
                 f"the log on {self.store.name} is open already; open it once, around all the code that uses "
                 "it, and share the object"
             )
-        opened: concurrent.futures.Future[None] = concurrent.futures.Future()
+        opened: Future[None] = Future()
         opened.set_running_or_notify_cancel()  # A caller that stops waiting must not cancel the opening.
         self._begin()
-        owed = self._owed.add(opened)
-        thread = threading.Thread(target=self._main, args=(owed,), name=ENGINE_THREAD, daemon=True)
+        self._pending.add(opened)
+        thread = threading.Thread(target=self._main, args=(opened,), name=ENGINE_THREAD, daemon=True)
         try:
             thread.start()
         except RuntimeError as error:
@@ -288,8 +165,8 @@ class Engine:
         self._thread = None
 
     def _close_soon(self) -> None:
-        with self._inbox.lock:
-            self._inbox.close()
+        with self._queue.lock:
+            self._queue.close()
             self._signal_soon()
 
     def forget(self) -> None:
@@ -303,7 +180,7 @@ class Engine:
         self.forgotten()
         self.close()
 
-    def _main(self, opened: concurrent.futures.Future[None]) -> None:
+    def _main(self, opened: Future[None]) -> None:
         telemetry.leave_out_statements()
         try:
             with asyncio.Runner() as runner:
@@ -314,18 +191,18 @@ class Engine:
                     self._died = error  # Set before the queue closes, so that callers see the cause.
                     raise
                 finally:
-                    self._inbox.close()
+                    self._queue.close()
         except BaseException as error:
             self._died = error
             logger.critical("effectlog: the thread of the log on %s ended", self.store.name, exc_info=error)
         finally:
             self._loop = None
             self.changes.end()
-            fail(self._inbox.empty(), self.closed_error())
-            self._owed.fail(self.closed_error)
+            fail(self._queue.empty(), self.closed_error())
+            self._pending.fail(self.closed_error)
             self._ends.waiters.close(self.closed_error)
 
-    async def _serve(self, opened: concurrent.futures.Future[None]) -> None:
+    async def _serve(self, opened: Future[None]) -> None:
         self._wake = asyncio.Event()
         try:
             await self.store.open()
@@ -343,9 +220,14 @@ class Engine:
 
     async def _refuse_rest(self) -> None:
         """Fail all remaining submissions, reads and waiters with StoreClosed."""
-        self._inbox.close()
-        fail(self._inbox.empty(), self.closed_error())
-        await self._calls.end()
+        self._queue.close()
+        fail(self._queue.empty(), self.closed_error())
+        for _ in range(2):
+            await asyncio.sleep(0)  # Let calls that were submitted before the close start running.
+        self._calls_cancelled = True
+        for task in self._calls:
+            task.cancel()
+        await asyncio.gather(*self._calls, return_exceptions=True)
         await self._ends.end(self.closed_error)
 
     def closed_error(self) -> StoreClosed:
@@ -383,16 +265,16 @@ class Engine:
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> asyncio.Future[list[Outcome]]:
         """Like ``commit``, but return a future on the running event loop."""
-        waiter: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
-        self._push(Submission(commands, chain, waiter=waiter, until=until, insist=insist))
-        return waiter
+        future: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
+        self._push(Submission(commands, chain, future=future, until=until, insist=insist))
+        return future
 
     def commit_sync(
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> list[Outcome]:
         """Like ``commit``, but block the calling thread."""
-        done: concurrent.futures.Future[list[Outcome]] = concurrent.futures.Future()
-        self._push(Submission(commands, chain, resolve=into(done), until=until, insist=insist))
+        done: Future[list[Outcome]] = Future()
+        self._push(Submission(commands, chain, resolve=partial(settle, done), until=until, insist=insist))
         return done.result()
 
     def post(
@@ -425,19 +307,39 @@ class Engine:
         self.changes.notify_all()
         return outcomes
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T]:
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Run a coroutine on the engine's loop, such as one of the store's reads."""
-        guarded = self._calls.answered(coroutine)
+        guarded = self._run_call(coroutine)
         # From Python 3.14 on, a task can be cancelled before it begins: nothing awaits the coroutine then.
         weakref.finalize(guarded, coroutine.close).atexit = False
         try:
             self._check_process()
-            with self._inbox.lock:
-                return self.owe(asyncio.run_coroutine_threadsafe(guarded, self._running_loop()))
+            with self._queue.lock:
+                return self._pending.add(asyncio.run_coroutine_threadsafe(guarded, self._running_loop()))
         except StoreClosed:
             guarded.close()
             coroutine.close()
             raise
+
+    async def _run_call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Return the coroutine's result, or raise StoreClosed on shutdown. Must run as a separate task."""
+        task = asyncio.current_task()
+        assert task is not None  # noqa: S101 - see the docstring
+        self._calls.add(task)
+        telemetry.leave_out_statements()  # The task inherits its caller's context, not the thread's.
+        began = time.monotonic()
+        try:
+            return await coroutine
+        except StoreError as error:
+            self.note(error)
+            self.outage.failed("read", error, began)
+            raise
+        except asyncio.CancelledError:
+            if self._calls_cancelled:
+                raise self.closed_error() from None
+            raise
+        finally:
+            self._calls.discard(task)
 
     async def end_of(self, run_id: str) -> RunEnd | None:
         """Wait until the run has ended or is held, in any process. Return None if it is not stored."""
@@ -446,12 +348,8 @@ class Engine:
 
     def _soon(self, function: Callable[[], None]) -> None:
         """Call a function on the engine's loop."""
-        with self._inbox.lock:
+        with self._queue.lock:
             self._running_loop().call_soon_threadsafe(function)
-
-    def owe(self, future: concurrent.futures.Future[T]) -> concurrent.futures.Future[T]:
-        """Register a future to be failed if the engine's thread ends before completing it."""
-        return self._owed.add(future)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Like ``call``, but awaitable from any event loop."""
@@ -459,9 +357,9 @@ class Engine:
 
     def _push(self, entry: Submission) -> None:
         self._check_process()
-        with self._inbox.lock:
+        with self._queue.lock:
             loop = self._running_loop()
-            self._inbox.add(entry)
+            self._queue.waiting.append(entry)
             if not self._watched:
                 self._watched = True
                 loop.call_soon_threadsafe(self._watch_store)
@@ -470,12 +368,12 @@ class Engine:
 
     def _check_process(self) -> None:
         # Check before taking the queue lock, which a forked child may have inherited in the locked state.
-        if self.inherited:
+        if os.getpid() != self._pid:
             raise self.closed_error()
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         """Return the engine's loop, which can't stop while the caller holds the queue lock."""
-        if self._inbox.closing or self._loop is None:
+        if self._queue.closing or self._loop is None:
             raise self.closed_error()
         return self._loop
 
@@ -503,9 +401,9 @@ class Engine:
                 continue
             backoff = 0.0
             self._fast.reopen()
-            if self._inbox.closing and not self._inbox and self._fast.resting:
+            if self._queue.closing and not self._queue.waiting and self._fast.idle:
                 return
-            if self._fast.is_open or not self._inbox:
+            if self._fast.is_open or not self._queue.waiting:
                 await self._woken()
 
     async def _commit_next(self) -> list[Submission]:
@@ -513,24 +411,20 @@ class Engine:
         failure = self._fast.take_failure()
         if failure is not None:
             again = await self._batches.after(failure)
-        elif self._inbox and not self._fast.is_open:
-            while (seconds := self._inbox.linger()) > 0:
+        elif self._queue.waiting and not self._fast.is_open:
+            while (seconds := self._queue.linger()) > 0:
                 await self._woken(seconds)
-            again = await self._batches.apply(self._inbox.take())
+            again = await self._batches.apply(self._queue.take())
         else:
             return []
-        self._inbox.returned(again)
-        self._batches.notify_listeners(self.changes.tell)
+        self._queue.returned(again)
+        self._batches.notify_listeners(self.changes.notify)
         return again
 
     async def _woken(self, seconds: float | None = None) -> None:
         """Wait until the loop is signalled that there is work, or until ``seconds`` have passed."""
-        assert self._wake is not None and self._loop is not None  # noqa: S101, PT018 - runs on the loop
-        timer = None if seconds is None else self._loop.call_later(seconds, self._wake.set)
-        await self._wake.wait()
-        if timer is not None:
-            timer.cancel()
-        self._wake.clear()
+        assert self._wake is not None  # noqa: S101 - runs on the loop
+        await woken(self._wake, seconds)
         self._signalled = False
 
     def shut_out_next(self) -> None:
@@ -539,24 +433,50 @@ class Engine:
             self._soon(self._shut_out_one)
 
     def _shut_out_one(self) -> None:
-        calls = self._inbox.oldest_calls()
+        calls = self._queue.oldest_calls()
         if calls and self.own_transactions.try_one(time.monotonic() - calls[0].since):
             self._batches.give_up(calls, self.own_transactions.error())
 
     def _watch_store(self) -> None:
         """Periodically fail the submissions whose deadline has passed while the store is unresponsive."""
-        late = self._inbox.take_late()
+        late = self._queue.take_late()
         if late:
             reason = f"{self.store.name} has not answered in time, and whether it will store this is unknown"
             self._batches.give_up(late, StoreError(reason, transient=True))
         self._shut_out_one()
-        with self._inbox.lock:
-            self._watched = not self._inbox.idle
+        with self._queue.lock:
+            self._watched = not self._queue.idle
         if self._watched and self._loop is not None:
             self._loop.call_later(STUCK, self._watch_store)
 
 
-# --- Bundles a log's engine and settings for the code that creates or executes its runs ---------------------
+class PendingFutures:
+    """The futures that one event loop has not completed yet.
+
+    A thread that waits on a future doesn't check whether the loop is still alive. After ``fail`` is called,
+    every pending future fails, including futures that are added later.
+    """
+
+    def __init__(self) -> None:
+        self._futures: set[Future[Any]] = set()
+        self._error: Callable[[], BaseException] | None = None
+
+    def add(self, future: Future[T]) -> Future[T]:
+        self._futures.add(future)
+        future.add_done_callback(self._futures.discard)
+        if self._error is not None:  # Check after adding, so that a concurrent ``fail`` can't be missed.
+            self.fail(self._error)
+        return future
+
+    def fail(self, error: Callable[[], BaseException]) -> None:
+        """Fail all pending futures, because the event loop has ended."""
+        self._error = error
+        for future in list(self._futures):
+            with contextlib.suppress(InvalidStateError):  # The future has completed meanwhile.
+                future.set_exception(error())
+
+
+# --- A log's settings and lifetime --------------------------------------------------------------------------
 
 
 class Use:
@@ -602,11 +522,8 @@ class Runtime:
         )
 
 
-# --- Stops the engine of a log that was never closed, and warns at the line that created the log ------------
-
-
 class Unclosed:
-    """Watches one log from open to close. Captures the line that created the log, for the warning."""
+    """Stops the engine of a log that was never closed, and warns at the line that created the log."""
 
     def __init__(self, engine: Engine) -> None:
         self._made_at = users_line()
@@ -617,7 +534,7 @@ class Unclosed:
         """Watch the log until ``over`` is called, or until no worker, handle or log references ``use``."""
         self._watching = weakref.finalize(use, _forget, self._engine, *self._made_at)
         self._watching.atexit = False  # At exit, the engine's own handler closes it cleanly.
-        self._engine.forgotten = partial(_warn, self._engine.store.name, *self._made_at)
+        self._engine.forgotten = partial(_warn_unclosed, self._engine.store.name, *self._made_at)
 
     def over(self) -> None:
         """Stop watching, because the log is being closed."""
@@ -630,12 +547,48 @@ def _forget(engine: Engine, file: str, line: int) -> None:
     telemetry.unwatch(engine.store)
     engine.forget()
     if not engine.inherited:
-        _warn(engine.store.name, file, line)
+        _warn_unclosed(engine.store.name, file, line)
 
 
-def _warn(store: str, file: str, line: int) -> None:
+def _warn_unclosed(store: str, file: str, line: int) -> None:
     message = (
         f"the log on {store} was never closed: use 'with EffectLog(...)' or 'async with', or close it. "
         "Every acknowledged write is stored, but a run in progress is treated as crashed"
     )
     warnings.warn_explicit(message, ResourceWarning, file, line)
+
+
+# --- gevent and eventlet ------------------------------------------------------------------------------------
+# With green threads, any blocking call delays the heartbeat, and a thread that waits for another can hang
+# forever. effectlog can't keep its guarantees then. Patched sockets are safe if threads don't share them.
+
+_UNPATCHED = ("threading", "thread", "queue", "selectors")
+"""Modules that must not be patched. ``thread`` is eventlet's name for ``threading``."""
+
+
+def refuse_green_threads() -> None:
+    """Raise ConfigurationError if gevent or eventlet has patched threads or their blocking primitives."""
+    gevent: Any = sys.modules.get("gevent.monkey")
+    eventlet: Any = sys.modules.get("eventlet.patcher")
+    # ``selectors`` falls back to ``poll`` if gevent patched ``select`` before ``selectors`` was imported.
+    polls = selectors.DefaultSelector is getattr(selectors, "PollSelector", None)
+    for name, is_patched in (
+        ("gevent", getattr(gevent, "is_module_patched", None)),
+        ("eventlet", getattr(eventlet, "is_monkey_patched", None)),
+    ):
+        if is_patched is None:
+            continue
+        patched = [module for module in _UNPATCHED if is_patched(module)]
+        if is_patched("select") and polls:
+            patched.append("select")
+        if patched:
+            raise ConfigurationError(
+                f"{name} has patched this process's {', '.join(patched)}, and effectlog needs the real ones "
+                "for its heartbeat and its store: open the log in a process without monkey patching "
+                "(gunicorn: a worker class such as gthread)"
+            )
+
+
+def own_socket(made_elsewhere: socket.socket) -> socket.socket:
+    """Rewrap a socket for the calling thread. Under gevent, a socket works only in its own thread."""
+    return socket.socket(fileno=made_elsewhere.detach())

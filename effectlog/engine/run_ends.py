@@ -8,8 +8,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
-from msgspec import Struct
-
+from effectlog.engine.batches import Recipient, deliver
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.rows import RunEnd
@@ -20,18 +19,24 @@ if TYPE_CHECKING:
     from effectlog.errors import StoreClosed
     from effectlog.store.protocol import Store
 
-
-# --- Notifies listeners whenever this process or another may have changed the store -------------------------
-# ``Changes`` runs on the engine's loop. Only ``listen``, ``unlisten`` and ``tell`` may be called from other
-# threads. A registered listener never misses a change.
-
-if TYPE_CHECKING:
     Listener = Callable[[bool], object]
     """A callback. Its argument is True if a run is certainly due, so a worker can claim without checking."""
 
+LIMIT = 500
+"""Maximum runs per query. Results may be large, and new waiters must wait for the query to finish."""
+_SHARE = 1 / 16
+"""The maximum fraction of time spent rereading all awaited runs, however often the store changes."""
+_CREDIT = 0.05
+"""Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
+_PAUSE_AFTER_FAILURE = 0.25
+
 
 class Changes:
-    """Watches the store for changes by other processes while any listener is registered."""
+    """Watches the store for changes by other processes while any listener is registered.
+
+    Runs on the engine's loop. Only ``listen``, ``unlisten`` and ``notify`` may be called from other threads.
+    A registered listener never misses a change.
+    """
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -69,7 +74,7 @@ class Changes:
             with contextlib.suppress(ValueError):
                 listeners.remove(listener)
 
-    def tell(self, due: bool) -> None:
+    def notify(self, due: bool) -> None:
         """Notify listeners of a commit by this process. May be called from any thread."""
         for listener in list(self._listeners):
             listener(due)
@@ -89,31 +94,22 @@ class Changes:
             self.notify_all()
 
 
-# --- Tracks the callers that wait for runs to end, and notifies each caller exactly once --------------------
-# ``Waiters`` is thread-safe. After ``close``, every current and future waiter receives an error.
-
-if TYPE_CHECKING:
-    Answer = RunEnd | BaseException | None
-    """None means that the run is not stored."""
-
-
-class Waiter(Struct, eq=False):
+class Waiter(Recipient):
     """One caller that waits, on its own event loop, for a run to end."""
 
     run_id: str
     number: int
     """A sequence number. A waiter must not receive the result of a read that began before it arrived."""
-    future: asyncio.Future[RunEnd | None]
 
 
 class Waiters:
-    """The waiters registered since the store was opened."""
+    """The waiters registered since the store was opened. Each is notified exactly once. Thread-safe."""
 
     def __init__(self) -> None:
         # Reentrant, because garbage collection may discard a waiter while this thread holds the lock.
         self._lock = threading.RLock()
         self._of: dict[str, dict[int, Waiter]] = {}
-        self._asked: dict[str, None] = {}
+        self._unread: dict[str, None] = {}
         self._error: Callable[[], BaseException] | None = None
         self.newest = 0
         """The sequence number of the most recent waiter."""
@@ -127,9 +123,9 @@ class Waiters:
             if self._error is not None:
                 raise self._error()
             self.newest += 1
-            waiter = Waiter(run_id, self.newest, future)
+            waiter = Waiter(run_id, self.newest, future=future)
             self._of.setdefault(run_id, {})[waiter.number] = waiter
-            self._asked[run_id] = None
+            self._unread[run_id] = None
         return waiter
 
     def discard(self, waiter: Waiter) -> None:
@@ -139,20 +135,20 @@ class Waiters:
             waiting.pop(waiter.number, None)
             if not waiting:
                 self._of.pop(waiter.run_id, None)
-                self._asked.pop(waiter.run_id, None)
+                self._unread.pop(waiter.run_id, None)
 
     def take_unread(self, limit: int) -> list[str]:
         """Dequeue up to ``limit`` runs that have not been read since they got a new waiter."""
         with self._lock:
-            taken = list(self._asked)[:limit] if len(self._asked) > limit else list(self._asked)
+            taken = list(self._unread)[:limit]
             for run_id in taken:
-                del self._asked[run_id]
+                del self._unread[run_id]
         return taken
 
-    def ask_again(self, run_ids: Sequence[str]) -> None:
+    def read_again(self, run_ids: Sequence[str]) -> None:
         """Queue these runs again after a failed read."""
         with self._lock:
-            self._asked.update((run_id, None) for run_id in run_ids if run_id in self._of)
+            self._unread.update((run_id, None) for run_id in run_ids if run_id in self._of)
 
     def waited_for(self) -> list[str]:
         with self._lock:
@@ -160,7 +156,9 @@ class Waiters:
 
     def committed(self, commands: Sequence[c.Command], outcomes: Sequence[c.Outcome]) -> None:
         """Notify the waiters of runs that these commands ended, before any later commit is reported."""
-        ends: dict[str, Answer] = {}
+        if not self._of:
+            return
+        ends: dict[str, RunEnd] = {}
         for command, outcome in zip(commands, outcomes, strict=True):
             if type(outcome) is c.RunMoved and outcome.changed and outcome.state.settled:
                 if isinstance(command, c.EndAttempt):
@@ -168,19 +166,19 @@ class Waiters:
                 elif isinstance(command, c.CancelRun):
                     ends[command.run_id] = RunEnd(outcome.state)
         if ends:
-            self.tell(ends, self.newest)
+            self.notify(ends, self.newest)
 
-    def tell(self, answers: Mapping[str, Answer], until: int) -> None:
-        """Notify the waiters of these runs whose sequence number is at most ``until``."""
-        told: list[tuple[Waiter, Answer]] = []
+    def notify(self, ends: Mapping[str, RunEnd | None], until: int, error: Exception | None = None) -> None:
+        """Notify these runs' waiters up to sequence number ``until``. None means that a run is not stored."""
+        deliveries = []
         with self._lock:
-            for run_id, answer in answers.items():
+            for run_id, end in ends.items():
                 waiting = self._of.pop(run_id, {})
-                told += [(waiter, answer) for waiter in waiting.values() if waiter.number <= until]
+                deliveries += [(waiter, end, error) for waiter in waiting.values() if waiter.number <= until]
                 later = {number: waiter for number, waiter in waiting.items() if number > until}
                 if later:
                     self._of[run_id] = later
-        _deliver(told)
+        deliver(deliveries)
 
     def close(self, error: Callable[[], BaseException]) -> None:
         """Fail all current and future waiters with an error."""
@@ -188,47 +186,16 @@ class Waiters:
             self._error = error
             rest = [waiter for waiting in self._of.values() for waiter in waiting.values()]
             self._of.clear()
-            self._asked.clear()
-        _deliver([(waiter, error()) for waiter in rest])
-
-
-def _deliver(told: Sequence[tuple[Waiter, Answer]]) -> None:
-    """Deliver the results, waking each waiting event loop only once."""
-    by_loop: dict[asyncio.AbstractEventLoop, list[tuple[Waiter, Answer]]] = {}
-    for one in told:
-        by_loop.setdefault(one[0].future.get_loop(), []).append(one)
-    for loop, answers in by_loop.items():
-        # If the event loop has closed, it has no callers left to notify.
-        with contextlib.suppress(RuntimeError):
-            loop.call_soon_threadsafe(_settle, answers)
-
-
-def _settle(answers: Sequence[tuple[Waiter, Answer]]) -> None:
-    for waiter, answer in answers:
-        if waiter.future.done():
-            continue
-        if isinstance(answer, BaseException):
-            waiter.future.set_exception(answer)
-        else:
-            waiter.future.set_result(answer)
-
-
-# --- Detects the end of awaited runs, from this process's commits or by reading the store -------------------
-# One reader on the engine's loop checks many runs per query. It reads a new waiter's run immediately, and
-# rereads all awaited runs when another process changes the store. A waiter never receives the result of a
-# read that started before it arrived, because the run may have been retried in between.
-
-LIMIT = 500
-"""Maximum runs per query. Results may be large, and new waiters must wait for the query to finish."""
-_SHARE = 1 / 16
-"""The maximum fraction of time spent rereading all awaited runs, however often the store changes."""
-_CREDIT = 0.05
-"""Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
-_PAUSE_AFTER_FAILURE = 0.25
+            self._unread.clear()
+        deliver([(waiter, None, error()) for waiter in rest])
 
 
 class EndWatch:
-    """Notifies waiting callers of how a run ended.
+    """Notifies waiting callers of how a run ended, from this process's commits or by reading the store.
+
+    One reader on the engine's loop checks many runs per query. It reads a new waiter's run immediately, and
+    rereads all awaited runs when another process changes the store. A waiter never receives the result of a
+    read that started before it arrived, because the run may have been retried in between.
 
     ``soon`` schedules a function on the engine's loop or raises StoreClosed. ``note`` receives store errors.
     """
@@ -250,7 +217,7 @@ class EndWatch:
         self._reader: asyncio.Task[None] | None = None
         self._news = asyncio.Event()
         self._changed = False
-        self._to_look_at: list[str] = []
+        self._to_reread: list[str] = []
         self._spent = 0.0
         self._spent_at = 0.0
 
@@ -280,37 +247,30 @@ class EndWatch:
         self._signalled = False
         self._news.set()
         if self._reader is None:
-            self._reader = asyncio.get_running_loop().create_task(self._look())
+            self._reader = asyncio.get_running_loop().create_task(self._keep_reading())
 
     def _others_changed(self, _: bool) -> None:
         self._changed = True
         self._news.set()
 
-    async def _look(self) -> None:
+    async def _keep_reading(self) -> None:
         self._changes.listen(self._others_changed, others=True)
         self._changed = False  # The first read of each run covers all earlier changes.
         try:
             while self.waiters:
-                if asked := self.waiters.take_unread(LIMIT):
-                    await self._read(asked)
+                if unread := self.waiters.take_unread(LIMIT):
+                    await self._read(unread)
                 elif (pause := self._pause()) is not None:
-                    await self._wait(pause)
+                    await woken(self._news, pause or None)
                 else:
-                    await self._look_at_some()
+                    await self._reread_some()
         finally:
             self._changes.unlisten(self._others_changed)
             self._reader = None
 
-    async def _wait(self, seconds: float) -> None:
-        timer = asyncio.get_running_loop().call_later(seconds, self._news.set) if seconds else None
-        await self._news.wait()
-        self._news.clear()
-        if timer is not None:
-            timer.cancel()
-
     def _pause(self) -> float | None:
         """Return the seconds until the next reread, 0 if nothing has changed, or None to reread now."""
-        if not self._to_look_at and not self._changed:
+        if not self._to_reread and not self._changed:
             return 0.0
         now = time.monotonic()
         self._spent = max(0.0, self._spent - (now - self._spent_at) * _SHARE)
@@ -318,11 +278,11 @@ class EndWatch:
         over = self._spent - _CREDIT
         return over / _SHARE if over > 0 else None
 
-    async def _look_at_some(self) -> None:
-        if not self._to_look_at:
+    async def _reread_some(self) -> None:
+        if not self._to_reread:
             self._changed = False
-            self._to_look_at = self.waiters.waited_for()
-        some, self._to_look_at = self._to_look_at[:LIMIT], self._to_look_at[LIMIT:]
+            self._to_reread = self.waiters.waited_for()
+        some, self._to_reread = self._to_reread[:LIMIT], self._to_reread[LIMIT:]
         began = time.monotonic()
         if await self._read(some):
             self._spent += time.monotonic() - began
@@ -336,12 +296,21 @@ class EndWatch:
             if isinstance(error, StoreError):
                 self._note(error)
                 if error.transient:
-                    self.waiters.ask_again(run_ids)
+                    self.waiters.read_again(run_ids)
                     await asyncio.sleep(_PAUSE_AFTER_FAILURE)
                     return False
             if len(run_ids) > 1:  # A single run may have caused the error.
                 return all([await self._read([run_id]) for run_id in run_ids])
-            self.waiters.tell(dict.fromkeys(run_ids, error), until)
+            self.waiters.notify(dict.fromkeys(run_ids), until, error)
         else:
-            self.waiters.tell(ends, until)
+            self.waiters.notify(ends, until)
         return True
+
+
+async def woken(event: asyncio.Event, seconds: float | None) -> None:
+    """Wait until the event is set or ``seconds`` have passed, then clear the event."""
+    timer = None if seconds is None else asyncio.get_running_loop().call_later(seconds, event.set)
+    await event.wait()
+    event.clear()
+    if timer is not None:
+        timer.cancel()

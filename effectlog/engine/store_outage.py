@@ -21,8 +21,6 @@ P = ParamSpec("P")
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
-# --- Logs one warning when the store becomes unavailable and one when it recovers ---------------------------
-# Claims, heartbeats, commits and reads all fail repeatedly during an outage, so they don't log it themselves.
 
 WARN_AFTER = 1.0
 """Seconds that one kind of operation must keep failing before a warning. Shorter failures retry silently."""
@@ -39,13 +37,21 @@ def is_unavailable(error: BaseException) -> bool:
     return error.transient or error.reason is StoreTrouble.TAKES_NO_WRITES
 
 
+def log_level(error: BaseException) -> int:
+    """Return the level at which to log a failure that is retried. ``Outage`` already warns of an outage."""
+    return logging.DEBUG if is_unavailable(error) else logging.WARNING
+
+
 class Outage:
-    """Tracks one store's failures and successes by kind of operation. Thread-safe."""
+    """Logs one warning when the store becomes unavailable and one when it recovers. Thread-safe.
+
+    Claims, heartbeats, commits and reads all fail repeatedly in an outage, so they don't log it themselves.
+    """
 
     def __init__(self) -> None:
-        self._since: dict[str, float] = {}
+        self.failing_since: dict[str, float] = {}
         self._answered: dict[str, float] = {}
-        self._told: float | None = None
+        self._began: float | None = None
         """When the current outage began, or None if no outage has been logged."""
         self._lost = 0
         self._lock = threading.Lock()
@@ -57,26 +63,26 @@ class Outage:
         now = time.monotonic()
         with self._lock:
             since = now if began is None else max(began, self._answered.get(what, began))
-            if now - self._since.setdefault(what, since) < WARN_AFTER or self._told is not None:
+            if now - self.failing_since.setdefault(what, since) < WARN_AFTER or self._began is not None:
                 return
-            self._told = min(self._since.values())
-        self._tell(error)
+            self._began = min(self.failing_since.values())
+        self._warn(error)
 
     def count_lost_run(self, why: object) -> bool:
         """Return whether there is an outage. If so, count one lost run for the message logged on recovery."""
         with self._lock:
-            if not self._since:
+            if not self.failing_since:
                 return False
             self._lost += 1
-            new = self._told is None  # Log even a short outage if it cost an attempt its run.
+            new = self._began is None  # Log even a short outage if it cost an attempt its run.
             if new:
-                self._told = min(self._since.values())
+                self._began = min(self.failing_since.values())
         if new:
-            self._tell(why)
+            self._warn(why)
         return True
 
     @staticmethod
-    def _tell(why: object) -> None:
+    def _warn(why: object) -> None:
         logger.warning(
             "effectlog: the store can't be used for now, and is tried again until it can; nothing starts "
             "meanwhile: %s",
@@ -102,19 +108,19 @@ class Outage:
 
     def answered(self, what: str) -> None:
         self._answered[what] = time.monotonic()
-        if what not in self._since:
+        if what not in self.failing_since:
             return
         with self._lock:
-            self._since.pop(what, None)
-            if self._since or self._told is None:
+            self.failing_since.pop(what, None)
+            if self.failing_since or self._began is None:
                 return
-            away, self._told = time.monotonic() - self._told, None
+            away, self._began = time.monotonic() - self._began, None
             lost, self._lost = self._lost, 0
         more = f"; {counted(lost, 'attempt')} lost the run meanwhile; new attempts take over" if lost else ""
         logger.warning("effectlog: the store can be used again after %.1f s%s", away, more)
 
 
-# --- Detects a deadlock between the store and an open transaction in the same process -----------------------
+# --- Deadlocks within this process --------------------------------------------------------------------------
 # Suppose a task opens a transaction on the store's SQLite file and calls an effect before committing. The
 # effect waits for the write lock, and the transaction waits for the effect. The store can detect that this
 # process holds the lock without committing, but not which connection holds it. The engine therefore fails the
