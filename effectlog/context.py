@@ -24,7 +24,7 @@ from effectlog.errors import EffectConflict, NotInAttempt
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
     from datetime import datetime
 
     from effectlog.contract import Destination
@@ -136,8 +136,11 @@ class CurrentAttempt:
         attempt = attempt_or_none()
 
         def bound(*args: P.args, **kwargs: P.kwargs) -> R:
-            with _counted_call(attempt):
+            _count_bound_calls(attempt, 1)
+            try:
                 return context.copy().run(function, *args, **kwargs)
+            finally:
+                _count_bound_calls(attempt, -1)
 
         return bound
 
@@ -145,19 +148,10 @@ class CurrentAttempt:
 _counting = threading.Lock()
 
 
-@contextlib.contextmanager
-def _counted_call(attempt: RunningAttempt | None) -> Iterator[None]:
-    """Count a call of a bound function as active during the block. Safe to use on any thread."""
-    if attempt is None:
-        yield
-        return
-    with _counting:
-        attempt.waits.bound_calls += 1
-    try:
-        yield
-    finally:
+def _count_bound_calls(attempt: RunningAttempt | None, change: int) -> None:
+    if attempt is not None:
         with _counting:
-            attempt.waits.bound_calls -= 1
+            attempt.waits.bound_calls += change
 
 
 place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.ContextVar(
@@ -226,12 +220,11 @@ def current_attempt() -> CurrentAttempt:
     return attempt.view
 
 
-# --- Lets a ``multiprocessing`` child detect that it may be working for a task in its parent ----------------
+# --- Children of ``multiprocessing`` ------------------------------------------------------------------------
 # A forked child inherits the attempt, so its effect calls are refused. A ``spawn`` or ``forkserver`` child
 # does not inherit the attempt, so its effect calls would look like plain calls and be sent in every attempt.
 # Such a child therefore checks whether a task started it, and whether its parent is executing a task now.
-# These checks exempt web server workers (not started by a task) and Celery workers (their parent executes no
-# task).
+# That exempts web server workers (not started by a task) and Celery workers (their parent executes no task).
 # ``multiprocessing`` pickles the parent's ``_config`` for each child that it starts. A ``_Parent`` object in
 # that dict inspects the current context while it is being pickled.
 
@@ -261,10 +254,10 @@ class _Parent:
             os.close(descriptor)
             self._file = Path(path)
             atexit.register(self._remove)
-            self.tell()
+            self.publish()
         return str, (f"{'beside' if here is None else 'task'}:{self._file}",)
 
-    def tell(self) -> None:
+    def publish(self) -> None:
         """Write whether a task is executing to the status file, which exists once a child has started."""
         busy = _BUSY if running_attempts else _IDLE
         if self._file is not None and busy != self._written and self._pid == os.getpid():
@@ -285,13 +278,13 @@ def publish_task_status(*, load: bool = False) -> None:
     if load and "multiprocessing.process" not in sys.modules:
         with contextlib.suppress(ImportError):  # Some platforms lack ``multiprocessing``.
             import multiprocessing.process  # noqa: F401, PLC0415 - the task body may import it later
-    inherited = _inherited()
+    inherited = _process_config()
     if inherited is None:
         return
     parent = inherited.get(_KEY)
     if not isinstance(parent, _Parent) or parent._pid != os.getpid():  # noqa: SLF001 - a forked child's copy
-        parent = inherited[_KEY] = _Parent(_own(parent))
-    parent.tell()
+        parent = inherited[_KEY] = _Parent(_own_status(parent))
+    parent.publish()
 
 
 def started_by() -> str | None:
@@ -299,8 +292,8 @@ def started_by() -> str | None:
 
     Return None if the parent is not executing a task now, or if an effect started this process.
     """
-    inherited = _inherited()
-    how, _, path = _own(inherited.get(_KEY) if inherited else None).partition(":")
+    inherited = _process_config()
+    how, _, path = _own_status(inherited.get(_KEY) if inherited else None).partition(":")
     if not path:
         return None
     try:
@@ -329,13 +322,13 @@ class SentByValue:
         return str, ("",)
 
 
-def _own(told: object) -> str:
-    if isinstance(told, _Parent):
-        return told.own
-    return told if isinstance(told, str) else ""
+def _own_status(status: object) -> str:
+    if isinstance(status, _Parent):
+        return status.own
+    return status if isinstance(status, str) else ""
 
 
-def _inherited() -> dict[str, Any] | None:
+def _process_config() -> dict[str, Any] | None:
     """Return the ``_config`` dict that children inherit, or None if ``multiprocessing`` is not imported."""
     module = sys.modules.get("multiprocessing.process")
     found = getattr(module.current_process(), "_config", None) if module is not None else None

@@ -1,4 +1,4 @@
-"""Validates the durations, numbers, sizes, names and exception types that callers pass in.
+"""Validates the values and options that callers pass in, and suggests corrections.
 
 Invariant: every store can save and compare a valid value, and a valid duration can be added to a timestamp.
 """
@@ -149,7 +149,8 @@ def answers(what: str, words: Mapping[str, str]) -> Callable[[F], F]:
     return decorate
 
 
-# --- Suggests the effectlog equivalent when a caller uses another library's option or method ----------------
+# --- Advice for common mistakes -----------------------------------------------------------------------------
+# Callers often use another library's option or method. The errors name the effectlog equivalent.
 
 _TRIES = ("retries", "max_retries", "max_attempts", "attempts", "tries", "stop", "count", "times")
 _PAUSES = (
@@ -256,12 +257,11 @@ def refuse_bare(decorator: str, key: Any) -> None:
     example = name if first is None else f"{name}:{{{first}}}"
     raise ConfigurationError(
         f"{decorator} needs a key that names the operation within its run; write "
-        f'{decorator}(key="{example}") '
-        f"above {name}"
+        f'{decorator}(key="{example}") above {name}'
     )
 
 
-# --- Encode and decode the pagination cursors for lists of doubts and questions -----------------------------
+# --- Pagination cursors -------------------------------------------------------------------------------------
 
 
 def encode_cursor(place: tuple[float, str, str]) -> str:

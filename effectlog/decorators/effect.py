@@ -119,45 +119,47 @@ def effect(
         refuse_generator(function, "@effect")
         ignored = frozenset((ignore,) if isinstance(ignore, str) else ignore)
         stored = qualified_name(function) if name is None else name
+        inner, what = plain(function), f"effect {qualified_name(function)}"
         spec = EffectSpec(
             name=check_name(f"@effect({key!r}): a name", stored),
             is_async=is_async(function),
-            returns=Annotation(annotated(plain(function)), return_annotation),
-            policy=_policy(function, in_doubt, contract),
+            returns=Annotation(annotated(inner), return_annotation),
+            policy=_policy(what, in_doubt, contract),
             declared_doubt=in_doubt is not None,
             look_up=in_doubt if callable(in_doubt) else None,
-            look_up_arguments=_look_up_arguments(function, in_doubt),
-            lookup_budget=_seconds(
-                lookup_budget, "lookup_budget", function, more="; 0 holds at the first Unknown"
+            look_up_arguments=_look_up_arguments(inner, in_doubt),
+            lookup_budget=seconds(
+                lookup_budget, f"{what} (lookup_budget", more="; 0 holds at the first Unknown"
             ),
             destination=contract,
             destination_json=json.dumps(contract.to_json()) if contract else None,
-            retry=Retry.checked(retry, f"effect {qualified_name(function)}"),
-            timeout=None if timeout is None else _seconds(timeout, "timeout", function, positive=True),
+            retry=Retry.checked(retry, what),
+            timeout=None if timeout is None else seconds(timeout, f"{what} (timeout", positive=True),
             # Any exception rolls a transactional effect back, so every exception means "not applied".
-            not_applied=(BaseException,) if transactional else _types(not_applied, "not_applied", function),
+            not_applied=(BaseException,)
+            if transactional
+            else error_types(not_applied, f"{what}: not_applied="),
             transactional=transactional,
-            final=_types(final, "final", function),
+            final=error_types(final, f"{what}: final="),
             ignore=ignored,
             approval=approval_of(
                 approval,
                 approval_if,
                 approval_within,
-                function=plain(function),
+                function=inner,
                 owner=stored,
-                parameters=Binder(plain(function), skip_first=_takes_self(plain(function))).parameters,
+                parameters=_binder_of(inner).parameters,
                 ignore=ignored,
             ),
         )
         if contract is not None:
             contract.check_operation_id()
         check_effect(spec)
-        if isinstance(plain(function), FunctionType):
+        if isinstance(inner, FunctionType):
             plain(function).__effectlog__ = SentByValue(stored)
-        caller = _Caller(spec, key, plain(function))
+        caller = _Caller(spec, key, inner)
         declare(caller)
-        wrapped: Any = _Effect(function, caller)
-        return cast("F", wrapped)
+        return cast("F", _Effect(function, caller))
 
     return decorate
 
@@ -178,7 +180,7 @@ class _Caller:
         self.spec = spec
         self.definition = Definition(function)
         self._function = function
-        self._binder = Binder(function, skip_first=_takes_self(function))
+        self._binder = _binder_of(function)
         self._binder.require(spec.ignore, "ignore=", spec.name)
         names = list(signature_of(function).parameters)
         self._template = KeyTemplate(key, function, names, what=f"effect {spec.name}")
@@ -210,16 +212,9 @@ class _Caller:
         arguments = self._binder.bind(args, kwargs)
         given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
         named = arguments if owner is None else {owner: instance, **arguments}
+        key = self._template.render(named, args, kwargs)
         return EffectCall(
-            self.spec,
-            self._template.render(named, args, kwargs),
-            given,
-            self._default_fingerprints,
-            wrapped,
-            args,
-            kwargs,
-            instance,
-            arguments,
+            self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
 
     def _default_fingerprints(self) -> dict[str, str]:
@@ -258,14 +253,10 @@ class _Caller:
             place.reset(token)
 
     def _warn_unjournaled(self, advice: str) -> None:
-        if self._warned:
-            return
-        self._warned = True
-        warnings.warn(
-            f"effect {self.spec.name} was called outside any attempt {advice}",
-            EffectLogWarning,
-            stacklevel=users_level(),
-        )
+        if not self._warned:
+            self._warned = True
+            message = f"effect {self.spec.name} was called outside any attempt {advice}"
+            warnings.warn(message, EffectLogWarning, stacklevel=users_level())
 
 
 async def _outside_async(spec: EffectSpec, wrapped: Callable[..., Any], args: Any, kwargs: Any) -> Any:
@@ -289,11 +280,11 @@ def _contract(destination: Destination | str | None) -> Destination | None:
     return by_name(destination)
 
 
-def _policy(function: Any, in_doubt: Any, destination: Destination | None) -> Policy:
+def _policy(what: str, in_doubt: Any, destination: Destination | None) -> Policy:
     if in_doubt is None:
         if destination is not None and not destination.deduplicates:
             raise ConfigurationError(
-                f"effect {qualified_name(function)}: {destination.name} ignores idempotency keys, so a "
+                f"{what}: {destination.name} ignores idempotency keys, so a "
                 "resend may cause a second effect; pass in_doubt='hold', a look-up function, or "
                 "in_doubt='resend' if a duplicate is acceptable"
             )
@@ -302,30 +293,17 @@ def _policy(function: Any, in_doubt: Any, destination: Destination | None) -> Po
         return Policy.LOOK_UP
     if in_doubt in (Policy.RESEND.value, Policy.HOLD.value):
         return Policy(in_doubt)
-    raise ConfigurationError(
-        f"effect {qualified_name(function)}: in_doubt={in_doubt!r} is not 'resend', 'hold' or a look-up "
-        "function"
-    )
+    raise ConfigurationError(f"{what}: in_doubt={in_doubt!r} is not 'resend', 'hold' or a look-up function")
 
 
-def _takes_self(function: Callable[..., Any]) -> bool:
+def _binder_of(function: Callable[..., Any]) -> Binder:
     first = next(iter(signature_of(function).parameters), None)
-    return first in ("self", "cls") and "." in getattr(function, "__qualname__", "")
+    is_method = first in ("self", "cls") and "." in getattr(function, "__qualname__", "")
+    return Binder(function, skip_first=is_method)
 
 
 def _look_up_arguments(function: Any, look_up: Any) -> LookUpArguments | None:
     if not callable(look_up):
         return None
     refuse_generator(look_up, f"effect {qualified_name(function)}: in_doubt=")
-    inner = plain(function)
-    return LookUpArguments(
-        qualified_name(function), look_up, inner, Binder(inner, skip_first=_takes_self(inner))
-    )
-
-
-def _types(given: Any, option: str, function: Any) -> tuple[type[BaseException], ...]:
-    return error_types(given, f"effect {qualified_name(function)}: {option}=")
-
-
-def _seconds(given: Any, option: str, function: Any, *, positive: bool = False, more: str = "") -> float:
-    return seconds(given, f"effect {qualified_name(function)} ({option}", positive=positive, more=more)
+    return LookUpArguments(qualified_name(function), look_up, function, _binder_of(function))

@@ -21,21 +21,131 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-# --- Derives a script's importable module name, such as ``app.tasks`` for ``app/tasks.py`` ------------------
+def plain(function: Any) -> Any:
+    return function.__func__ if isinstance(function, classmethod | staticmethod) else function
+
+
+def _without_partials(function: Any) -> Any:
+    return _without_partials(function.func) if isinstance(function, functools.partial) else function
+
+
+def annotated(function: Any) -> Any:
+    """Return the function that has the callable's annotations, unwrapping partials and callable objects."""
+    function = inspect.unwrap(function)
+    while isinstance(function, functools.partial):
+        function = inspect.unwrap(function.func)
+    if inspect.isroutine(function) or isinstance(function, type):
+        return function
+    return type(function).__call__
+
+
+def short_name(function: Any) -> str:
+    """Return the callable's ``__name__``, unwrapping partials. For a callable object, use its class name."""
+    function = _without_partials(function)
+    return getattr(function, "__name__", type(function).__name__)
+
+
+def is_async(function: Any) -> bool:
+    """Whether the callable is async. Also handles partials and objects with an async ``__call__``."""
+    function = _without_partials(plain(function))
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
+        getattr(function, "__call__", None)  # noqa: B004 - tests for async, not for callability
+    )
+
+
+def refuse_generator(function: Any, decorator: str) -> None:
+    """Raise TypeError for a generator function, whose yielded values can't be recorded as one result."""
+    function = plain(function)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(
+            f"{decorator} can't decorate the generator function {qualified_name(function)}: its values could "
+            "not be recorded as one result; collect them and return a list"
+        )
+
+
+def refuse_uncallable(function: Any, decorator: str) -> None:
+    if isinstance(function, classmethod | staticmethod) or callable(function):
+        return
+    hint = f"; a name is given as name={function!r}" if isinstance(function, str) else ""
+    raise ConfigurationError(
+        f"{decorator} decorates functions, and was given {type(function).__qualname__}{hint}"
+    )
+
+
+def qualified_name(function: Any) -> str:
+    """Return ``module.Qualified.name``. For a script, use the module name it would have if imported."""
+    return all_names(function)[0]
+
+
+def all_names(function: Any) -> tuple[str, ...]:
+    """Return the function's qualified name, followed by the other names under which it may be stored."""
+    function = _without_partials(plain(function))
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    module = getattr(function, "__module__", None) or type(function).__module__
+    return tuple(f"{known}.{name}" for known in _module_names(module))
+
+
+def refuse_subclass(method: Any) -> None:
+    """Raise ConfigurationError for an inherited class method: only the base class's name would be stored."""
+    owner = getattr(method, "__self__", None)
+    if not isinstance(owner, type):
+        return
+    declared_in = method.__qualname__.rpartition(".")[0]
+    if owner.__qualname__ != declared_in:
+        raise ConfigurationError(
+            f"{owner.__qualname__}.{method.__name__} is inherited: a run is stored with only the task's "
+            f"name and would be executed on {declared_in}; declare the task in {owner.__qualname__}, or "
+            "make it a static method that takes the subclass-specific values as arguments"
+        )
+
+
+def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signature, Callable[..., Any]]:
+    """Return the signature that callers see and the callable that a worker invokes."""
+    signature = signature_of(inner)
+    first = next(iter(signature.parameters), None)
+    qualified = getattr(inner, "__qualname__", "")
+    in_class = "." in qualified.replace("<locals>.", "")
+    if isinstance(function, classmethod) or (first == "cls" and in_class):
+        parameters = list(signature.parameters.values())[1:]
+        return signature.replace(parameters=parameters), _on_its_class(inner)
+    if first == "self" and in_class and not isinstance(function, staticmethod):
+        raise ConfigurationError(
+            f"@durable_task can't decorate the instance method {name}: its object can't be stored; make it "
+            "a function or static method that takes the object's id"
+        )
+    return signature, inner
+
+
+def _on_its_class(inner: Any) -> Callable[..., Any]:
+    def call(*args: Any, **kwargs: Any) -> Any:
+        owner: Any = sys.modules[inner.__module__]
+        path = inner.__qualname__.split(".")[:-1]
+        if "<locals>" in path:
+            raise ConfigurationError(
+                f"{inner.__qualname__} is a class method inside a function; move its class to module level"
+            )
+        for part in path:
+            owner = getattr(owner, part)
+        return inner(owner, *args, **kwargs)
+
+    call.__name__ = inner.__name__
+    return call
+
+
+# --- Module names of scripts --------------------------------------------------------------------------------
 # Runs and idempotency keys are scoped by task name, so a function with two names could run twice for one key.
 # The names that earlier builds used are kept as aliases, so that their runs are still found.
 
 _MAIN = ("__main__", "__mp_main__")
 """A script's module name in its own process, and in the processes that ``multiprocessing`` spawns."""
 _STARTED = "_EFFECTLOG_SCRIPT"
-"""An environment variable that passes the script's start directory to spawned children, which can't infer it.
-"""
+"""The environment variable that gives spawned children the script's start directory, which they lack."""
 _PROJECT_MARKERS = ("pyproject.toml", "setup.py", "setup.cfg", "requirements.txt", "manage.py", ".git")
 """A directory that contains one of these entries is a project root, and is never treated as a package."""
 
 
-def module_names(module: str) -> tuple[str, ...]:
-    """Return the name under which a module is stored, followed by its aliases."""
+def _module_names(module: str) -> tuple[str, ...]:
+    """Return a module's stored name, such as ``app.tasks`` for ``app/tasks.py``, followed by its aliases."""
     found = sys.modules.get(module)
     file, spec = getattr(found, "__file__", None), getattr(found, "__spec__", None)
     if module not in _MAIN or spec is not None:
@@ -87,125 +197,7 @@ def _by_file(file: str, typed: str) -> tuple[str, ...]:
     return tuple(reversed(names))
 
 
-# --- Inspects a callable to find its name, its kind and whether it is async ---------------------------------
-
-
-def plain(function: Any) -> Any:
-    return function.__func__ if isinstance(function, classmethod | staticmethod) else function
-
-
-def annotated(function: Any) -> Any:
-    """Return the function that has the callable's annotations, unwrapping partials and callable objects."""
-    function = inspect.unwrap(function)
-    while isinstance(function, functools.partial):
-        function = inspect.unwrap(function.func)
-    if inspect.isroutine(function) or isinstance(function, type):
-        return function
-    return type(function).__call__
-
-
-def short_name(function: Any) -> str:
-    """Return the callable's ``__name__``, unwrapping partials. For a callable object, use its class name."""
-    while isinstance(function, functools.partial):
-        function = function.func
-    return getattr(function, "__name__", type(function).__name__)
-
-
-def is_async(function: Any) -> bool:
-    """Whether the callable is async. Also handles partials and objects with an async ``__call__``."""
-    function = plain(function)
-    while isinstance(function, functools.partial):
-        function = function.func
-    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(
-        getattr(function, "__call__", None)  # noqa: B004 - tests for async, not for callability
-    )
-
-
-def refuse_generator(function: Any, decorator: str) -> None:
-    """Raise TypeError for a generator function, whose yielded values can't be recorded as one result."""
-    function = plain(function)
-    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise TypeError(
-            f"{decorator} can't decorate the generator function {qualified_name(function)}: its values could "
-            "not be recorded as one result; collect them and return a list"
-        )
-
-
-def refuse_uncallable(function: Any, decorator: str) -> None:
-    if isinstance(function, classmethod | staticmethod) or callable(function):
-        return
-    hint = f"; a name is given as name={function!r}" if isinstance(function, str) else ""
-    raise ConfigurationError(
-        f"{decorator} decorates functions, and was given {type(function).__qualname__}{hint}"
-    )
-
-
-def qualified_name(function: Any) -> str:
-    """Return ``module.Qualified.name``. For a script, use the module name it would have if imported."""
-    return all_names(function)[0]
-
-
-def all_names(function: Any) -> tuple[str, ...]:
-    """Return the function's qualified name, followed by the other names under which it may be stored."""
-    function = plain(function)
-    while isinstance(function, functools.partial):
-        function = function.func
-    name = getattr(function, "__qualname__", type(function).__qualname__)
-    module = getattr(function, "__module__", None) or type(function).__module__
-    return tuple(f"{known}.{name}" for known in module_names(module))
-
-
-def refuse_subclass(method: Any) -> None:
-    """Raise ConfigurationError for an inherited class method: only the base class's name would be stored."""
-    owner = getattr(method, "__self__", None)
-    if not isinstance(owner, type):
-        return
-    declared_in = method.__qualname__.rpartition(".")[0]
-    if owner.__qualname__ != declared_in:
-        raise ConfigurationError(
-            f"{owner.__qualname__}.{method.__name__} is inherited: a run is stored with only the task's "
-            f"name and would be executed on {declared_in}; declare the task in {owner.__qualname__}, or "
-            "make it a static method that takes the subclass-specific values as arguments"
-        )
-
-
-# --- Determines how a worker calls a task's function, including class methods -------------------------------
-
-
-def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signature, Callable[..., Any]]:
-    """Return the signature that callers see and the callable that a worker invokes."""
-    signature = signature_of(inner)
-    first = next(iter(signature.parameters), None)
-    qualified = getattr(inner, "__qualname__", "")
-    in_class = "." in qualified.replace("<locals>.", "")
-    if isinstance(function, classmethod) or (first == "cls" and in_class):
-        parameters = list(signature.parameters.values())[1:]
-        return signature.replace(parameters=parameters), _on_its_class(inner)
-    if first == "self" and in_class and not isinstance(function, staticmethod):
-        raise ConfigurationError(
-            f"@durable_task can't decorate the instance method {name}: its object can't be stored; make it "
-            "a function or static method that takes the object's id"
-        )
-    return signature, inner
-
-
-def _on_its_class(inner: Any) -> Callable[..., Any]:
-    def call(*args: Any, **kwargs: Any) -> Any:
-        owner: Any = sys.modules[inner.__module__]
-        path = inner.__qualname__.split(".")[:-1]
-        if "<locals>" in path:
-            raise ConfigurationError(
-                f"{inner.__qualname__} is a class method inside a function; move its class to module level"
-            )
-        for part in path:
-            owner = getattr(owner, part)
-        return inner(owner, *args, **kwargs)
-
-    call.__name__ = inner.__name__
-    return call
-
-
-# --- Provides wrapt-based wrappers that bind and introspect like the function they wrap ---------------------
+# --- Wrappers -----------------------------------------------------------------------------------------------
 # Type checkers see plain base classes, because wrapt's type hints don't allow subclasses with their own call
 # signatures. Wrappers copy and pickle like undecorated functions. Copying a function returns the same object.
 # A function pickles by reference, and a method pickles as its object and its name.
@@ -239,7 +231,10 @@ class BoundFunctionWrapper(_BoundWrapper):
         return repr(self)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return getattr, (self._owner(), self.__wrapped__.__name__)
+        owner = getattr(self.__wrapped__, "__self__", None)
+        if owner is None:  # A static method's class is looked up by name.
+            owner = by_reference(self.__wrapped__, enclosing=True)
+        return getattr, (owner, self.__wrapped__.__name__)
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
         return self.__reduce__()
@@ -253,11 +248,6 @@ class BoundFunctionWrapper(_BoundWrapper):
             return self
         twin = deepcopy(bound_to, memo)  # The copy is still incomplete if the object refers to this method.
         return self._self_parent.__get__(twin, type(twin))
-
-    def _owner(self) -> Any:
-        """Return the object or class that the method is bound to. Look up a static method's class by name."""
-        bound_to = getattr(self.__wrapped__, "__self__", None)
-        return by_reference(self.__wrapped__, enclosing=True) if bound_to is None else bound_to
 
 
 class FunctionWrapper(_Wrapper):

@@ -15,7 +15,7 @@ import threading
 import types
 import weakref
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from effectlog.decorators.functions import plain, qualified_name
 from effectlog.errors import ConfigurationError
@@ -29,7 +29,152 @@ if TYPE_CHECKING:
     from effectlog.decorators.spec import EffectSpec, TaskSpec
 
 
-# --- Tracks where a decorated function was defined and whether it is still referenced -----------------------
+class DeclaredEffect(Protocol):
+    """A registered effect. The entry lives as long as the decorated function does."""
+
+    spec: EffectSpec
+    definition: Definition
+
+
+class _Tasks:
+    """Maps each stored name to one task."""
+
+    def __init__(self) -> None:
+        self.specs: dict[str, TaskSpec] = {}
+        self._known: dict[str, _Known] = {}
+
+    def check(self, name: str, definition: Definition) -> None:
+        """Raise ConfigurationError if the name belongs to a different function that is still in use."""
+        known = self._known.get(name)
+        if known is None or known.may_be_replaced(definition):
+            return
+        if not known.where.is_same(definition.where) or _would_outlive(known.definition, [self.specs[name]]):
+            raise known.conflict(name, definition)
+
+    def add(self, spec: TaskSpec, definition: Definition) -> None:
+        self.specs[spec.name] = spec
+        self._known[spec.name] = _Known(definition.where, weakref.ref(definition))
+
+    def beside(self, definition: Definition) -> list[TaskSpec]:
+        """Return the tasks that are defined in the same enclosing function as ``definition``."""
+        return [
+            self.specs[name] for name, known in self._known.items() if known.where.is_beside(definition.where)
+        ]
+
+    def check_aliases(self, spec: TaskSpec, definition: Definition) -> None:
+        for other in self.specs.values():
+            both = set(spec.aliases) & set(other.aliases)
+            if not both or other.name in spec.names or spec.name in other.aliases:
+                continue  # No alias is shared, or one task is the renamed successor of the other.
+            known = self._known[other.name]
+            if known.where.is_same(definition.where) and not _would_outlive(known.definition, [other]):
+                continue  # The other task is no longer referenced.
+            raise ConfigurationError(
+                f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have "
+                f"the alias {min(both)!r}, so one would execute the other's runs; remove the alias from one "
+                "task"
+            )
+
+
+_tasks = _Tasks()
+_effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
+"""The effects, in declaration order."""
+_numbers = itertools.count()
+_one_at_a_time = threading.Lock()
+
+
+def register(spec: TaskSpec, definition: Definition) -> None:
+    """Register a task. Raise ConfigurationError if another function already has one of its names."""
+    with _one_at_a_time:
+        _tasks.check(spec.name, definition)
+        _tasks.check_aliases(spec, definition)
+        _tasks.add(spec, definition)
+
+
+def registered() -> Mapping[str, TaskSpec]:
+    """Return the registered tasks, keyed by stored name and by alias."""
+    specs = dict(_tasks.specs)
+    found = {alias: spec for spec in specs.values() for alias in spec.aliases}
+    return {**found, **specs}
+
+
+def declare(effect: DeclaredEffect) -> None:
+    """Register an effect. Raise ConfigurationError if its rate limit already has a different rate."""
+    with _one_at_a_time:
+        _check_rate(effect)
+        _effects[next(_numbers)] = effect
+
+
+def _check_rate(effect: DeclaredEffect) -> None:
+    """Refuse two different rates for one rate limit, because the latest request's rate would always win."""
+    contract = effect.spec.destination
+    if contract is None or contract.rate is None:
+        return
+    for name, rate, definition in _other_rates(effect, contract):
+        # Ignore an effect that a test has discarded, and that only a task in the registry keeps alive.
+        if _would_outlive(definition, _tasks.beside(effect.definition)):
+            raise ConfigurationError(
+                f"effects {name} and {effect.spec.name} have two rates for one limit, {contract.limit_name!r}: "
+                f"{rate} and {contract.rate}; give both the same contract, or each account a label (account=)"
+            )
+
+
+def _other_rates(
+    effect: DeclaredEffect, contract: Destination
+) -> list[tuple[str, Rate, weakref.ref[Definition]]]:
+    """Return the effects that declare a different rate for this rate limit, without keeping them alive."""
+    return [
+        (other.spec.name, known.rate, weakref.ref(other.definition))
+        for other in _effects.values()
+        if (known := other.spec.destination) is not None
+        and known.rate not in (None, contract.rate)
+        and known.limit_name == contract.limit_name
+        and not effect.definition.replaces(other.definition)
+    ]
+
+
+def effect_names() -> list[str]:
+    return sorted({spec.name for spec in declared_effects()})
+
+
+def declared_effects() -> list[EffectSpec]:
+    with _one_at_a_time:
+        return [effect.spec for effect in _effects.values()]
+
+
+def effects_named(name: str) -> list[DeclaredEffect]:
+    """Return the effects with this stored name, keeping only the newest version of a reloaded effect."""
+    found = _all_named(name)
+    if len(found) > 1:
+        gc.collect()  # Drop effects that only a reference cycle keeps alive.
+        found = _all_named(name)
+    return [
+        effect
+        for number, effect in enumerate(found, 1)
+        if not any(newer.definition.replaces(effect.definition) for newer in found[number:])
+    ]
+
+
+def _all_named(name: str) -> list[DeclaredEffect]:
+    with _one_at_a_time:
+        found = [effect for effect in _effects.values() if is_same_function(name, effect.spec.name)]
+    return [effect for effect in found if effect.spec.name == name] or found
+
+
+def declared_effect(name: str) -> EffectSpec | None:
+    """Return the effect with this stored name, or None. Raise ConfigurationError if there are several."""
+    found = effects_named(name)
+    if len(found) > 1:
+        first, second, *_ = (effect.definition.where for effect in found)
+        raise ConfigurationError(
+            f"two effects are named {name!r}, {first} and {second}, and the journal does not record which "
+            "of them is in doubt; use 'effectlog resolve' without --module, or name a module that declares "
+            "only one of them"
+        )
+    return found[0].spec if found else None
+
+
+# --- Where functions are defined ----------------------------------------------------------------------------
 # Two tasks with the same stored name would execute each other's runs, so the second declaration is refused.
 # Redefining the same function is allowed: after a reload, in a rerun notebook cell, or when a running script
 # is also imported as a module.
@@ -42,12 +187,11 @@ class Definition:
 
     def __init__(self, function: Any) -> None:
         code = getattr(inspect.unwrap(plain(function)), "__code__", None)
-        frame = (
-            users_frame() if code is None else None
-        )  # For a partial or a callable object, use the location of the code that decorated it.
+        # For a partial or a callable object, use the location of the code that decorated it.
+        frame = users_frame() if code is None else None
         self.code: object = code if frame is None else frame.f_code
         """The code object. All functions created by one ``def`` share it, and a reload creates a new one."""
-        self.where = Place(qualified_name(function), *_position(self.code))
+        self.where = _Place(qualified_name(function), *_position(self.code))
         self.is_global = "<" not in self.where.name if frame is None else frame.f_code.co_name == "<module>"
         """Whether a reload replaces the function. False for local functions and lambdas."""
 
@@ -56,34 +200,23 @@ class Definition:
         return self.where.is_same(other.where) and self.is_global and self.code is not other.code
 
 
-class Place:
+class _Place(NamedTuple):
     """A function's source location, used in messages and to compare definitions."""
 
-    __slots__ = ("file", "line", "name")
-
-    def __init__(self, name: str, file: str, line: int) -> None:
-        self.name = name
-        self.file = file
-        self.line = line
+    name: str
+    file: str
+    line: int
 
     def __str__(self) -> str:
         return f"{self.name} ({self.file}:{self.line})" if self.file else self.name
 
-    def is_same(self, other: Place) -> bool:
+    def is_same(self, other: _Place) -> bool:
         return (self.name, self.file) == (other.name, other.file)
 
-    @property
-    def is_outermost(self) -> bool:
-        """Whether the function is defined outside any other function."""
-        return ".<locals>." not in self.name
-
-    def is_beside(self, other: Place) -> bool:
+    def is_beside(self, other: _Place) -> bool:
         """Whether both functions are defined directly in the same enclosing function."""
         scope, inside, _ = self.name.rpartition(".<locals>.")
-        return bool(inside) and (scope, inside, self.file) == (
-            *other.name.rpartition(".<locals>.")[:2],
-            other.file,
-        )
+        return bool(inside) and self.file == other.file and scope == other.name.rpartition(".<locals>.")[0]
 
 
 def _position(code: Any) -> tuple[str, int]:
@@ -96,14 +229,11 @@ def _position(code: Any) -> tuple[str, int]:
     return str(Path(code.co_filename).resolve()), code.co_firstlineno
 
 
-class Known:
+class _Known(NamedTuple):
     """The registry's record of a definition: its location and a weak reference to it."""
 
-    __slots__ = ("definition", "where")
-
-    def __init__(self, definition: Definition) -> None:
-        self.definition = weakref.ref(definition)
-        self.where = definition.where
+    where: _Place
+    definition: weakref.ref[Definition]
 
     def may_be_replaced(self, new: Definition) -> bool:
         """Whether ``new`` is the same function again, or replaces a function that was garbage-collected."""
@@ -123,7 +253,7 @@ class Known:
         )
 
 
-# --- Checks whether anything other than the registry still references a declaration -------------------------
+# --- Finding outside references -----------------------------------------------------------------------------
 # The check removes nothing from the registry, so other threads can keep looking up names. If the result is
 # uncertain, the declaration counts as referenced.
 
@@ -143,7 +273,7 @@ _LINKS = (
 """The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
 
 
-def would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
+def _would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
     """Whether ``target`` would stay alive if the registry dropped its references to ``registered``.
 
     As in the garbage collector, a refcount above the references within the graph proves an outside reference.
@@ -197,154 +327,3 @@ def _own_references() -> int:
 
 
 _OWN_REFERENCES = _own_references()
-
-# --- Registers the tasks and effects that this process declares ---------------------------------------------
-
-
-class DeclaredEffect(Protocol):
-    """A registered effect. The entry lives as long as the decorated function does."""
-
-    spec: EffectSpec
-    definition: Definition
-
-
-class _Tasks:
-    """Maps each stored name to one task."""
-
-    def __init__(self) -> None:
-        self.specs: dict[str, TaskSpec] = {}
-        self._known: dict[str, Known] = {}
-
-    def check(self, name: str, definition: Definition) -> None:
-        """Raise ConfigurationError if the name belongs to a different function that is still in use."""
-        known = self._known.get(name)
-        if known is None or known.may_be_replaced(definition):
-            return
-        if not known.where.is_same(definition.where) or would_outlive(known.definition, [self.specs[name]]):
-            raise known.conflict(name, definition)
-
-    def add(self, spec: TaskSpec, definition: Definition) -> None:
-        self.specs[spec.name] = spec
-        self._known[spec.name] = Known(definition)
-
-    def beside(self, definition: Definition) -> list[TaskSpec]:
-        """Return the tasks that are defined in the same enclosing function as ``definition``."""
-        return [
-            self.specs[name] for name, known in self._known.items() if known.where.is_beside(definition.where)
-        ]
-
-    def known(self, name: str) -> Known:
-        return self._known[name]
-
-
-_tasks = _Tasks()
-_effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
-"""The effects, in declaration order."""
-_numbers = itertools.count()
-_one_at_a_time = threading.Lock()
-
-
-def register(spec: TaskSpec, definition: Definition) -> None:
-    """Register a task. Raise ConfigurationError if another function already has one of its names."""
-    with _one_at_a_time:
-        _tasks.check(spec.name, definition)
-        _check_aliases(spec, definition)
-        _tasks.add(spec, definition)
-
-
-def registered() -> Mapping[str, TaskSpec]:
-    """Return the registered tasks, keyed by stored name and by alias."""
-    specs = dict(_tasks.specs)
-    found = {alias: spec for spec in specs.values() for alias in spec.aliases}
-    return {**found, **specs}
-
-
-def declare(effect: DeclaredEffect) -> None:
-    """Register an effect. Raise ConfigurationError if its rate limit already has a different rate."""
-    with _one_at_a_time:
-        _check_rate(effect)
-        _effects[next(_numbers)] = effect
-
-
-def _check_rate(effect: DeclaredEffect) -> None:
-    """Refuse two different rates for one rate limit, because the latest request's rate would always win."""
-    contract = effect.spec.destination
-    if contract is None or contract.rate is None:
-        return
-    for name, rate, definition in _other_rates(effect, contract):
-        # Ignore an effect that a test has discarded, and that only a task in the registry keeps alive.
-        if would_outlive(definition, _tasks.beside(effect.definition)):
-            raise ConfigurationError(
-                f"effects {name} and {effect.spec.name} have two rates for one limit, {contract.limit_name!r}: "
-                f"{rate} and {contract.rate}; give both the same contract, or each account a label (account=)"
-            )
-
-
-def _other_rates(
-    effect: DeclaredEffect, contract: Destination
-) -> list[tuple[str, Rate, weakref.ref[Definition]]]:
-    """Return the effects that declare a different rate for this rate limit, without keeping them alive."""
-    return [
-        (other.spec.name, known.rate, weakref.ref(other.definition))
-        for other in _effects.values()
-        if (known := other.spec.destination) is not None
-        and known.rate not in (None, contract.rate)
-        and known.limit_name == contract.limit_name
-        and not effect.definition.replaces(other.definition)
-    ]
-
-
-def effect_names() -> list[str]:
-    with _one_at_a_time:
-        return sorted({effect.spec.name for effect in _effects.values()})
-
-
-def declared_effects() -> list[EffectSpec]:
-    with _one_at_a_time:
-        return [effect.spec for effect in _effects.values()]
-
-
-def effects_named(name: str) -> list[DeclaredEffect]:
-    """Return the effects with this stored name, keeping only the newest version of a reloaded effect."""
-    found = _all_named(name)
-    if len(found) > 1:
-        gc.collect()  # Drop effects that only a reference cycle keeps alive.
-        found = _all_named(name)
-    return [
-        effect
-        for number, effect in enumerate(found, 1)
-        if not any(newer.definition.replaces(effect.definition) for newer in found[number:])
-    ]
-
-
-def _all_named(name: str) -> list[DeclaredEffect]:
-    with _one_at_a_time:
-        found = [effect for effect in _effects.values() if is_same_function(name, effect.spec.name)]
-    return [effect for effect in found if effect.spec.name == name] or found
-
-
-def declared_effect(name: str) -> EffectSpec | None:
-    """Return the effect with this stored name, or None. Raise ConfigurationError if there are several."""
-    found = effects_named(name)
-    if len(found) > 1:
-        first, second, *_ = (effect.definition.where for effect in found)
-        raise ConfigurationError(
-            f"two effects are named {name!r}, {first} and {second}, and the journal does not record which "
-            "of them is in doubt; use 'effectlog resolve' without --module, or name a module that declares "
-            "only one of them"
-        )
-    return found[0].spec if found else None
-
-
-def _check_aliases(spec: TaskSpec, definition: Definition) -> None:
-    for other in _tasks.specs.values():
-        both = set(spec.aliases) & set(other.aliases)
-        if not both or other.name in spec.names or spec.name in other.aliases:
-            continue  # No alias is shared, or one task is the renamed successor of the other.
-        known = _tasks.known(other.name)
-        if known.where.is_same(definition.where) and not would_outlive(known.definition, [other]):
-            continue  # The other task is no longer referenced.
-        raise ConfigurationError(
-            f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have the "
-            f"alias {min(both)!r}, so one would execute the other's runs; remove the alias from one task"
-        )

@@ -65,7 +65,11 @@ def schedule_of(
                 f"task {task}: {option}={word!r}; give {' or '.join(map(repr, _CHOICES[option]))}"
             )
     if every is None:
-        _refuse_without_every(task, {"timezone": timezone, **chosen})
+        for option, value in {"timezone": timezone, **chosen}.items():
+            if value is not None:
+                raise ConfigurationError(
+                    f"task {task}: {option}= needs a schedule; give every= as well, as in every='30 2 * * *'"
+                )
         return None
     if events is not None:
         raise ConfigurationError(
@@ -81,14 +85,6 @@ def schedule_of(
     return Schedule(
         task, _expression(task, every, where), where, missed or "last", overlap or "queue", aliases
     )
-
-
-def _refuse_without_every(task: str, given: Mapping[str, Any]) -> None:
-    for option, value in given.items():
-        if value is not None:
-            raise ConfigurationError(
-                f"task {task}: {option}= needs a schedule; give every= as well, as in every='30 2 * * *'"
-            )
 
 
 def _zone(task: str, every: Any, timezone: str | None) -> str:

@@ -50,6 +50,7 @@ from effectlog.validation import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from effectlog.clock import Duration
     from effectlog.codec import Codec
 
 P = ParamSpec("P")
@@ -60,328 +61,13 @@ Owner = TypeVar("Owner")
 Owner_contra = TypeVar("Owner_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
-# --- Defines and validates the options for a single call of a task ------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class CallOptions:
-    """The options that ``with_options`` sets for a call."""
-
-    idempotency_key: str | None = None
-    delay: float = 0.0
-    at: datetime | None = None
-    correlation_id: str | None = None
-
-    def __str__(self) -> str:
-        given = [
-            f"{field.name}={shown(value)}"
-            for field in fields(self)
-            if (value := getattr(self, field.name)) != field.default
-        ]
-        return f" with {', '.join(given)}" if given else ""
-
-
-CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
-
-
-def check_options(
-    name: str, key: str | None, correlation_id: str | None, delay: float, at: datetime | None
-) -> None:
-    """Raise ConfigurationError if the idempotency key, correlation id or due time is invalid."""
-    if key is not None:
-        check_name(f"task {name}: an idempotency key", key)
-    if correlation_id is not None:
-        check_name(f"task {name}: a correlation id", correlation_id)
-    if at is not None and not isinstance(at, datetime):
-        raise ConfigurationError(f"task {name}: at={at!r}; give a datetime with a time zone")
-    if at is not None and at.utcoffset() is None:
-        raise ConfigurationError(
-            f"task {name}: at={at.isoformat()} has no time zone; give one, as in "
-            f"datetime.now(UTC) + timedelta(hours=1)"
-        )
-    if at is not None and delay:
-        raise ConfigurationError(f"task {name}: give delay= or at=, not both")
-
-
-# --- Binds and encodes a task's arguments for storage, and decodes them for execution -----------------------
-
 _KINDS = inspect.Parameter
-
-
-def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-    """Map parameter names to the given arguments, without defaults. Raise TypeError if they don't match."""
-    try:
-        return dict(task.signature.bind(*args, **kwargs).arguments)
-    except TypeError as error:
-        name = short_name(task.function)
-        hint = hint_for_call(name, kwargs, task.signature.parameters, CALL_OPTIONS)
-        raise TypeError(f"{name}() {error}{hint}") from None
-
-
-def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec) -> bytes:
-    """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
-    try:
-        return encode_as(codec, dict(arguments), "arguments")
-    except EncodingError:
-        for name, value in arguments.items():
-            _check(task, name, value, codec)
-        raise
-
-
-def _check(task: TaskSpec, name: str, value: Any, codec: Codec) -> None:
-    try:
-        encode_as(codec, value, name)
-    except EncodingError as error:
-        raise EncodingError(
-            f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier (an id, a "
-            "URL) and build the object inside the task",
-            path=f"{name}{getattr(error, 'path', '')}",
-            type_name=type(value).__qualname__,
-        ) from error
-
-
-def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
-    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
-    return fingerprints(arguments, frozenset(), owner=task.name)
-
-
-def differing_parameters(
-    task: TaskSpec, stored: Mapping[str, str], given: Mapping[str, str], run_id: str, seals: Seals
-) -> list[str]:
-    """Return the parameters that differ between a run's stored call and a new call.
-
-    An omitted argument counts as its default. Raises OtherSecretError if the stored fingerprints were made
-    with a secret that this log does not have.
-    """
-    defaults: dict[str, Any] = {}
-    for name, parameter in task.signature.parameters.items():
-        if parameter.kind is _KINDS.VAR_POSITIONAL:
-            defaults[name] = ()
-        elif parameter.kind is _KINDS.VAR_KEYWORD:
-            defaults[name] = {}
-        elif parameter.default is not _KINDS.empty:
-            defaults[name] = parameter.default
-    bare = fingerprints(defaults, frozenset(), owner=task.name)
-    return differing(stored, seals.like(stored, given, run_id), seals.like(stored, bare, run_id))
-
-
-def call_arguments(task: TaskSpec, data: bytes, codec: Codec) -> tuple[tuple[Any, ...], dict[str, Any]]:
-    """Decode the stored arguments into the ``(args, kwargs)`` for calling the task.
-
-    Raises DecodingError if the arguments can't be rebuilt. Raises TypeError, naming the parameter, if they no
-    longer match the task's signature.
-    """
-    values = codec.decode(data, task.accepts.value)
-    if not isinstance(values, dict):
-        raise DecodingError("the stored arguments are not a mapping of names", path="args", type_name="")
-    _check_fit(task, values)
-    call = inspect.BoundArguments(task.signature, values)
-    return call.args, call.kwargs
-
-
-def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
-    parameters = task.signature.parameters
-    unknown = [name for name in values if name not in parameters]
-    missing = [
-        name
-        for name, parameter in parameters.items()
-        if name not in values
-        and parameter.default is _KINDS.empty
-        and parameter.kind not in (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
-    ]
-    if unknown or missing:
-        parts = [f"has no parameter {name!r} any more" for name in unknown]
-        parts += [f"needs a parameter {name!r} that the run doesn't have" for name in missing]
-        raise TypeError(
-            f"the stored arguments no longer fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
-            "Give new parameters a default, keep old ones, then 'effectlog retry' the run"
-        )
-
-
-# --- Checks that an emitter can create a task's runs from the stored subscription alone ---------------------
-
-
-def check_subscriber(spec: TaskSpec) -> None:
-    """Raise ConfigurationError if an emitter would need information that a subscription can't store."""
-    if not spec.events:
-        return
-    parameter = payload_parameter(spec)
-    key = spec.concurrency_key
-    if key is not None and (spec.concurrency_template is None or key.fields - {parameter}):
-        raise ConfigurationError(
-            f"task {spec.name} is subscribed to an event, so its concurrency_key= must be a template over "
-            f"its payload {{{parameter}}} alone: the emitting process may not have the task's code"
-        )
-
-
-def payload_parameter(spec: TaskSpec) -> str:
-    """Return the name of the parameter that receives an event's payload, or raise ConfigurationError."""
-    variadic = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
-    takers = [p for p in spec.signature.parameters.values() if p.kind not in variadic]
-    required = [p.name for p in takers if p.default is p.empty]
-    names = [p.name for p in takers]
-    if not names or len(required) > 1:
-        raise ConfigurationError(
-            f"task {spec.name} is subscribed to an event, so it must take the payload as its one required "
-            f"parameter; its signature is {spec.signature}"
-        )
-    return required[0] if required else names[0]
-
-
-# --- Implements ``@durable_task``, which lets any worker execute stored calls of a function -----------------
-
-if typing.TYPE_CHECKING:
-    from effectlog.clock import Duration
-
+_VARIADIC = (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
 _Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
 """The return type of an async task's call, assignable to any coroutine type with the same result.
 
 With ``Any`` as the type arguments, mypy could not choose between the two overloads of ``Task.__get__``.
 """
-
-
-class _Options:
-    """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
-
-    _self_spec: TaskSpec
-    _self_options: CallOptions
-
-    if not typing.TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Any:
-            try:
-                return super().__getattr__(name)
-            except AttributeError as error:
-                stored = self.spec.name  # The fallback for a callable object, which has no ``__qualname__``.
-                written = getattr(self.__wrapped__, "__qualname__", stored).rpartition("<locals>.")[2]
-                raise no_attribute(stored, written, name, error) from None
-
-    @property
-    def spec(self) -> TaskSpec:
-        """The task's declaration."""
-        return self._self_spec
-
-    @property
-    def options(self) -> CallOptions:
-        """The call options set by ``with_options``."""
-        return self._self_options
-
-
-def _with_options(task: _Options, options: CallOptions) -> Any:
-    """Reapply the call options when a task is unpickled."""
-    return _declared(task).with_call_options(options)
-
-
-def _declared(task: Any) -> Any:
-    task = _unbound(task)
-    return task._self_parent if isinstance(task, _BoundTask) else task  # noqa: SLF001 - wrapt's own name
-
-
-class _BoundTask(_Options, BoundFunctionWrapper):
-    """A task on a class method or static method, accessed through its class."""
-
-    @property
-    def spec(self) -> TaskSpec:
-        spec: TaskSpec = self._self_parent.spec
-        return spec
-
-    @property
-    def options(self) -> CallOptions:
-        options: CallOptions = self._self_parent.options
-        return options
-
-    def with_options(self, **options: Any) -> Any:
-        """Return a copy of the task with call options. See ``Task.with_options``."""
-        refuse_subclass(self)
-        return self._self_parent.with_options(**options)
-
-
-class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
-    """The static type of a class method task, whose first parameter is bound on attribute access."""
-
-    def __call__(self, cls: type[Owner_contra], /, *args: Q.args, **kwargs: Q.kwargs) -> Call_co: ...
-
-    def _result(self) -> R_co: ...
-
-
-class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
-    """A durable task. Calling it runs the plain function; ``log.enqueue`` and ``log.run`` make it durable."""
-
-    def __init__(
-        self, function: Any, spec: TaskSpec, definition: Definition, options: CallOptions | None = None
-    ) -> None:
-        super().__init__(function, _plain_call)
-        self._self_spec = spec
-        self._self_definition = definition
-        self._self_options = options or CallOptions()
-
-    def _self_described(self) -> str:
-        spec = self._self_spec
-        return f"task {spec.name}({', '.join(spec.signature.parameters)}){self._self_options}"
-
-    if typing.TYPE_CHECKING:
-
-        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call_co: ...
-
-        def _result(self) -> R_co: ...
-
-        @overload
-        def __get__(
-            self: _ClassMethodTask[Owner, Q, R, Call_co], instance: Any, owner: Any = None
-        ) -> Task[Q, R, Call_co]: ...
-        @overload
-        def __get__(self, instance: Any, owner: Any = None) -> Task[P, R_co, Call_co]: ...
-        def __get__(self, instance: Any, owner: Any = None) -> Any: ...
-
-    else:
-        __bound_function_wrapper__ = _BoundTask
-
-    def __reduce__(self) -> Any:
-        if self._self_options == CallOptions():
-            return super().__reduce__()
-        found = by_reference(self.__wrapped__)
-        if getattr(_declared(found), "_self_spec", None) is not self._self_spec:
-            raise pickle.PicklingError(
-                f"can't pickle task {self._self_spec.name}: another object has its place in its module"
-            )
-        return _with_options, (found, self._self_options)
-
-    def with_call_options(self, options: CallOptions) -> Task[P, R_co, Call_co]:
-        """Return a copy of the task with its call options replaced by ``options``."""
-        return Task(self.__wrapped__, self._self_spec, self._self_definition, options)
-
-    @answers("task.with_options(...)", OF_CALLS)
-    def with_options(
-        self,
-        *,
-        idempotency_key: str | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        correlation_id: str | None = None,
-    ) -> Task[P, R_co, Call_co]:
-        """Return a copy of the task with options for one call. Earlier options are kept unless overridden.
-
-        Args:
-            idempotency_key: enqueueing the same key again creates no new run until the first run is purged.
-            delay: how long until the run is due, in seconds or as a timedelta.
-            at: when the run is due, as a timezone-aware datetime.
-            correlation_id: an id that is passed on to every run that this run creates.
-
-        Raises:
-            ConfigurationError: ``delay`` is negative, ``at`` is naive, or both are given. Also raised if a
-                key or correlation id is empty, too long, or contains a NUL or a lone surrogate.
-        """
-        before = self._self_options
-        wait = 0.0 if delay is None else seconds(delay, f"task {self._self_spec.name}: with_options(delay")
-        check_options(self._self_spec.name, idempotency_key, correlation_id, wait, at)
-        due = (before.delay, before.at) if delay is None and at is None else (wait, at)
-        key = before.idempotency_key if idempotency_key is None else idempotency_key
-        options = CallOptions(key, *due, before.correlation_id if correlation_id is None else correlation_id)
-        return self.with_call_options(options)
-
-
-def _plain_call(wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:  # noqa: ARG001
-    return wrapped(*args, **kwargs)
 
 
 @overload
@@ -505,7 +191,7 @@ def _declare(
         check_name(f"task {stored}: a name", text)
     for text in spec.events:
         check_name(f"task {stored}: an event", text)
-    check_subscriber(spec)
+    _check_subscriber(spec)
     definition = Definition(function)
     register(spec, definition)
     publish_task_status()  # This must happen before the program starts any child process.
@@ -540,6 +226,210 @@ def _task_name(task: Any, of: str) -> str | None:
     raise ConfigurationError(f"task {of}: on_dead= must name a durable task, not {type(task).__qualname__}")
 
 
+def _check_subscriber(spec: TaskSpec) -> None:
+    """Raise ConfigurationError if an emitter would need information that a subscription can't store."""
+    if not spec.events:
+        return
+    parameter = payload_parameter(spec)
+    key = spec.concurrency_key
+    if key is not None and (spec.concurrency_template is None or key.fields - {parameter}):
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so its concurrency_key= must be a template over "
+            f"its payload {{{parameter}}} alone: the emitting process may not have the task's code"
+        )
+
+
+def payload_parameter(spec: TaskSpec) -> str:
+    """Return the name of the parameter that receives an event's payload, or raise ConfigurationError."""
+    takers = [p for p in spec.signature.parameters.values() if p.kind not in _VARIADIC]
+    required = [p.name for p in takers if p.default is p.empty]
+    names = [p.name for p in takers]
+    if not names or len(required) > 1:
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so it must take the payload as its one required "
+            f"parameter; its signature is {spec.signature}"
+        )
+    return required[0] if required else names[0]
+
+
+# --- Tasks and their call options ---------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class CallOptions:
+    """The options that ``with_options`` sets for a call."""
+
+    idempotency_key: str | None = None
+    delay: float = 0.0
+    at: datetime | None = None
+    correlation_id: str | None = None
+
+    def __str__(self) -> str:
+        given = [
+            f"{field.name}={shown(value)}"
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        ]
+        return f" with {', '.join(given)}" if given else ""
+
+
+CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
+
+
+class _Options:
+    """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
+
+    _self_spec: TaskSpec
+    _self_options: CallOptions
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            try:
+                return super().__getattr__(name)
+            except AttributeError as error:
+                stored = self.spec.name  # The fallback for a callable object, which has no ``__qualname__``.
+                written = getattr(self.__wrapped__, "__qualname__", stored).rpartition("<locals>.")[2]
+                raise no_attribute(stored, written, name, error) from None
+
+    @property
+    def spec(self) -> TaskSpec:
+        """The task's declaration."""
+        return self._self_spec
+
+    @property
+    def options(self) -> CallOptions:
+        """The call options set by ``with_options``."""
+        return self._self_options
+
+
+def _with_options(task: _Options, options: CallOptions) -> Any:
+    """Reapply the call options when a task is unpickled."""
+    return _declared(task).with_call_options(options)
+
+
+def _declared(task: Any) -> Any:
+    task = _unbound(task)
+    return task._self_parent if isinstance(task, _BoundTask) else task  # noqa: SLF001 - wrapt's own name
+
+
+class _BoundTask(_Options, BoundFunctionWrapper):
+    """A task on a class method or static method, accessed through its class."""
+
+    @property
+    def spec(self) -> TaskSpec:
+        return typing.cast("TaskSpec", self._self_parent.spec)
+
+    @property
+    def options(self) -> CallOptions:
+        return typing.cast("CallOptions", self._self_parent.options)
+
+    def with_options(self, **options: Any) -> Any:
+        """Return a copy of the task with call options. See ``Task.with_options``."""
+        refuse_subclass(self)
+        return self._self_parent.with_options(**options)
+
+
+class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
+    """The static type of a class method task, whose first parameter is bound on attribute access."""
+
+    def __call__(self, cls: type[Owner_contra], /, *args: Q.args, **kwargs: Q.kwargs) -> Call_co: ...
+
+    def _result(self) -> R_co: ...
+
+
+class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
+    """A durable task. Calling it runs the plain function; ``log.enqueue`` and ``log.run`` make it durable."""
+
+    def __init__(
+        self, function: Any, spec: TaskSpec, definition: Definition, options: CallOptions | None = None
+    ) -> None:
+        super().__init__(function, _plain_call)
+        self._self_spec = spec
+        self._self_definition = definition
+        self._self_options = options or CallOptions()
+
+    def _self_described(self) -> str:
+        spec = self._self_spec
+        return f"task {spec.name}({', '.join(spec.signature.parameters)}){self._self_options}"
+
+    if TYPE_CHECKING:
+
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call_co: ...
+
+        def _result(self) -> R_co: ...
+
+        @overload
+        def __get__(
+            self: _ClassMethodTask[Owner, Q, R, Call_co], instance: Any, owner: Any = None
+        ) -> Task[Q, R, Call_co]: ...
+        @overload
+        def __get__(self, instance: Any, owner: Any = None) -> Task[P, R_co, Call_co]: ...
+        def __get__(self, instance: Any, owner: Any = None) -> Any: ...
+
+    else:
+        __bound_function_wrapper__ = _BoundTask
+
+    def __reduce__(self) -> Any:
+        if self._self_options == CallOptions():
+            return super().__reduce__()
+        found = by_reference(self.__wrapped__)
+        if getattr(_declared(found), "_self_spec", None) is not self._self_spec:
+            raise pickle.PicklingError(
+                f"can't pickle task {self._self_spec.name}: another object has its place in its module"
+            )
+        return _with_options, (found, self._self_options)
+
+    def with_call_options(self, options: CallOptions) -> Task[P, R_co, Call_co]:
+        """Return a copy of the task with its call options replaced by ``options``."""
+        return Task(self.__wrapped__, self._self_spec, self._self_definition, options)
+
+    @answers("task.with_options(...)", OF_CALLS)
+    def with_options(
+        self,
+        *,
+        idempotency_key: str | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        correlation_id: str | None = None,
+    ) -> Task[P, R_co, Call_co]:
+        """Return a copy of the task with options for one call. Earlier options are kept unless overridden.
+
+        Args:
+            idempotency_key: enqueueing the same key again creates no new run until the first run is purged.
+            delay: how long until the run is due, in seconds or as a timedelta.
+            at: when the run is due, as a timezone-aware datetime.
+            correlation_id: an id that is passed on to every run that this run creates.
+
+        Raises:
+            ConfigurationError: ``delay`` is negative, ``at`` is naive, or both are given. Also raised if a
+                key or correlation id is empty, too long, or contains a NUL or a lone surrogate.
+        """
+        name, before = self._self_spec.name, self._self_options
+        due_in = 0.0 if delay is None else seconds(delay, f"task {name}: with_options(delay")
+        if idempotency_key is not None:
+            check_name(f"task {name}: an idempotency key", idempotency_key)
+        if correlation_id is not None:
+            check_name(f"task {name}: a correlation id", correlation_id)
+        if at is not None and not isinstance(at, datetime):
+            raise ConfigurationError(f"task {name}: at={at!r}; give a datetime with a time zone")
+        if at is not None and at.utcoffset() is None:
+            raise ConfigurationError(
+                f"task {name}: at={at.isoformat()} has no time zone; give one, as in "
+                f"datetime.now(UTC) + timedelta(hours=1)"
+            )
+        if at is not None and due_in:
+            raise ConfigurationError(f"task {name}: give delay= or at=, not both")
+        due = (before.delay, before.at) if delay is None and at is None else (due_in, at)
+        key = before.idempotency_key if idempotency_key is None else idempotency_key
+        options = CallOptions(key, *due, before.correlation_id if correlation_id is None else correlation_id)
+        return self.with_call_options(options)
+
+
+def _plain_call(wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:  # noqa: ARG001
+    return wrapped(*args, **kwargs)
+
+
 def _unbound(task: Any) -> Any:
     """Unwrap a class method task, which Python 3.13 and later return as an ordinary bound method."""
     return task.__func__ if type(task) is MethodType else task
@@ -557,3 +447,90 @@ def spec_of(task: Any) -> TaskSpec:
 def options_of(task: Any) -> CallOptions:
     task = _unbound(task)
     return task.options if isinstance(task, _Options) else CallOptions()
+
+
+# --- Stored arguments ---------------------------------------------------------------------------------------
+
+
+def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Map parameter names to the given arguments, without defaults. Raise TypeError if they don't match."""
+    try:
+        return dict(task.signature.bind(*args, **kwargs).arguments)
+    except TypeError as error:
+        name = short_name(task.function)
+        hint = hint_for_call(name, kwargs, task.signature.parameters, CALL_OPTIONS)
+        raise TypeError(f"{name}() {error}{hint}") from None
+
+
+def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec) -> bytes:
+    """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
+    try:
+        return encode_as(codec, dict(arguments), "arguments")
+    except EncodingError:
+        for name, value in arguments.items():
+            try:
+                encode_as(codec, value, name)
+            except EncodingError as error:
+                raise EncodingError(
+                    f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier "
+                    "(an id, a URL) and build the object inside the task",
+                    path=f"{name}{getattr(error, 'path', '')}",
+                    type_name=type(value).__qualname__,
+                ) from error
+        raise
+
+
+def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
+    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
+    return fingerprints(arguments, frozenset(), owner=task.name)
+
+
+def differing_parameters(
+    task: TaskSpec, stored: Mapping[str, str], given: Mapping[str, str], run_id: str, seals: Seals
+) -> list[str]:
+    """Return the parameters that differ between a run's stored call and a new call.
+
+    An omitted argument counts as its default. Raises OtherSecretError if the stored fingerprints were made
+    with a secret that this log does not have.
+    """
+    defaults: dict[str, Any] = {}
+    for name, parameter in task.signature.parameters.items():
+        if parameter.kind is _KINDS.VAR_POSITIONAL:
+            defaults[name] = ()
+        elif parameter.kind is _KINDS.VAR_KEYWORD:
+            defaults[name] = {}
+        elif parameter.default is not _KINDS.empty:
+            defaults[name] = parameter.default
+    bare = fingerprints(defaults, frozenset(), owner=task.name)
+    return differing(stored, seals.like(stored, given, run_id), seals.like(stored, bare, run_id))
+
+
+def call_arguments(task: TaskSpec, data: bytes, codec: Codec) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Decode the stored arguments into the ``(args, kwargs)`` for calling the task.
+
+    Raises DecodingError if the arguments can't be rebuilt. Raises TypeError, naming the parameter, if they no
+    longer match the task's signature.
+    """
+    values = codec.decode(data, task.accepts.value)
+    if not isinstance(values, dict):
+        raise DecodingError("the stored arguments are not a mapping of names", path="args", type_name="")
+    _check_fit(task, values)
+    call = inspect.BoundArguments(task.signature, values)
+    return call.args, call.kwargs
+
+
+def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
+    parameters = task.signature.parameters
+    unknown = [name for name in values if name not in parameters]
+    missing = [
+        name
+        for name, parameter in parameters.items()
+        if name not in values and parameter.default is _KINDS.empty and parameter.kind not in _VARIADIC
+    ]
+    if unknown or missing:
+        parts = [f"has no parameter {name!r} any more" for name in unknown]
+        parts += [f"needs a parameter {name!r} that the run doesn't have" for name in missing]
+        raise TypeError(
+            f"the stored arguments no longer fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
+            "Give new parameters a default, keep old ones, then 'effectlog retry' the run"
+        )

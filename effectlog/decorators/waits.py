@@ -1,4 +1,7 @@
-"""``sleep``, ``sleep_until``, ``fact`` and ``@signal``: the waits and values that a task records."""
+"""``sleep``, ``sleep_until``, ``fact`` and ``@signal``: the waits and values that a task records.
+
+Outside an attempt, the sleeps are ordinary sleeps and ``fact`` just calls its function.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import asyncio
 import time
 import warnings
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
 from effectlog import context
 from effectlog.codec import return_annotation
@@ -21,7 +24,7 @@ from effectlog.decorators.functions import (
 )
 from effectlog.decorators.spec import Annotation, FactCall, SignalCall, SleepCall
 from effectlog.errors import ConfigurationError, EffectLogWarning
-from effectlog.keys import MAX_KEY_LENGTH, Binder, KeyTemplate, signature_of
+from effectlog.keys import MAX_KEY_LENGTH, Binder, KeyTemplate
 from effectlog.user_warnings import users_level
 from effectlog.validation import is_storable, seconds
 
@@ -33,8 +36,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 P = ParamSpec("P")
 
-# --- Implements ``sleep``, ``sleep_until`` and ``fact``, which every attempt replays identically ------------
-# Outside an attempt, the sleeps are ordinary sleeps and ``fact`` just calls its function.
 
 TEN_YEARS = timedelta(days=3653)
 
@@ -51,50 +52,22 @@ def sleep(key: str, duration: Duration) -> Coroutine[Any, Any, None]:
     the attempt, if the duration is negative or over ten years, or if called inside an effect. A sleep of more
     than a minute is also refused in an asyncio task or thread that the task body started.
     """
-    what, length = _described("sleep", key, duration)
-    here = attempt_to_wait_in(what)
-    if here is None:
-        return asyncio.sleep(length)
-    answer: Coroutine[Any, Any, None] = here.call_effect(
-        SleepCall(what, key, True, delay=length, length=length)
-    )
-    return answer
+    return _sleep(_call_for("sleep", key, duration, is_async=True))
 
 
 def sleep_until(key: str, when: datetime) -> Coroutine[Any, Any, None]:
     """Sleep durably, like ``sleep``, until a timezone-aware datetime. Return at once if it has passed."""
-    what, moment = _described_until(key, when)
-    length = max(0.0, moment - time.time())
-    here = attempt_to_wait_in(what)
-    if here is None:
-        return asyncio.sleep(length)
-    answer: Coroutine[Any, Any, None] = here.call_effect(
-        SleepCall(what, key, True, until=moment, length=length)
-    )
-    return answer
+    return _sleep(_call_until("sleep_until", key, when, is_async=True))
 
 
 def sleep_blocking(key: str, duration: Duration) -> None:
     """Blocking version of ``sleep`` for sync tasks, exported as ``effectlog.blocking.sleep``."""
-    what, length = _described("blocking.sleep", key, duration)
-    _refuse_loop(what, "sleep")
-    here = attempt_to_wait_in(what)
-    if here is None:
-        time.sleep(length)
-    else:
-        here.call_effect(SleepCall(what, key, False, delay=length, length=length))
+    _block(_call_for("blocking.sleep", key, duration, is_async=False), "sleep")
 
 
 def sleep_until_blocking(key: str, when: datetime) -> None:
     """Blocking version of ``sleep_until`` for sync tasks, exported as ``effectlog.blocking.sleep_until``."""
-    what, moment = _described_until(key, when, "blocking.sleep_until")
-    _refuse_loop(what, "sleep_until")
-    length = max(0.0, moment - time.time())
-    here = attempt_to_wait_in(what)
-    if here is None:
-        time.sleep(length)
-    else:
-        here.call_effect(SleepCall(what, key, False, until=moment, length=length))
+    _block(_call_until("blocking.sleep_until", key, when, is_async=False), "sleep_until")
 
 
 def fact(key: str, function: Callable[[], T]) -> T:
@@ -107,15 +80,12 @@ def fact(key: str, function: Callable[[], T]) -> T:
     Raises ConfigurationError if the key is empty or already used in the attempt, if called inside an effect,
     or if ``function`` returns an awaitable. Raises EncodingError if the value can't be stored.
     """
-    what = checked_key("fact", key)
+    what = _checked_key("fact", key)
     here = attempt_to_wait_in(what)
-    if here is None:
-        return function()
-    value: T = here.call_effect(FactCall(what, key, function))
-    return value
+    return function() if here is None else here.call_effect(FactCall(what, key, function))
 
 
-def checked_key(name: str, key: Any) -> str:
+def _checked_key(name: str, key: Any) -> str:
     """Return the label of a wait or fact for messages. Raise ConfigurationError if the key is invalid."""
     what = f"{name}({key!r})"
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
@@ -126,20 +96,35 @@ def checked_key(name: str, key: Any) -> str:
     return what
 
 
-def _described(name: str, key: str, duration: Duration) -> tuple[str, float]:
-    what = checked_key(name, key)
+def _call_for(name: str, key: str, duration: Duration, *, is_async: bool) -> SleepCall:
+    what = _checked_key(name, key)
     length = seconds(duration, f"{name}({key!r}, duration")
     if length > TEN_YEARS.total_seconds():
         raise ConfigurationError(f"{what}: {length:.0f} seconds are more than ten years")
-    return what, length
+    return SleepCall(what, key, is_async, delay=length, length=length)
 
 
-def _described_until(key: str, when: datetime, name: str = "sleep_until") -> tuple[str, float]:
-    what = checked_key(name, key)
-    return what, moment_to_wait_for(what, when)
+def _call_until(name: str, key: str, when: datetime, *, is_async: bool) -> SleepCall:
+    what = _checked_key(name, key)
+    moment = _moment_to_wait_for(what, when)
+    return SleepCall(what, key, is_async, until=moment, length=max(0.0, moment - time.time()))
 
 
-def moment_to_wait_for(what: str, when: datetime) -> float:
+def _sleep(call: SleepCall) -> Coroutine[Any, Any, None]:
+    here = attempt_to_wait_in(call.what)
+    return asyncio.sleep(call.length) if here is None else here.call_effect(call)
+
+
+def _block(call: SleepCall, twin: str) -> None:
+    _refuse_loop(call.what, twin)
+    here = attempt_to_wait_in(call.what)
+    if here is None:
+        time.sleep(call.length)
+    else:
+        here.call_effect(call)
+
+
+def _moment_to_wait_for(what: str, when: datetime) -> float:
     """Return ``when`` as a timestamp. Raise ConfigurationError if it is naive or over ten years away."""
     if not isinstance(when, datetime) or when.tzinfo is None:
         raise ConfigurationError(
@@ -175,7 +160,7 @@ def attempt_to_wait_in(what: str) -> RunningAttempt | None:
     return here
 
 
-# --- Implements ``@signal``, which declares a value that a run can wait to receive from outside -------------
+# --- Signals ------------------------------------------------------------------------------------------------
 
 
 class _Declared(Generic[P, T]):
@@ -187,9 +172,7 @@ class _Declared(Generic[P, T]):
         self._name = qualified_name(function)
         inner = plain(function)
         self._binder = Binder(inner)
-        self._template = KeyTemplate(
-            key, inner, list(signature_of(inner).parameters), what=f"signal {self._name}"
-        )
+        self._template = KeyTemplate(key, inner, self._binder.parameters, what=f"signal {self._name}")
         self._returns = Annotation(annotated(inner), return_annotation)
         self._is_async = is_async(function)
 
@@ -206,14 +189,15 @@ class _Declared(Generic[P, T]):
         return here.call_effect(SignalCall(what, self._name, key, self._returns, self._is_async, **deadline))
 
     def _call_within(self, key: str, timeout: Duration | datetime, args: Any, kwargs: Any) -> Any:
-        what = checked_key(f"{self.__name__}.within", key)
-        if _admits_none(self._returns.value):
+        what = _checked_key(f"{self.__name__}.within", key)
+        returns = self._returns.value
+        if returns is None or type(None) in getattr(returns, "__args__", ()):
             raise ConfigurationError(
                 f"{what}: {self._name} may return None, but within() returns None to indicate a timeout; "
                 "declare a type without None"
             )
         if isinstance(timeout, datetime):
-            until = moment_to_wait_for(what, timeout)
+            until = _moment_to_wait_for(what, timeout)
             return self._call(args, kwargs, deadline=key, until=until, length=max(0.0, until - time.time()))
         delay = seconds(timeout, f"{self.__name__}.within({key!r}, timeout")
         return self._call(args, kwargs, deadline=key, delay=delay, length=delay)
@@ -227,8 +211,7 @@ class Signal(_Declared[P, T]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T]:
         """Wait for the signal and return its value. The wait has no timeout and occupies no worker."""
-        answer: Coroutine[Any, Any, T] = self._call(args, kwargs)
-        return answer
+        return cast("Coroutine[Any, Any, T]", self._call(args, kwargs))
 
     def within(
         self, key: str, timeout: Duration | datetime, /, *args: P.args, **kwargs: P.kwargs
@@ -240,8 +223,7 @@ class Signal(_Declared[P, T]):
         The store records whether the signal or the deadline came first, so every attempt takes the same
         branch. Raises ConfigurationError if the key was already used or the signal's type allows None.
         """
-        answer: Coroutine[Any, Any, T | None] = self._call_within(key, timeout, args, kwargs)
-        return answer
+        return cast("Coroutine[Any, Any, T | None]", self._call_within(key, timeout, args, kwargs))
 
 
 class BlockingSignal(_Declared[P, T]):
@@ -249,15 +231,13 @@ class BlockingSignal(_Declared[P, T]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
         """Wait for the signal and return its value. The wait has no timeout and occupies no worker."""
-        answer: T = self._call(args, kwargs)
-        return answer
+        return cast("T", self._call(args, kwargs))
 
     def within(
         self, key: str, timeout: Duration | datetime, /, *args: P.args, **kwargs: P.kwargs
     ) -> T | None:
         """Wait up to ``timeout`` for the signal, and return None on timeout. See ``Signal.within``."""
-        answer: T | None = self._call_within(key, timeout, args, kwargs)
-        return answer
+        return cast("T | None", self._call_within(key, timeout, args, kwargs))
 
 
 class _Decorator:
@@ -292,7 +272,3 @@ def signal(*, key: str | Callable[..., str]) -> _Decorator:
         ConfigurationError: at decoration, for an invalid declaration (KeyTemplateError for an invalid key).
     """
     return _Decorator(key)
-
-
-def _admits_none(annotation: Any) -> bool:
-    return annotation is None or type(None) in getattr(annotation, "__args__", ())

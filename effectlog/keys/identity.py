@@ -13,10 +13,10 @@ from effectlog.codec import fingerprint
 from effectlog.errors import ConfigurationError, EncodingError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
 
-# --- Binds a call's arguments to parameter names, exactly as calling the function would ---------------------
+# --- Binding arguments --------------------------------------------------------------------------------------
 # Binding calls a generated function with the same parameters, never the original function. This is many times
 # faster than ``Signature.bind``, and invalid arguments raise Python's usual ``TypeError``.
 
@@ -46,8 +46,7 @@ class Binder:
 
         ``args`` does not include ``self`` or ``cls``. Invalid arguments raise Python's usual ``TypeError``.
         """
-        arguments: dict[str, Any] = self._bind(*self._leading, *args, **kwargs)
-        return arguments
+        return self._bind(*self._leading, *args, **kwargs)
 
     def require(self, names: Iterable[str], option: str, owner: str) -> None:
         """Raise ``ConfigurationError`` if ``option`` names a parameter that the function doesn't have."""
@@ -76,31 +75,23 @@ def _stand_in(
     function: Callable[..., Any], signature: inspect.Signature, names: tuple[str, ...]
 ) -> Callable[..., dict[str, Any]]:
     """Generate a function with the same parameters that returns its arguments as a dict."""
+    bare = [
+        p.replace(annotation=p.empty, default=p.empty if p.default is p.empty else None)
+        for p in signature.parameters.values()
+    ]
     body = ", ".join(f"{name!r}: {name}" for name in names)
     namespace: dict[str, Any] = {}
-    exec(f"def stand_in({_parameter_list(signature)}): return {{{body}}}", namespace)  # noqa: S102 - made of identifiers only
-    stand_in: Any = namespace["stand_in"]
+    exec(f"def stand_in{inspect.Signature(bare)}: return {{{body}}}", namespace)  # noqa: S102 - made of identifiers only
+    stand_in: Callable[..., dict[str, Any]] = namespace["stand_in"]
     stand_in.__name__ = getattr(function, "__name__", type(function).__name__)
     stand_in.__qualname__ = getattr(function, "__qualname__", stand_in.__name__)
     given = [p for p in signature.parameters.values() if p.default is not _Parameter.empty]
     stand_in.__defaults__ = tuple(p.default for p in given if p.kind is not _Parameter.KEYWORD_ONLY)
     stand_in.__kwdefaults__ = {p.name: p.default for p in given if p.kind is _Parameter.KEYWORD_ONLY}
-    bound: Callable[..., dict[str, Any]] = stand_in
-    return bound
+    return stand_in
 
 
-def _parameter_list(signature: inspect.Signature) -> str:
-    bare = [
-        parameter.replace(
-            annotation=_Parameter.empty,
-            default=_Parameter.empty if parameter.default is _Parameter.empty else None,
-        )
-        for parameter in signature.parameters.values()
-    ]
-    return str(inspect.Signature(bare))[1:-1]
-
-
-# --- Computes argument fingerprints, operation ids and run ids ----------------------------------------------
+# --- Fingerprints and ids -----------------------------------------------------------------------------------
 # Fingerprints and operation ids are the same in every process and for every hash seed. An operation id that
 # changed after a restart would cause a duplicate effect.
 
@@ -174,11 +165,11 @@ def new_run_id() -> str:
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
-# --- Seals (rehashes) stored fingerprints, so that equal values look different in different runs ------------
-# Sealing with only the run id still lets a reader of the database brute-force short values. Adding a secret
-# prevents that. A row names its seal under the key ``""``, which can't be a parameter name. Older rows lack
-# that key and hold unsealed fingerprints. New fingerprints are always converted to the row's form before they
-# are compared.
+# --- Sealing fingerprints -----------------------------------------------------------------------------------
+# Stored fingerprints are sealed (rehashed), so that equal values look different in different runs. Sealing
+# with only the run id still lets a reader of the database brute-force short values. A secret prevents that.
+# A row names its seal under the key ``""``, which can't be a parameter name. Older rows lack that key and
+# hold unsealed fingerprints. New fingerprints are converted to the row's form before they are compared.
 
 SEALED_BY = ""
 _RUN = "run"
@@ -211,8 +202,6 @@ class Seals:
         name = stored.get(SEALED_BY)
         if name is None:
             return dict(prints)
-        if name not in self._hashes:
-            raise _other_secret(name, run_id)
         return self._sealed(name, prints, run_id)
 
     def whole(
@@ -223,13 +212,18 @@ class Seals:
         Raises OtherSecretError if the secret that sealed ``stored`` is missing.
         """
         name = self._name if stored is None else stored.get(SEALED_BY, _RUN)
-        if name not in self._whole:
-            raise _other_secret(name, run_id)
         return self._sealed(name, prints, run_id, whole=True)
 
     def _sealed(
         self, name: str, prints: Mapping[str, str], run_id: str, *, whole: bool = False
     ) -> dict[str, str]:
+        if name not in self._hashes:
+            raise OtherSecretError(
+                f"the arguments of run {run_id} were fingerprinted with another secret ({name}), so they "
+                "can't be compared with this call's. Open the log with that fingerprint_secret=, or with a "
+                "tuple of the new secret and the old one",
+                run_id=run_id,
+            )
         of_run = (self._whole if whole else self._hashes)[name].copy()
         of_run.update(run_id.encode())
         sealed = {SEALED_BY: name}
@@ -240,15 +234,6 @@ class Seals:
         return sealed
 
 
-def _other_secret(name: str, run_id: str) -> OtherSecretError:
-    return OtherSecretError(
-        f"the arguments of run {run_id} were fingerprinted with another secret ({name}), so they can't be "
-        "compared with this call's. Open the log with that fingerprint_secret=, or with a tuple of the new "
-        "secret and the old one",
-        run_id=run_id,
-    )
-
-
 def shown(prints: Mapping[str, str]) -> dict[str, str]:
     """Return a row's fingerprints for display, without the name of the seal."""
     return {parameter: value for parameter, value in prints.items() if parameter != SEALED_BY}
@@ -256,17 +241,15 @@ def shown(prints: Mapping[str, str]) -> dict[str, str]:
 
 def seals_of(given: Any) -> Seals:
     """Build seals from ``fingerprint_secret=`` (one secret, several or None), or raise ConfigurationError."""
-    return Seals(*_secrets(given))
-
-
-def _secrets(given: Any) -> Iterator[bytes]:
+    secrets = []
     for secret in given if isinstance(given, tuple | list) else () if given is None else (given,):
         if not isinstance(secret, str | bytes) or not secret:
             raise ConfigurationError(
                 "EffectLog(fingerprint_secret=…): give text or bytes, such as secrets.token_hex(32), or a "
                 f"tuple of them, not an empty one or a {type(secret).__qualname__}"
             )
-        yield secret.encode() if isinstance(secret, str) else secret
+        secrets.append(secret.encode() if isinstance(secret, str) else secret)
+    return Seals(*secrets)
 
 
 def _hash(secret: bytes, message: bytes = b"", size: int = _BYTES) -> Any:

@@ -17,57 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 
-# --- Formats a value for an approver, showing every field that is stored and compared -----------------------
-# A field that a class omits from its string form, such as a card number, may be secret. An approval question
-# must not leak that field into the store, so ``whole_text`` returns None for such objects.
-
-
-class _HidesError(Exception):
-    """A class omits a field from its string form."""
-
-
-def whole_text(value: Any) -> str | None:
-    """Return a storable value's full text, or None if a class hides a field. Equal values give equal text."""
-    try:
-        return str.__str__(value) if isinstance(value, str) else _text(value, str)
-    except Exception:  # Includes a failing ``__str__``, which the template reports when it renders.
-        return None
-
-
-def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:
-    """Format a value. ``shown`` is the function Python would print it with: ``repr`` for nested values."""
-    cls = type(value)
-    if isinstance(value, str):
-        return repr(str.__str__(value))  # Also gives the plain string of a string enum member.
-    if isinstance(value, Enum):
-        return f"{cls.__name__}.{value.name}"
-    if is_namedtuple(cls):
-        return _called(cls, zip(cls._fields, value, strict=True), shown(value))
-    if is_record(cls):
-        state = state_of(value)
-        extra = [pair for given in state.undeclared.values() for pair in given.items()]
-        return _called(cls, [*state.fields.items(), *extra], shown(value))
-    if isinstance(value, Mapping):
-        return "{" + ", ".join(sorted(f"{_text(key)}: {_text(part)}" for key, part in value.items())) + "}"
-    if isinstance(value, set | frozenset):
-        return "{" + ", ".join(sorted(map(_text, value))) + "}"
-    if isinstance(value, list | tuple):
-        texts = ", ".join(map(_text, value))
-        return f"[{texts}]" if isinstance(value, list) else f"({texts})"
-    return str(value)
-
-
-def _called(cls: type, fields: Iterable[tuple[str, Any]], shown: str) -> str:
-    texts = []
-    for name, part in fields:
-        if f"{name}={part!r}" not in shown:
-            raise _HidesError
-        texts.append(f"{name}={_text(part)}")
-    return f"{cls.__name__}({', '.join(texts)})"
-
-
-# --- Renders an approval question, keeping argument values separate from the template's text ----------------
-
 MAX_TEXT_LENGTH = 2000
 """Maximum question length in characters. Longer text would go unread, so it is refused, never truncated."""
 
@@ -106,15 +55,15 @@ class QuestionText(Template):
         text is still too long.
         """
         bare = {part.root for part in self._parts if isinstance(part, Field) and part.is_bare}
-        texts = {name: whole_text(arguments[name]) for name in bare}
+        texts = {name: _whole_text(arguments[name]) for name in bare}
         whole = {name: text for name, text in texts.items() if text is not None}
         text = self._text(arguments, whole)
-        if _length(text) > MAX_TEXT_LENGTH:
+        if sum(map(len, text)) > MAX_TEXT_LENGTH:
             whole = {name: shown for name, shown in whole.items() if shown == str(arguments[name])}
             text = self._text(arguments, whole)
-        if _length(text) > MAX_TEXT_LENGTH:
+        if (length := sum(map(len, text))) > MAX_TEXT_LENGTH:
             raise self._error(
-                f"its approval text would have {_length(text)} characters, but a person can't check more "
+                f"its approval text would have {length} characters, but a person can't check more "
                 f"than {MAX_TEXT_LENGTH}; use fields that identify the values, such as {{order.id}}"
             )
         return Asked(text, tuple(name for name in self._names if name not in whole))
@@ -130,5 +79,45 @@ class QuestionText(Template):
         return tuple(parts)
 
 
-def _length(text: tuple[str, ...]) -> int:
-    return sum(map(len, text))
+class _HidesError(Exception):
+    """A class omits a field from its string form. The field may be secret, and must not reach the store."""
+
+
+def _whole_text(value: Any) -> str | None:
+    """Return a storable value's full text, or None if a class hides a field. Equal values give equal text."""
+    try:
+        return str.__str__(value) if isinstance(value, str) else _text(value, str)
+    except Exception:  # Includes a failing ``__str__``, which the template reports when it renders.
+        return None
+
+
+def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:
+    """Format a value. ``shown`` is the function Python would print it with: ``repr`` for nested values."""
+    cls = type(value)
+    if isinstance(value, str):
+        return repr(str.__str__(value))  # Also gives the plain string of a string enum member.
+    if isinstance(value, Enum):
+        return f"{cls.__name__}.{value.name}"
+    if is_namedtuple(cls):
+        return _called(cls, zip(cls._fields, value, strict=True), shown(value))
+    if is_record(cls):
+        state = state_of(value)
+        extra = [pair for given in state.undeclared.values() for pair in given.items()]
+        return _called(cls, [*state.fields.items(), *extra], shown(value))
+    if isinstance(value, Mapping):
+        return "{" + ", ".join(sorted(f"{_text(key)}: {_text(part)}" for key, part in value.items())) + "}"
+    if isinstance(value, set | frozenset):
+        return "{" + ", ".join(sorted(map(_text, value))) + "}"
+    if isinstance(value, list | tuple):
+        texts = ", ".join(map(_text, value))
+        return f"[{texts}]" if isinstance(value, list) else f"({texts})"
+    return str(value)
+
+
+def _called(cls: type, fields: Iterable[tuple[str, Any]], shown: str) -> str:
+    texts = []
+    for name, part in fields:
+        if f"{name}={part!r}" not in shown:
+            raise _HidesError
+        texts.append(f"{name}={_text(part)}")
+    return f"{cls.__name__}({', '.join(texts)})"

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
@@ -69,35 +70,36 @@ class Template:
         if root not in parameters:
             known = ", ".join(parameters) or "it has none"
             raise self._error(f"{field} is not one of its parameters ({known})", name)
-        access = tuple(_accesses(name[len(root) :]))
-        if "".join(step.text for step in access) != name[len(root) :]:
+        steps = list(_ACCESS.finditer(name, len(root)))
+        if root + "".join(step.group() for step in steps) != name:
             raise self._error(f"{field} can't be read", name)
         if "{" in spec or (conversion and conversion not in _CONVERSIONS):
             raise self._error(f"{field} has a format that can't be used", name)
-        return Field(name, root, access, spec, conversion)
+        return Field(name, root, tuple(map(_getter, steps)), spec, conversion)
 
     def _field(self, field: Field, arguments: Mapping[str, Any]) -> str:
         value = arguments[field.root]
-        if type(value) is str and field.is_bare:
-            return value
         try:
             for step in field.access:
-                value = step.follow(value)
-            unstable = _unstable(value, str)
-            text = "" if unstable else field.text(_in_order(value))
+                value = step(value)
+            unstable = None if type(value) in _STABLE else _unstable(value, str)
+            if not unstable:
+                if type(value) in _REORDERED:
+                    value = _in_order(value)
+                if field.conversion:
+                    value = _CONVERSIONS[field.conversion](value)
+                return format(value, field.spec)
         except Exception as error:
             reason = (
                 f"the field {{{field.name}}} of its {self.noun} can't be rendered: "
                 f"{type(error).__name__}: {error}"
             )
             raise self._error(reason, field.name) from error
-        if unstable:
-            raise self._error(
-                f"the field {{{field.name}}} of its {self.noun} has no stable text form: {unstable}; name an"
-                " attribute that identifies it, such as {order.id}",
-                field.name,
-            )
-        return text
+        raise self._error(
+            f"the field {{{field.name}}} of its {self.noun} has no stable text form: {unstable}; name an"
+            " attribute that identifies it, such as {order.id}",
+            field.name,
+        )
 
     def _error(self, reason: str, field: str | None = None) -> KeyTemplateError:
         return KeyTemplateError(f"{self._what}: {reason}", function=self._owner, field=field)
@@ -137,15 +139,15 @@ class KeyTemplate(Template):
         value without a stable text form. An error from the callable can also be caught by its original type.
         """
         if self._callable is not None:
-            return self._check(self._call(args, kwargs))
-        return self._check(
-            "".join([part if isinstance(part, str) else self._field(part, arguments) for part in self._parts])
-        )
+            return self._check(self._call(self._callable, args, kwargs))
+        texts = []
+        for part in self._parts:  # A comprehension would cost a call in Python 3.11.
+            texts.append(part if isinstance(part, str) else self._field(part, arguments))  # noqa: PERF401
+        return self._check("".join(texts))
 
-    def _call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
-        assert self._callable is not None  # noqa: S101 - narrows the type; render() has checked
+    def _call(self, make: Callable[..., object], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
         try:
-            key: object = self._callable(*args, **kwargs)
+            key = make(*args, **kwargs)
         except Exception as error:
             raise self._raised(error) from error
         if inspect.iscoroutine(key):
@@ -170,26 +172,11 @@ class KeyTemplate(Template):
             raise self._error("its key is empty for this call; every operation needs a name of its own")
         if len(key) > MAX_KEY_LENGTH:
             raise self._error(f"its key has more than {MAX_KEY_LENGTH} characters: {shown(key)}")
-        if not is_storable(key):
+        if not key.isprintable() and not is_storable(key):  # Printable text is always storable.
             raise self._error(
                 f"its key has a NUL or a lone surrogate, which no database stores: {shown(key)}"
             )
         return key
-
-
-@dataclass(frozen=True, slots=True)
-class _Access:
-    """One ``.attribute`` or ``[index]`` of a field."""
-
-    text: str
-    attribute: str | None
-    index: str | None
-
-    def follow(self, value: Any) -> Any:
-        if self.attribute is not None:
-            return getattr(value, self.attribute)
-        index = self.index or ""
-        return value[int(index) if index.isdecimal() else index]
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,7 +185,7 @@ class Field:
 
     name: str
     root: str
-    access: tuple[_Access, ...]
+    access: tuple[Callable[[Any], Any], ...]
     spec: str
     conversion: str
 
@@ -206,15 +193,12 @@ class Field:
     def is_bare(self) -> bool:
         return not (self.access or self.spec or self.conversion)
 
-    def text(self, value: Any) -> str:
-        if self.conversion:
-            value = _CONVERSIONS[self.conversion](value)
-        return format(value, self.spec)
 
-
-def _accesses(text: str) -> Iterator[_Access]:
-    for found in _ACCESS.finditer(text):
-        yield _Access(found.group(), found["attribute"], found["index"])
+def _getter(step: re.Match[str]) -> Callable[[Any], Any]:
+    """Return a function that follows one ``.attribute`` or ``[index]`` of a field."""
+    if (index := step["index"]) is None:
+        return attrgetter(step["attribute"])
+    return itemgetter(int(index) if index.isdecimal() else index)
 
 
 def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:

@@ -13,7 +13,8 @@ import math
 import time
 from typing import TYPE_CHECKING
 
-from effectlog.engine.store_outage import is_unavailable
+from effectlog.engine.run_ends import woken
+from effectlog.engine.store_outage import log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.protocol import TellsNextExpiry
@@ -75,8 +76,7 @@ class ClaimLoop:
         self._stopping = asyncio.Event()
         self._poked = True
         self._plenty = False
-        """Whether to claim without polling first, because the last claim was full or a run was just created.
-        """
+        """Whether to claim without polling first: the last claim was full, or a run was just created."""
         self._owners: dict[str, str] = {}
         self._owners_changed = True
         self._owners_at = self._leases_at = self._claim_at = 0.0
@@ -120,42 +120,29 @@ class ClaimLoop:
                 self._loop.call_soon_threadsafe(self._wake.set)
 
     async def _run(self) -> None:
+        name = self._executor.owner.name
         pause = LIVENESS_INTERVAL
         while not self._stopping.is_set():
             try:
-                wait = await self._round()
+                next_in = await self._round()
             except StoreClosed as error:
                 # Closing a log stops its workers first, so this error means that the engine's thread died.
                 self.store_gone.set_result(error)
                 return
             except Exception as error:
                 if isinstance(error, StoreError) and error.reason is StoreTrouble.STORE_GONE:
-                    name = self._executor.owner.name
                     # The store's message is enough, so omit the traceback.
                     logger.error("effectlog: %s claims nothing more: %s", name, error)  # noqa: TRY400
                     self.store_gone.set_result(error)
                     return
                 pause = min(pause * 2, _LONGEST_PAUSE)
                 known = isinstance(error, EffectLogError)
-                name = self._executor.owner.name
-                level = (
-                    logging.DEBUG if is_unavailable(error) else logging.WARNING
-                )  # The engine has already logged the outage.
-                logger.log(
-                    level, "effectlog: %s can't claim and tries again: %s", name, error, exc_info=not known
-                )
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(pause):
-                        await self._stopping.wait()  # Calls to ``poke`` don't shorten this backoff.
+                message = "effectlog: %s can't claim and tries again: %s"
+                logger.log(log_level(error), message, name, error, exc_info=not known)
+                await is_set_within(self._stopping, pause)  # Calls to ``poke`` don't shorten this backoff.
             else:
                 pause = LIVENESS_INTERVAL
-                await self._sleep(wait)
-
-    async def _sleep(self, seconds: float) -> None:
-        timer = self._loop.call_later(max(0.0, seconds), self._wake.set)
-        await self._wake.wait()
-        timer.cancel()
-        self._wake.clear()
+                await woken(self._wake, max(0.0, next_in))
 
     async def _round(self) -> float:
         """Take over abandoned runs, tick schedules and claim. Return the seconds until the next round."""
@@ -230,8 +217,8 @@ class ClaimLoop:
         while not self._stopping.is_set():
             free = self._executor.room(self._concurrency)
             wakes = time.monotonic() >= self._wake_at
-            asked = wakes or not self._plenty
-            if asked and (wakes or free > 0):
+            polls = wakes or not self._plenty
+            if polls and (wakes or free > 0):
                 due = await self._engine.read(
                     self._engine.outage.tracked_quick(self._engine.store.due, names)
                 )
@@ -249,7 +236,7 @@ class ClaimLoop:
             claimed = await self._claim_some(tasks, limit)
             self._plenty = claimed == limit
             # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
-            if asked and claimed == 0:
+            if polls and claimed == 0:
                 break
             if not self._plenty:
                 next_in = _NEXT_LOOK  # Start the claimed runs now rather than after another poll.
@@ -276,3 +263,11 @@ class ClaimLoop:
             execution = self._executor.start(run, task, sent)
             execution.add_done_callback(self._executed)
         return len(outcome.runs)
+
+
+async def is_set_within(event: asyncio.Event, seconds: float) -> bool:
+    # Avoid ``wait_for``: up to Python 3.11, it swallows a cancellation that coincides with the result.
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            return await event.wait()
+    return event.is_set()

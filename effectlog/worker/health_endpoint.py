@@ -29,7 +29,6 @@ from effectlog.telemetry.open_stores import SharedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from types import TracebackType
 
     from effectlog.engine.engine import Runtime
 
@@ -45,10 +44,10 @@ _LONGEST = 16_384
 _TEXT = "text/plain; charset=utf-8"
 
 
-def _silent_for(question: SharedRead[Any]) -> float | None:
+def _silent_for(check: SharedRead[Any]) -> float | None:
     """Wait briefly for a new check, then return the seconds since the last success, or None if none yet."""
-    wait([question.latest()], PATIENCE)
-    return None if question.answered_at is None else time.monotonic() - question.answered_at
+    wait([check.latest()], PATIENCE)
+    return None if check.answered_at is None else time.monotonic() - check.answered_at
 
 
 class Health:
@@ -102,18 +101,15 @@ class HealthEndpoint:
 
     def __enter__(self) -> HealthEndpoint:
         self._counts = telemetry.scrape(self._health.store, lambda: not self._health.not_ready())
-        serve = threading.Thread(
+        threading.Thread(
             target=self._server.serve_forever, args=(0.2,), name="effectlog-health", daemon=True
-        )
-        serve.start()
+        ).start()
         host, port = self._server.server_address[:2]
         shown = f"[{host!s}]" if self._server.address_family is AF_INET6 else str(host)
         logger.debug("effectlog: /live, /ready and /metrics are at http://%s:%s", shown, port)
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._counts is not None:
             self._counts.end()
         self._server.shutdown()
@@ -128,9 +124,9 @@ class HealthEndpoint:
         """Return the response's status, content type and body."""
         match path.partition("?")[0]:
             case "/live":
-                return _said(self._health.not_live(), "live")
+                return _response(self._health.not_live(), "live")
             case "/ready":
-                return _said(self._health.not_ready(), "ready")
+                return _response(self._health.not_ready(), "ready")
             case "/metrics" if self._counts is not None:
                 return 200, *self._counts.text(accept)
             case "/metrics":
@@ -138,7 +134,7 @@ class HealthEndpoint:
         return 404, _TEXT, b"there are /live, /ready and /metrics\n"
 
 
-def _said(wrong: str, right: str) -> tuple[int, str, bytes]:
+def _response(wrong: str, right: str) -> tuple[int, str, bytes]:
     return (503 if wrong else 200), _TEXT, f"{wrong or right}\n".encode()
 
 
@@ -162,11 +158,11 @@ class _Server(ThreadingHTTPServer):
     request_queue_size = 128
     """Excess connections wait in the kernel's backlog, where they use none of the process's resources."""
 
-    def __init__(self, host: str, port: int, door: HealthEndpoint) -> None:
+    def __init__(self, host: str, port: int, endpoint: HealthEndpoint) -> None:
         if ":" in host:
             self.address_family = AF_INET6
-        self.door = door
-        self._places = threading.Semaphore(MOST)
+        self.endpoint = endpoint
+        self._slots = threading.Semaphore(MOST)
         self._silent: dict[socket, None] = {}
         self._one_at_a_time = threading.Lock()
         super().__init__((host, port), _Handler)
@@ -187,13 +183,13 @@ class _Server(ThreadingHTTPServer):
             raise
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        if not self._places.acquire(blocking=False) and not self._make_room():
+        if not self._slots.acquire(blocking=False) and not self._make_room():
             self.shutdown_request(request)
             return
         try:
             super().process_request(request, client_address)
         except BaseException:  # No thread is left.
-            self._places.release()
+            self._slots.release()
             raise
 
     def _make_room(self) -> bool:
@@ -206,7 +202,7 @@ class _Server(ThreadingHTTPServer):
                     del self._silent[oldest]
                     with suppress(OSError):
                         oldest.shutdown(SHUT_RDWR)
-            if self._places.acquire(timeout=0.05):
+            if self._slots.acquire(timeout=0.05):
                 return True
         return False
 
@@ -217,7 +213,7 @@ class _Server(ThreadingHTTPServer):
         try:
             super().process_request_thread(connection, client_address)
         finally:
-            self._places.release()
+            self._slots.release()
 
     def heard(self, connection: socket) -> None:
         """Exempt a connection from being dropped, because it has sent its request or is about to close."""
@@ -250,7 +246,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.rfile = BytesIO(head)
 
     def do_GET(self) -> None:
-        status, kind, body = self.server.door.answer(self.path, self.headers.get("Accept", ""))
+        status, kind, body = self.server.endpoint.answer(self.path, self.headers.get("Accept", ""))
         self.send_response(status)
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(body)))
@@ -270,8 +266,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 def _close_in_child() -> None:
-    for door in list(_open):
-        door.close()  # Otherwise a child that outlives this worker would block the port for the next one.
+    for endpoint in list(_open):
+        endpoint.close()  # Otherwise a child that outlives this worker would block the port for the next one.
 
 
 _open: WeakSet[HealthEndpoint] = WeakSet()

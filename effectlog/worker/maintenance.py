@@ -12,13 +12,14 @@ from collections import deque
 from typing import TYPE_CHECKING
 
 from effectlog import telemetry
-from effectlog.engine.store_outage import is_unavailable
+from effectlog.engine.store_outage import is_unavailable, log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import reported_tasks
 from effectlog.store.rules.rate_limits import is_idle, last_use
 from effectlog.user_warnings import warn
+from effectlog.worker.claim_loop import is_set_within
 from effectlog.worker.takeover import forget_owners
 
 if TYPE_CHECKING:
@@ -31,8 +32,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Runs a worker's maintenance: status reports, cleanup after dead workers and purging --------------------
-# Maintenance never changes the state of an unfinished run.
 
 PURGE_BATCH = 500
 """The maximum number of runs deleted in one transaction."""
@@ -80,7 +79,7 @@ async def purge(
 
 
 class Upkeep:
-    """Runs one worker's periodic maintenance on the worker's loop until stopped."""
+    """Runs periodic maintenance on the worker's loop. Never changes the state of an unfinished run."""
 
     def __init__(
         self,
@@ -110,11 +109,7 @@ class Upkeep:
     async def beat(self) -> None:
         """Report that this worker is alive, which tasks it can execute, and when it last polled for work."""
         telemetry.serves(tuple(self._claim_loop.limits))
-        with contextlib.suppress(TimeoutError):
-            # Wait briefly, so that the first report can include a poll time. Avoid ``wait_for``: up to Python
-            # 3.11, it swallows a cancellation that coincides with the result.
-            async with asyncio.timeout(FIRST_LOOK):
-                await self._claim_loop.looked.wait()
+        await is_set_within(self._claim_loop.looked, FIRST_LOOK)  # The first report should have a poll time.
         host, pid = socket.gethostname(), os.getpid()
         looked_at = self._claim_loop.looked_at
         tasks = reported_tasks(self._claim_loop.limits)
@@ -160,20 +155,15 @@ class Upkeep:
                     return  # The claim loop reports this error.
                 if is_unavailable(error):
                     pause = min(seconds, AWAY_INTERVAL)  # An idle worker has nothing else to write.
-                level = (
-                    logging.DEBUG if is_unavailable(error) else logging.WARNING
-                )  # The engine has already logged the outage.
-                logger.log(
-                    level, "effectlog: upkeep of %s failed and is tried again: %s", self._owner.name, error
-                )
+                message = "effectlog: upkeep of %s failed and is tried again: %s"
+                logger.log(log_level(error), message, self._owner.name, error)
             except Exception:
                 logger.exception("effectlog: upkeep of %s failed and is tried again", self._owner.name)
             await asyncio.sleep(pause)
 
 
-# --- Warns when user code blocks its event loop, naming the task, the effect and the duration ---------------
-# The watcher runs on the engine's thread, which a blocked loop can't stall. It plays no part in lease
-# renewal.
+# --- Blocked event loops ------------------------------------------------------------------------------------
+# ``LoopWatch`` runs on the engine's thread, which a blocked loop can't stall. It does not renew leases.
 
 _REMEMBERED = 1_000
 """How many blocking (attempt, effect) pairs are remembered, so that each is reported only once."""
@@ -207,12 +197,12 @@ class LoopWatch:
 
     async def _watch(self) -> None:
         while (watched := self._loop) is not None:
-            asked, pause_credit = time.monotonic(), await self._excused()
+            pinged_at, pause_credit = time.monotonic(), await self._excused()
             try:
-                culprits = await self._await_answer(watched)
+                culprits = await self._ping(watched)
             except RuntimeError:
                 return  # The loop is closed.
-            blocked = time.monotonic() - asked - (await self._excused() - pause_credit)
+            blocked = time.monotonic() - pinged_at - (await self._excused() - pause_credit)
             # Check the elapsed time too, because code that holds the GIL also stalls this thread's timers.
             if blocked > self._limit and self._loop is not None:
                 culprits = culprits or self._executor.doing(watched)
@@ -223,7 +213,7 @@ class LoopWatch:
         if culprits not in self._reported:
             self._reported.append(culprits)
             with contextlib.suppress(RuntimeError):
-                watched.call_soon_threadsafe(_warn, culprits, blocked, self._lease)
+                watched.call_soon_threadsafe(_warn_blocked, culprits, blocked, self._lease)
 
     async def _excused(self) -> float:
         """Return the seconds for which the whole process was suspended, which don't count as blocking."""
@@ -231,7 +221,7 @@ class LoopWatch:
         await owner.notice_pause()
         return owner.pause_credit
 
-    async def _await_answer(self, watched: asyncio.AbstractEventLoop) -> str | None:
+    async def _ping(self, watched: asyncio.AbstractEventLoop) -> str | None:
         """Ping the loop and wait. If it responds too slowly, return a description of the running code."""
         here = asyncio.get_running_loop()
         answered = asyncio.Event()
@@ -242,28 +232,21 @@ class LoopWatch:
 
         pause_credit = await self._excused()
         watched.call_soon_threadsafe(answer)
-        if await _is_set_within(answered, self._limit):
+        if await is_set_within(answered, self._limit):
             return None
-        if await self._excused() > pause_credit and await _is_set_within(answered, self._limit):
+        if await self._excused() > pause_credit and await is_set_within(answered, self._limit):
             return None
         culprits = self._executor.doing(watched)
         if culprits not in self._reported:
             logger.warning(
                 "effectlog: the event loop has been blocked for %.2f s by %s", self._limit, culprits
             )
-        while self._loop is not None and not await _is_set_within(answered, 1.0):
+        while self._loop is not None and not await is_set_within(answered, 1.0):
             pass
         return culprits
 
 
-async def _is_set_within(event: asyncio.Event, seconds: float) -> bool:
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            return await event.wait()
-    return event.is_set()
-
-
-def _warn(culprits: str, seconds: float, lease: float) -> None:
+def _warn_blocked(culprits: str, seconds: float, lease: float) -> None:
     kept = "was kept" if seconds < lease else "is kept as long as that thread gets to run"
     warn(
         f"the event loop was blocked for {seconds:.2f} s by {culprits}. The lease of {lease:g} s is renewed "

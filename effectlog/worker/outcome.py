@@ -1,4 +1,4 @@
-"""Decides how an attempt ended, and builds the command that records the end.
+"""Decides how an attempt ended, builds the command that records the end, and reports it.
 
 The decision uses the attempt's own state too, because user code may swallow or wrap exceptions.
 """
@@ -57,106 +57,12 @@ if TYPE_CHECKING:
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.codec import Codec
-    from effectlog.decorators.spec import TaskSpec
+    from effectlog.decorators.spec import ErrorTypes, TaskSpec
     from effectlog.retry import Retry
     from effectlog.store.rows import EffectRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 
-# --- Detects that an attempt was locked out of the store by its own body's open transaction -----------------
-# The check runs after the body has ended, which also ends the body's transaction. If the store is writable
-# again, the body held the lock. If the store is still locked, other code holds the lock.
-
-
-def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
-    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
-    return attempt.shut_out or next(filter(_is_shut_out, left), None)
-
-
-def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
-    return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
-
-
-def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
-    """Free any connection that the body left open. Return whether the store is writable again."""
-    for error in errors:
-        traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
-    transactions = attempt.engine.own_transactions
-    if transactions.still_open():
-        gc.collect()
-    if not transactions.still_open():
-        return True
-    attempt.engine.shut_out_next()
-    return False
-
-
-# --- Decides whether a run has crashed too often without making progress ------------------------------------
-# A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
-# record that no later attempt has to write again:
-# - An effect that completed or failed permanently. A request that only started is not progress. Nor is an
-#   effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
-#   whose keys change with each attempt would repeat the same request forever.
-# - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
-#   progress, and neither are the marks written for each look-up or question.
-
-_OWN_MARKS = (MarkKind.TIMER, MarkKind.OVER, MarkKind.FACT, MarkKind.RESULT)
-
-
-def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
-    """Whether the run's earlier attempts have reached the task's crash limit.
-
-    The takeover can't always check this, because that worker may not know the task or its limit.
-    """
-    row = claimed.row
-    return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
-        crashes_without_progress(claimed, row.attempt - 1)
-    )
-
-
-def crashes_without_progress(run: StoredRun, last: int) -> int:
-    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
-
-    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
-    """
-    got_on = max(_attempts_with_progress(run), default=0)
-    return sum(
-        got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
-        for attempt in run.attempts
-    )
-
-
-def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
-    first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
-    for effect in run.effects:
-        if effect.settled_for_good:
-            operation = effect.name, frozenset(effect.fingerprints.items())
-            number = _settled_in(run, effect)
-            first[operation] = min(number, first.get(operation, number))
-    yield from first.values()
-    for mark in run.marks:
-        if mark.kind in _OWN_MARKS:
-            yield _under_way_at(run, mark.at)
-
-
-def _settled_in(run: StoredRun, effect: EffectRow) -> int:
-    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
-    if effect.resolved_by is None or effect.finished_at is None:
-        return effect.attempt
-    return max(effect.attempt, _under_way_at(run, effect.finished_at))
-
-
-def _under_way_at(run: StoredRun, moment: float) -> int:
-    """Return the number of the attempt that was running at this time, or 0 if none was.
-
-    If the clock was set back and several match, the first wins, so old records don't count as new progress.
-    """
-    for attempt in run.attempts:
-        if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):
-            return attempt.number
-    return 0
-
-
-# --- Decides how an attempt ended, and builds the command that records the end ------------------------------
 
 MAX_DEPTH = 100
 """The maximum length of a chain of runs in which each run creates the next."""
@@ -254,15 +160,10 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error), delay=pause)
     if (unfit := attempt.waits.unfit) is not None and unfit is error:
         # A retry would read the same unusable signal, but an operator can send a new value.
-        told = replace(describe(unfit), type=UNFIT_SIGNAL)
-        return _after_error(attempt, told, AttemptOutcome.ERROR, give_up=True)
-    pointless: tuple[type[BaseException], ...] = (
-        EffectFailed,
-        EffectRejected,
-        RunFailed,
-        RunCancelled,
-        *attempt.task.retry.give_up_on,
-    )
+        info = replace(describe(unfit), type=UNFIT_SIGNAL)
+        return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
+    pointless: ErrorTypes = (EffectFailed, EffectRejected, RunFailed, RunCancelled)
+    pointless += tuple(attempt.task.retry.give_up_on)
     give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
     return _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
@@ -279,12 +180,12 @@ def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt
 
     If consecutive transactions lose their connection, the effect is the likely cause and the attempt counts.
     """
-    told = describe(error)
+    info = describe(error)
     if any(getattr(leaf, "reason", None) is StoreTrouble.TRANSACTION_LOST for leaf in _leaves(error)):
-        told = ErrorInfo(TRANSACTION_LOST, told.message, told.traceback)
+        info = ErrorInfo(TRANSACTION_LOST, info.message, info.traceback)
         if attempt.run.ended_in_a_row(TRANSACTION_LOST) >= LOSSES_OF_THE_STORE:
-            return _after_error(attempt, told, AttemptOutcome.ERROR, give_up=False)
-    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=told, delay=GIVE_BACK_DELAY)
+            return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=False)
+    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=info, delay=GIVE_BACK_DELAY)
 
 
 def _is_unstorable(error: BaseException) -> bool:
@@ -293,14 +194,9 @@ def _is_unstorable(error: BaseException) -> bool:
 
 
 def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
-    names = sorted(
-        {
-            name
-            for name, coroutine in list(attempt.unawaited.values())
-            # A coroutine that was closed, or cancelled before it started, was not forgotten.
-            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
-        }
-    )
+    # A coroutine that was closed, or cancelled before it started, was not forgotten.
+    calls = list(attempt.unawaited.values())
+    names = sorted({name for name, call in calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED})
     if not names:
         return None
     return ConfigurationError(
@@ -419,6 +315,102 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
+# --- Lockout by the body's transaction ----------------------------------------------------------------------
+# The check runs after the body has ended, which also ends the body's transaction. If the store is writable
+# again, the body held the lock. If the store is still locked, other code holds the lock.
+
+
+def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
+    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
+    return attempt.shut_out or next(filter(_is_shut_out, left), None)
+
+
+def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
+    return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
+
+
+def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
+    """Free any connection that the body left open. Return whether the store is writable again."""
+    for error in errors:
+        traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
+    transactions = attempt.engine.own_transactions
+    if transactions.still_open():
+        gc.collect()
+    if not transactions.still_open():
+        return True
+    attempt.engine.shut_out_next()
+    return False
+
+
+# --- Crashes without progress -------------------------------------------------------------------------------
+# A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
+# record that no later attempt has to write again:
+# - An effect that completed or failed permanently. A request that only started is not progress. Nor is an
+#   effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
+#   whose keys change with each attempt would repeat the same request forever.
+# - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
+#   progress, and neither are the marks written for each look-up or question.
+
+_OWN_MARKS = (MarkKind.TIMER, MarkKind.OVER, MarkKind.FACT, MarkKind.RESULT)
+
+
+def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
+    """Whether the run's earlier attempts have reached the task's crash limit.
+
+    The takeover can't always check this, because that worker may not know the task or its limit.
+    """
+    row = claimed.row
+    return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
+        crashes_without_progress(claimed, row.attempt - 1)
+    )
+
+
+def crashes_without_progress(run: StoredRun, last: int) -> int:
+    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
+
+    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
+    """
+    got_on = max(_attempts_with_progress(run), default=0)
+    return sum(
+        got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
+        for attempt in run.attempts
+    )
+
+
+def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
+    first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
+    for effect in run.effects:
+        if effect.settled_for_good:
+            operation = effect.name, frozenset(effect.fingerprints.items())
+            number = _settled_in(run, effect)
+            first[operation] = min(number, first.get(operation, number))
+    yield from first.values()
+    for mark in run.marks:
+        if mark.kind in _OWN_MARKS:
+            yield _under_way_at(run, mark.at)
+
+
+def _settled_in(run: StoredRun, effect: EffectRow) -> int:
+    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
+    if effect.resolved_by is None or effect.finished_at is None:
+        return effect.attempt
+    return max(effect.attempt, _under_way_at(run, effect.finished_at))
+
+
+def _under_way_at(run: StoredRun, moment: float) -> int:
+    """Return the number of the attempt that was running at this time, or 0 if none was.
+
+    If the clock was set back and several match, the first wins, so old records don't count as new progress.
+    """
+    for attempt in run.attempts:
+        if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):
+            return attempt.number
+    return 0
+
+
+# --- Warnings about unused work -----------------------------------------------------------------------------
+
+
 def report_left_behind(attempt: Attempt) -> None:
     """Warn about effects that were never sent because the body ended without waiting for them."""
     if attempt.cut_off:
@@ -485,7 +477,7 @@ def report_unclaimed(attempt: Attempt) -> None:
     )
 
 
-# --- Logs one line for each unsuccessful attempt, after its end is recorded ---------------------------------
+# --- Logging an unsuccessful attempt ------------------------------------------------------------------------
 # The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
 # the first try, for a dead letter, and whenever the error type is new for the run.
 
@@ -500,9 +492,25 @@ def report_end(
     if not moved.changed:
         return  # Another process already ended the attempt and logged it.
     if moved.state is RunState.HELD:
-        _report_held(attempt, command, error)
+        logger.warning(
+            # Omit the reasons for the hold, because they may contain a destination's response.
+            "effectlog: %s %s",
+            _named(attempt),
+            _held_message(attempt, command),
+            exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
+            extra=attempt.extra,
+        )
     elif moved.state is RunState.FAILED:
-        _report_dead_letter(attempt, command, error)
+        logger.error(
+            "effectlog: %s failed (%s), and the run is a dead letter; %s%s%s",
+            _named(attempt),
+            _try(attempt, command),
+            retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name),
+            _first_look_at(command.on_dead),
+            _why(attempt, command, ". The cause"),
+            exc_info=_raised(error),
+            extra=_about_error(attempt, command),
+        )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
         logger.info(
             "effectlog: %s was answered while the run was being held, so the run resumes at once",
@@ -529,34 +537,10 @@ def report_end(
         )
 
 
-def _report_dead_letter(attempt: Attempt, command: c.EndAttempt, error: BaseException | None) -> None:
-    logger.error(
-        "effectlog: %s failed (%s), and the run is a dead letter; %s%s%s",
-        _named(attempt),
-        _try(attempt, command),
-        retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name),
-        _first_look_at(command.on_dead),
-        _why(attempt, command, ". The cause"),
-        exc_info=_raised(error),
-        extra=_about_error(attempt, command),
-    )
-
-
 def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str) -> str:
     """Return advice with the command that retries a dead letter and the requests that it would send."""
     store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
     return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}"
-
-
-def _report_held(attempt: Attempt, command: c.EndAttempt, error: BaseException | None) -> None:
-    logger.warning(
-        # Omit the reasons for the hold, because they may contain a destination's response.
-        "effectlog: %s %s",
-        _named(attempt),
-        _held_message(attempt, command),
-        exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
-        extra=attempt.extra,
-    )
 
 
 def _named(attempt: Attempt) -> str:
@@ -570,9 +554,9 @@ def _try(attempt: Attempt, command: c.EndAttempt) -> str:
     made, retry = attempt.run.row.errors + 1, attempt.task.retry
     if command.error is not None and command.error.type == WORKER_LOST:
         return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
-    told = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
+    text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
     in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
-    return f"{told}, and another would fail the same" if in_vain else told
+    return f"{text}, and another would fail the same" if in_vain else text
 
 
 def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:

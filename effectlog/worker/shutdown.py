@@ -21,7 +21,7 @@ from effectlog.worker.execute_attempt import STOP_GRACE, named
 if TYPE_CHECKING:
     import concurrent.futures
     from collections.abc import Callable, Coroutine
-    from types import FrameType, TracebackType
+    from types import FrameType
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.engine.engine import Engine
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Drains a worker: task bodies get a time limit, after which only their requests may finish --------------
+# --- Draining -----------------------------------------------------------------------------------------------
 # An interrupted request leaves its effect in doubt, and the next worker resends it. At the time limit, the
 # worker therefore marks its runs as being released and blocks new effects. It then waits for requests in
 # flight, and interrupts each body once that body has none left.
@@ -52,7 +52,7 @@ class Drain:
         self._running = running
         self._limit = limit
         self._counting: concurrent.futures.Future[None] | None = None
-        self._telling: asyncio.Task[None] | None = None
+        self._logging: asyncio.Task[None] | None = None
         self._lock = threading.Lock()
         self._too_long = False
         """Whether an attempt was still running when the time limit expired."""
@@ -84,7 +84,7 @@ class Drain:
                 "released as soon as their requests have returned; no attempt is used up: %s",
                 *(running.owner.name, limit, late),
             )
-            self._telling = asyncio.create_task(self._log_awaited())
+            self._logging = asyncio.create_task(self._log_awaited())
 
     async def _log_unfinished(self) -> NoReturn:
         while True:
@@ -195,7 +195,7 @@ async def on_loop(loop: asyncio.AbstractEventLoop, drain: Callable[[], Coroutine
         draining.result()
 
 
-# --- Handles SIGTERM and SIGINT for a worker: the first drains it and the second forces an exit -------------
+# --- SIGTERM and SIGINT -------------------------------------------------------------------------------------
 # Handlers are installed with ``signal.signal``, because Windows loops lack ``add_signal_handler``. A blocked
 # event loop handles no signals, and the OS may deliver a signal to any thread. A dedicated thread therefore
 # reads Python's wakeup socket, counts the signals and wakes the loop. After a second signal, the process
@@ -212,7 +212,7 @@ if sys.platform == "win32":
 
 
 class Signals:
-    """A context manager that handles SIGTERM and SIGINT for the running loop.
+    """A context manager that handles SIGTERM and SIGINT for the running loop: drain, then exit.
 
     ``await next()`` returns the next signal. ``drain`` is called on the first signal, even if the loop is
     blocked. ``give_back`` is called before a forced exit. Both callbacks run on other threads.
@@ -250,7 +250,10 @@ class Signals:
             undo.callback(self._written.close)
             self._written.setblocking(False)
             undo.callback(self._restore_all)
-            self._take()
+            for number in _NUMBERS:
+                self._earlier[number] = signal.signal(number, self._handle)
+                if sys.platform != "win32":
+                    signal.siginterrupt(number, False)  # Like asyncio, restart interrupted system calls.
             self._loops_fd = signal.set_wakeup_fd(self._written.fileno())
             undo.callback(signal.set_wakeup_fd, self._loops_fd)
             threading.Thread(target=self._watch, name="effectlog-signals", daemon=True).start()
@@ -260,9 +263,7 @@ class Signals:
         self.serving = True
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self.serving = False
         self._in_order = self._left or self._end_at is None
         would_end = self._earlier[signal.SIGTERM] is signal.SIG_DFL
@@ -290,12 +291,6 @@ class Signals:
         Signals.taking = None
         signal.set_wakeup_fd(-1)
         self._restore_all()
-
-    def _take(self) -> None:
-        for number in _NUMBERS:
-            self._earlier[number] = signal.signal(number, self._handle)
-            if sys.platform != "win32":
-                signal.siginterrupt(number, False)  # Like asyncio, restart interrupted system calls.
 
     def _restore_all(self) -> None:
         for number in list(self._earlier):
@@ -353,7 +348,7 @@ class Signals:
     def _wake(self, received: bytes) -> None:
         """Wake the main thread to run its handlers, and forward other signals to the event loop."""
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            self._loop.call_soon_threadsafe(_nothing)
+            self._loop.call_soon_threadsafe(lambda: None)
         others = received.translate(None, bytes(_NUMBERS))
         with contextlib.suppress(OSError):  # The loop's wakeup descriptor is missing or full.
             os.write(self._loops_fd, others)
@@ -369,10 +364,6 @@ class Signals:
                 if not self._left:
                     return b""
                 self._end_at = None
-
-
-def _nothing() -> None:
-    pass
 
 
 def _in_forked_child() -> None:

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from effectlog import telemetry, user_warnings
 from effectlog.engine.batches import is_busy
-from effectlog.engine.store_outage import is_unavailable
+from effectlog.engine.store_outage import log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog.store import commands as c
@@ -49,7 +49,7 @@ class Abandoned(Struct, frozen=True):
     whole: StoredRun | None = None
     """The complete run, loaded only if it may have reached its crash limit."""
 
-    def tell(self, moved: c.RunMoved, store: str) -> None:
+    def report(self, moved: c.RunMoved, store: str) -> None:
         """Log the takeover. If several processes found the run, only the one that took it over logs."""
         level, became = _BECAME.get(moved.state, (logging.INFO, ""))
         run, whole = self.run, self.whole
@@ -91,7 +91,7 @@ async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[
     pairs = list(zip(gone, outcomes, strict=True))
     for one, outcome in pairs:
         if isinstance(outcome, c.RunMoved):
-            one.tell(outcome, engine.store.name)
+            one.report(outcome, engine.store.name)
             if telemetry.traces():
                 await _trace(engine, one)
     return frozenset(one.run.id for one, outcome in pairs if is_busy(outcome))
@@ -165,12 +165,8 @@ class Takeovers:
             self._locked = (self._locked - runs) | locked
             return len(locked) < len(gone)
         except StoreError as error:
-            reason = error.reason
-            if (
-                error.transient
-                or isinstance(error, StoreClosed)
-                or reason in (StoreTrouble.TAKES_NO_WRITES, StoreTrouble.STORE_GONE)
-            ):
+            unwritable = error.reason in (StoreTrouble.TAKES_NO_WRITES, StoreTrouble.STORE_GONE)
+            if error.transient or unwritable or isinstance(error, StoreClosed):
                 raise  # The error concerns the whole store, not one run.
             return await self._end_apart(gone, error)
         finally:
@@ -200,8 +196,7 @@ class Takeovers:
         if task.cancelled():
             return
         if (error := task.exception()) is not None:
-            level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
-            logger.log(level, "effectlog: a takeover failed and is tried again: %s", error)
+            logger.log(log_level(error), "effectlog: a takeover failed and is tried again: %s", error)
         elif task.result():
             self._over()
 

@@ -97,7 +97,7 @@ class Worker:
         """Whether this worker is a copy in a forked child. Its attempts run only in the parent process."""
         return os.getpid() != self._pid
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- Starting and stopping ------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Worker:
         """Start claiming runs. Raises StoreClosed if the log isn't open, and ConfigurationError on reuse."""
@@ -179,10 +179,6 @@ class Worker:
         if self._claim_loop is not None:
             await self._claim_loop.stop()
         stopped = await self._executor.release()
-        await self._leave()
-        return stopped
-
-    async def _leave(self) -> None:
         self._blocked.stop()
         if self._upkeep is not None:
             await self._upkeep.stop()
@@ -190,6 +186,7 @@ class Worker:
             await self._engine.commit(c.RemoveWorker(self._owner.id))
         await self._owner.stop()
         self._loop = None
+        return stopped
 
     def _check_process(self) -> None:
         if self.inherited:
@@ -198,7 +195,7 @@ class Worker:
                 "only a copy; open a log and a worker of its own there"
             )
 
-    # --- as the process's main business --------------------------------------------------------
+    # --- Serving until a signal -----------------------------------------------------------------------------
 
     async def serve(
         self,
@@ -226,8 +223,8 @@ class Worker:
         self._entered = True
         limit = self._drain if drain is None else seconds(drain, "serve(drain")
         draining = Drain(self._engine, self._executor, limit)
-        door = contextlib.nullcontext() if health is None else HealthEndpoint(health, self._health())
-        with door, Signals(draining.begin, self._executor.mark_left, self._engine) as signals:
+        endpoint = contextlib.nullcontext() if health is None else HealthEndpoint(health, self._health())
+        with endpoint, Signals(draining.begin, self._executor.mark_left, self._engine) as signals:
             try:
                 await self.__aenter__()
                 if ready is not None:
@@ -247,9 +244,7 @@ class Worker:
 
     def _health(self) -> Health:
         return Health(
-            self._runtime,
-            self._owner.id,
-            lambda: self._claim_loop is not None and self._claim_loop.at_work,
+            self._runtime, self._owner.id, lambda: self._claim_loop is not None and self._claim_loop.at_work
         )
 
     async def _first_signal(self, signals: Signals) -> int:
