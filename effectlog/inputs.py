@@ -1,5 +1,7 @@
 """One reader for each kind of text that people type or save: ids, JSON, paths, amounts and times."""
 
+# ruff: noqa: PTH111, PTH112, PTH113 - pathlib raises for names that no file can have
+
 from __future__ import annotations
 
 import codecs
@@ -19,7 +21,7 @@ from effectlog.codec.convert import written
 from effectlog.errors import ConfigurationError
 from effectlog.printable import counted, shown
 
-# --- Cleans up ids, keys and names copied from tickets, spreadsheets and Windows files ----------------------
+# --- Ids, keys and names ------------------------------------------------------------------------------------
 
 _NO_BREAK = "\u00a0\u2007\u2009\u202f"
 _INVISIBLE = "\u00ad\u200b\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2060\u2066\u2067\u2068\u2069\ufeff"
@@ -28,12 +30,12 @@ BLANKS = f" \t\n\v\f\r\x1a\x85\u200c\u200d{_NO_BREAK}{_INVISIBLE}{_WIDE}"
 """Characters that are invisible at the start or end of a string."""
 DASHES = "-\u2010\u2011\u2012\u2013\u2014\u2015\u2212"
 QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e"
-COMMENT = re.compile(r"\s#(?!\d).*")
+_COMMENT = re.compile(r"\s#(?!\d).*")
 
 _VISIBLE = str.maketrans(_NO_BREAK, " " * len(_NO_BREAK), _INVISIBLE)
 _ONE_DASH = str.maketrans(DASHES, "-" * len(DASHES))
 _NO_DASHES = re.compile(r"([0-9a-f]{8})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{4})([0-9a-f]{12})")
-_NAMES = {
+_CHARACTER_NAMES = {
     " ": "a blank",
     "\t": "a tab",
     "\n": "a line end",
@@ -60,14 +62,14 @@ def stray_character(text: str) -> str | None:
     inside = next((char for char in text if ord(char) in _VISIBLE), "")
     for place, char in (("ends in", text[-1:]), ("begins with", text[:1]), ("contains", inside)):
         if char and char in BLANKS:
-            name = _NAMES.get(char) or f"the character {unicodedata.name(char, 'control').lower()}"
+            name = _CHARACTER_NAMES.get(char) or f"the character {unicodedata.name(char, 'control').lower()}"
             return f"{place} {name} (U+{ord(char):04X})"
     return None
 
 
-def unwrapped(text: str) -> str:
+def _unwrapped(text: str) -> str:
     """Return the visible text without any quotes or trailing comment left over from an env file."""
-    return visible(COMMENT.sub("", text)).strip(QUOTES)
+    return visible(_COMMENT.sub("", text)).strip(QUOTES)
 
 
 def plain_dashes(text: str) -> str:
@@ -77,7 +79,7 @@ def plain_dashes(text: str) -> str:
 
 def read_id(typed: str) -> str:
     """Normalise a full or partial effectlog id to its stored form. ``…`` marks an omitted part."""
-    text = plain_dashes(unwrapped(typed)).lower()
+    text = plain_dashes(_unwrapped(typed)).lower()
     whole = _NO_DASHES.fullmatch(text)
     return "-".join(whole.groups()) if whole else re.sub(r" ?(…|\.\.\.) ?", "…", text)
 
@@ -87,9 +89,9 @@ def marked_encoding(data: bytes) -> str | None:
     return next((name for mark, name in _BOMS.items() if data.startswith(mark)), None)
 
 
-# --- Parses JSON that a person typed on the command line or into a form -------------------------------------
+# --- JSON ---------------------------------------------------------------------------------------------------
 
-_ADVICE = {
+_JSON_ADVICE = {
     "[\u201c\u201d\u201e]": "replace the curly quotes by straight ones",
     r"^'|[\[{,:] ?'": "JSON has double quotes, not single ones",
     r"^-?[\d.]+,[\d.,]+$": "write a number with a decimal point and without groups, as in 1234.50",
@@ -126,17 +128,14 @@ def read_json(typed: str, name: str, *, finite: bool, advice: str) -> Any:
     except RecursionError:
         raise ConfigurationError(f"{name} is nested too deeply to be stored") from None
     except ValueError as error:
-        causes = [cause for form, cause in _ADVICE.items() if re.search(form, text)]
+        causes = [cause for form, cause in _JSON_ADVICE.items() if re.search(form, text)]
         raise ConfigurationError("; ".join([f"{name} is not JSON ({error})", *causes]) + advice) from None
 
 
-# --- Checks paths from env files and scripts for stray newlines, quotes and unexpanded variables ------------
-
-# ruff: noqa: PTH111, PTH112, PTH113 - pathlib raises for names that no file can have
-
+# --- Paths --------------------------------------------------------------------------------------------------
 
 _VARIABLE = re.compile(r"\$\{.*?\}|\$\(.*?\)|\{\{.*?\}\}|(\$[A-Z_]|\B\$[a-z])\w*|%[A-Za-z_]{2}\w*%")
-_STORES = ("*.db", "*.sqlite", "*.sqlite3", "*-owners")
+_STORE_FILES = ("*.db", "*.sqlite", "*.sqlite3", "*-owners")
 
 
 def check_store_path(path: str) -> str | None:
@@ -185,36 +184,36 @@ def path_flaw(path: str) -> str | None:
         return f"has the variable {variable[0]}, which nothing expanded"
     if text.startswith("~/"):
         return "begins with a ~ that no shell expanded"
-    return "ends in a comment" if COMMENT.search(text) else None
+    return "ends in a comment" if _COMMENT.search(text) else None
 
 
 def _stores_beside(path: str) -> list[str]:
     """Find nearby stores by name only: opening and closing a store file would drop this process's locks."""
-    meant = expanduser(expandvars(unwrapped(path)))
+    meant = expanduser(expandvars(_unwrapped(path)))
     if meant != path and isfile(meant):
         return [meant]
     with suppress(OSError, ValueError):
         names = {
-            str(one).removesuffix("-owners") for form in _STORES for one in Path(meant).parent.glob(form)
+            str(one).removesuffix("-owners") for form in _STORE_FILES for one in Path(meant).parent.glob(form)
         }
         return sorted(filter(isfile, names - {str(Path(path))}))[:5]
     return []
 
 
-# --- Parses exported amounts with a decimal point or comma, digit groups, a sign and a currency -------------
+# --- Amounts in exports -------------------------------------------------------------------------------------
 
 DECIMAL_MARKS = (".", ",")
 
 _CURRENCY = re.compile(
     r"[A-Z]{0,3}[$£¥฿\u20a0-\u20c0]|(?<![^\W\d])(?:[A-Z]{3}|(?i:euro?|usd|gbp|chf|kr\.?|s?fr\.?|zł|kč|ft))"
 )
-_CODES = {"€": "EUR", "EURO": "EUR", "£": "GBP", "US$": "USD"}
+_CURRENCY_CODES = {"€": "EUR", "EURO": "EUR", "£": "GBP", "US$": "USD"}
 _NO_CENTS = re.compile(f"(?<=[0-9][.,])[{DASHES}]{{1,2}}")
 _AROUND = re.compile(r"([^0-9]*?)((?:(?<![a-z])[.,])?[0-9](?:[0-9.,'\u2019 \u2009]{0,40}[0-9])?)([^0-9]*)")
 # Sign patterns, where # is the number. Bank statements mark a debit with D, or S for the German "Soll".
 _POSITIVE = {"#", "+#", "#+", "#C", "#CR", "#H"}
 _NEGATIVE = {"(#)", "#D", "#DB", "#DR", "#S", *(form for dash in DASHES for form in (f"{dash}#", f"#{dash}"))}
-_NUMBERS = {
+_AMOUNTS = {
     mark: re.compile(
         rf"""(?P<whole> \d* | [1-9]\d{{0,2}} (?P<by>[{other}'\u2019 \u2009]) (\d{{3}}(?P=by))* \d{{3}}
                       | [1-9]\d? (,\d\d)+ ,\d{{3}} (?!,) )  # India groups in twos.
@@ -236,7 +235,7 @@ def amounts(cell: str) -> dict[str, Decimal]:
     sign = "-" if around in _NEGATIVE else ""
     return {
         mark: Decimal(f"{sign}0{re.sub('[^0-9]', '', number['whole'])}.{number['fraction'] or ''}")
-        for mark, form in _NUMBERS.items()
+        for mark, form in _AMOUNTS.items()
         if (number := form.fullmatch(found[2])) and mark not in number["whole"]
     }
 
@@ -244,10 +243,10 @@ def amounts(cell: str) -> dict[str, Decimal]:
 def currency(cell: str) -> str | None:
     """Return the currency code next to an amount, or the symbol if several currencies share it."""
     found = [name.upper() for name in _CURRENCY.findall(cell)] if amounts(cell) else []
-    return max((_CODES.get(name, name) for name in found), key=len, default=None)
+    return max((_CURRENCY_CODES.get(name, name) for name in found), key=len, default=None)
 
 
-# --- Parses durations and times typed by people, and dates in exported files --------------------------------
+# --- Durations and times ------------------------------------------------------------------------------------
 
 _DURATIONS = "90s, 45min, 1h30m, 12h, 2 days, 2w or PT90S"
 _TIMES = "2026-11-02, 2026-11-02T14:30Z, 2026-11-02T14:30+01:00 or '2026-11-02 14:30 UTC'"
@@ -364,7 +363,7 @@ def _refusal(typed: str, problem: str, spellings: str) -> ConfigurationError:
     return ConfigurationError(f"{shown(typed)} {problem}{cause}; write it as {spellings}")
 
 
-# --- dates in exports --------------------------------------------------------------------------
+# --- Dates in exports ---------------------------------------------------------------------------------------
 
 DATE_ORDERS = ("dmy", "mdy", "ymd")
 _MONTHS = (

@@ -170,4 +170,4 @@ class AsyncKeyTransport(_Transport):
 
 def _note_response(sending: Sending, response: Any) -> None:
     if response is not None:
-        sending.answered(response.status_code, response.headers.get("Location"))
+        sending.responded(response.status_code, response.headers.get("Location"))

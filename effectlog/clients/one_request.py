@@ -1,4 +1,4 @@
-"""Stop an effect from sending two different requests with the same operation id.
+"""Find the header for an operation id, and stop two different requests from sharing it.
 
 The destination would ignore the second request as a duplicate, and the run would wrongly succeed.
 
@@ -25,30 +25,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from effectlog.context import Request
-    from effectlog.contract import Destination
 
-
-# --- Determine the HTTP header that carries the current effect's operation id -------------------------------
-# Invariant: outside an effect there is no operation id, and the client helpers leave requests unchanged.
-
-
-def key_header(default: str | None = None) -> tuple[str, str] | None:
-    """Return the header name and the operation id, or ``None`` if no header should be sent.
-
-    The effect's contract specifies the header name. ``default`` is used for effects without a contract.
-    """
-    request = current_request()
-    if request is None:
-        return None
-    header = default if request.destination is None else _header_of(request.destination)
-    return None if header is None else (header, request.operation_id)
-
-
-def _header_of(contract: Destination) -> str | None:
-    return contract.key_field if contract.key_in == "header" else None
-
-
-# --- Stop an effect from sending two different requests with the same operation id --------------------------
 
 _READ_ONLY: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY", "SEARCH", "PROPFIND", "REPORT"})
 _UNAUTHORIZED: Final = frozenset({401, 407})  # RFC 9110: the request was not applied
@@ -65,7 +42,22 @@ _lock: Final = threading.Lock()
 """Guards the record of sent requests, because one effect may send from several threads."""
 
 
-class FirstRequest(Struct):
+def key_header(default: str | None = None) -> tuple[str, str] | None:
+    """Return the header name and the operation id, or ``None`` if no header should be sent.
+
+    The effect's contract specifies the header name. ``default`` is used for effects without a contract.
+    Outside an effect there is no operation id, and the client helpers leave requests unchanged.
+    """
+    request = current_request()
+    if request is None:
+        return None
+    header = default
+    if (contract := request.destination) is not None:
+        header = contract.key_field if contract.key_in == "header" else None
+    return None if header is None else (header, request.operation_id)
+
+
+class _FirstRequest(Struct):
     """The first request sent with an operation id. ``body`` is a hash, or None until the body is read."""
 
     method: str
@@ -78,7 +70,7 @@ class FirstRequest(Struct):
     moved_to: str | None = None
     lost: bool = False
     """Whether the request's outcome is unknown, for example after a lost response."""
-    login: FirstRequest | None = None
+    login: _FirstRequest | None = None
     """The login request that obtained this request's token, and that may be repeated to refresh it."""
     times: int = 0
     """How many times the request was sent, excluding tries that are known not to have been applied."""
@@ -86,11 +78,11 @@ class FirstRequest(Struct):
     def __str__(self) -> str:
         return f"{self.method} {self.url.partition('?')[0]}"  # The query string may contain a secret.
 
-    def is_like(self, other: FirstRequest) -> bool:
+    def is_like(self, other: _FirstRequest) -> bool:
         """Whether the method and URL match. Bodies are compared separately, while they are sent."""
         return self.method == other.method and other.url in (self.url, self.moved_to)
 
-    def was_login_of(self, later: FirstRequest) -> bool:
+    def was_login_of(self, later: _FirstRequest) -> bool:
         """Whether this request obtained the token of ``later``. A login is not part of the operation."""
         return self.may_be_login and not self.lost and later.token not in (None, self.token)
 
@@ -106,11 +98,11 @@ class Sending:
         here = current_request()
         checked = here is not None and here.sends_once and here.is_own_key(key)
         self._here = here if checked and method.upper() not in _READ_ONLY else None
-        self._request = FirstRequest(method.upper(), url)
+        self._request = _FirstRequest(method.upper(), url)
         self._headers = headers
-        self._sites: dict[str, FirstRequest] = {}
-        self._first: FirstRequest | None = None
-        self._answered = False
+        self._sites: dict[str, _FirstRequest] = {}
+        self._first: _FirstRequest | None = None
+        self._responded = False
         # Check an empty body up front, because sending the headers already completes the request.
         self._body = b"" if str(headers.get("Content-Length")) == "0" else _in_memory(body)
 
@@ -140,7 +132,7 @@ class Sending:
                         raise self._refusal(self._here, first)
                     first.times, self._first = first.times + 1, first
             if not self.reads_body:
-                reader = BodyReader(self)
+                reader = _BodyReader(self)
                 reader.read(self._body.encode() if isinstance(self._body, str) else self._body or b"")
                 reader.end()
         return self
@@ -150,15 +142,15 @@ class Sending:
     ) -> None:
         if isinstance(error, NOT_SENT):
             self.did_nothing()
-        elif error is not None and self._first is not None and not self._answered:
+        elif error is not None and self._first is not None and not self._responded:
             self._first.lost = True
 
-    def answered(self, status: int, location: str | None) -> None:
+    def responded(self, status: int, location: str | None) -> None:
         """Record the response. A redirect's target may reuse the key, as may a new request after a 401."""
         if self._here is None:
             return
         self._here.status = status
-        self._answered = True
+        self._responded = True
         if self._first is not None:
             self._first.lost = status >= _SERVER_ERROR
         if status in _UNAUTHORIZED:
@@ -190,7 +182,7 @@ class Sending:
         found = _BOUNDARY.search(str(self._headers.get("Content-Type") or ""))
         return found[1].encode() if found else b""
 
-    def _refusal(self, here: Request, first: FirstRequest) -> EffectConflict:
+    def _refusal(self, here: Request, first: _FirstRequest) -> EffectConflict:
         second = str(self._request)
         if second == str(first):
             second += " with other content"
@@ -220,7 +212,7 @@ def _refusal(here: Request, first: str, second: str, place: str) -> EffectConfli
     return error
 
 
-class BodyReader:
+class _BodyReader:
     """Hashes a body while it is sent, and withholds the last chunk until the hash has been checked."""
 
     def __init__(self, sending: Sending) -> None:
@@ -250,7 +242,7 @@ class BodyReader:
 
 def read_while_sent(sending: Sending, chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the chunks of a streamed body, and check the body's hash before yielding the last chunk."""
-    reader = BodyReader(sending)
+    reader = _BodyReader(sending)
     for chunk in chunks:
         if chunk and (ready := reader.read(chunk)):
             yield ready
@@ -258,7 +250,7 @@ def read_while_sent(sending: Sending, chunks: Iterable[bytes]) -> Iterator[bytes
 
 
 async def read_while_sent_async(sending: Sending, chunks: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    reader = BodyReader(sending)
+    reader = _BodyReader(sending)
     async for chunk in chunks:
         if chunk and (ready := reader.read(chunk)):
             yield ready
@@ -279,8 +271,8 @@ def is_token_request(headers: Mapping[str, Any], body: Any) -> bool:
     """Whether this is an OAuth token request (RFC 6749), which an auth flow may send between requests."""
     text = body.encode() if isinstance(body, str) else body
     kind = str(headers.get("Content-Type") or "").lower()
-    asked = next((pattern for name, pattern in _GRANT_TYPE.items() if name in kind), None)
-    return asked is not None and isinstance(text, bytes) and asked.search(text) is not None
+    grant = next((pattern for name, pattern in _GRANT_TYPE.items() if name in kind), None)
+    return grant is not None and isinstance(text, bytes) and grant.search(text) is not None
 
 
 def _token_of(headers: Mapping[str, Any]) -> int | None:

@@ -9,7 +9,6 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, Final
 
-from effectlog.destinations.responses import status_of
 from effectlog.errors import SlowDown
 
 if TYPE_CHECKING:
@@ -17,7 +16,7 @@ if TYPE_CHECKING:
     from types import FrameType
 
 
-# --- Detect from a traceback whether a client sent another request before the one that failed ---------------
+# --- Earlier requests ---------------------------------------------------------------------------------------
 # A client's exception doesn't mention earlier redirects or retries. The client's functions track both in
 # local variables, which remain accessible through the traceback.
 # Invariant: a client function whose local variables are not as expected never proves that nothing was sent.
@@ -43,7 +42,7 @@ _MAY_HAVE_ARRIVED: Final = {
 """Exceptions that clients raise for a lost response, and never for a failure to connect."""
 
 
-def package_of(module: str) -> str:
+def _package_of(module: str) -> str:
     """Return a module's top-level package, mapping forks such as ``httpx2`` to the original."""
     package = module.partition(".")[0]
     return _SAME.get(package, package)
@@ -56,11 +55,11 @@ def is_a(error: object, *names: str) -> bool:
 
 def name_of(kind: type) -> str:
     """Return the package and name of a class, as in ``httpx.ConnectError``."""
-    return f"{package_of(kind.__module__)}.{kind.__qualname__}"
+    return f"{_package_of(kind.__module__)}.{kind.__qualname__}"
 
 
-def _had_response(*answers: str) -> Callable[[Mapping[str, Any]], bool]:
-    return lambda seen: any(seen.get(name) is not None for name in answers)
+def _had_response(*names: str) -> Callable[[Mapping[str, Any]], bool]:
+    return lambda seen: any(seen.get(name) is not None for name in names)
 
 
 def _httpx_had_sent(seen: Mapping[str, Any]) -> bool:
@@ -122,7 +121,7 @@ def is_first(error: BaseException, client: str = "") -> bool:
         module = frame.f_globals.get("__name__", "")
         if module in _BRINGS_NO_TRACEBACK:
             return False
-        package = package_of(module)
+        package = _package_of(module)
         passed = passed or package == client
         had_sent = _HAD_SENT.get((package, frame.f_code.co_name))
         if had_sent is None:
@@ -187,13 +186,13 @@ def _frames(error: BaseException) -> Iterator[FrameType]:
         trace = trace.tb_next
 
 
-# --- Determine from an exception whether the destination may have responded with a 5xx ----------------------
-# Invariant: an unknown status counts as a possible 5xx, after which some destinations forget the operation
-# id.
+# --- Server errors ------------------------------------------------------------------------------------------
+# Invariant: an unknown status counts as a possible 5xx, after which some destinations forget the
+# operation id.
 
 _CHAIN: Final = 8
 _SERVER_ERROR: Final = 500
-_NO_ANSWER: Final = ("httpx.TransportError", "aiohttp.ClientConnectionError")
+_NO_RESPONSE: Final = ("httpx.TransportError", "aiohttp.ClientConnectionError")
 """Client errors for a missing response, which don't always wrap a built-in connection error."""
 
 
@@ -203,6 +202,8 @@ def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
     An exception without a status, as from ``response.json()["id"]``, may follow any response. Only a
     connection error or timeout rules out a response. ``seen`` is the last status that a client helper saw.
     """
+    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
+
     if seen is not None and seen >= _SERVER_ERROR:
         return True
     if not isinstance(error, Exception):
@@ -214,19 +215,19 @@ def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
         status = status_of(cause)
         if status is not None:
             return status >= _SERVER_ERROR
-        if isinstance(cause, ConnectionError | TimeoutError) or is_a(cause, *_NO_ANSWER):
+        if isinstance(cause, ConnectionError | TimeoutError) or is_a(cause, *_NO_RESPONSE):
             return False
         cause = cause.__cause__ or cause.__context__
     return seen is None
 
 
-# --- Read the retry delay that a destination requested from an exception or its HTTP response ---------------
+# --- Retry delays -------------------------------------------------------------------------------------------
 # The delay comes from the exception's ``retry_after`` attribute (seconds, a timedelta or a date) or from the
 # ``Retry-After`` header. Headers are read from httpx, requests, aiohttp, stripe, botocore and similar
 # exceptions. After every failed request or attempt, the retry is postponed by at least this delay.
 # Invariant: reading the delay never raises or uses the network. An unparsable value means no delay.
 
-_LONGEST = 366 * 86_400.0
+_LONGEST_DELAY = 366 * 86_400.0
 """The longest plausible retry delay in seconds. A larger number is assumed not to be a delay."""
 _SLOW_DOWN = (429, 503)
 
@@ -308,4 +309,4 @@ def _in_utc(date: datetime) -> datetime:
 
 
 def _sensible(seconds: float) -> float:
-    return seconds if math.isfinite(seconds) and 0.0 <= seconds <= _LONGEST else 0.0
+    return seconds if math.isfinite(seconds) and 0.0 <= seconds <= _LONGEST_DELAY else 0.0

@@ -49,7 +49,7 @@ class EffectKeyAdapter(HTTPAdapter):
                 response = super().send(request, *arguments, **options)
             finally:
                 request.body = body
-            sending.answered(response.status_code, response.headers.get("Location"))
+            sending.responded(response.status_code, response.headers.get("Location"))
             return response
 
     def __getstate__(self) -> dict[str, Any]:

@@ -60,9 +60,9 @@ def _checked(send: Callable[..., Any]) -> Callable[..., Any]:
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
         with Sending(method, url, headers, headers.get(_HEADER), post_data) as sending:
-            answer = send(client, method, url, headers, post_data, *more, **options)
-            sending.answered(answer[1], None)
-            return answer
+            response = send(client, method, url, headers, post_data, *more, **options)
+            sending.responded(response[1], None)
+            return response
 
     return checked
 
@@ -73,8 +73,8 @@ def _checked_async(send: Callable[..., Any]) -> Callable[..., Any]:
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
         with Sending(method, url, headers, headers.get(_HEADER), post_data) as sending:
-            answer = await send(client, method, url, headers, post_data, *more, **options)
-            sending.answered(answer[1], None)
-            return answer
+            response = await send(client, method, url, headers, post_data, *more, **options)
+            sending.responded(response[1], None)
+            return response
 
     return checked

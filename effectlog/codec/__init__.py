@@ -2,7 +2,7 @@
 
 The stored format is ASCII-only JSON. Ordinary strings, 64-bit integers, finite floats, booleans, None, lists
 and dicts with string keys are written as plain JSON. Any other value becomes an object whose first member,
-``"!"``, names its type (see ``Tagger``). Invariant: either ``decode(encode(value))`` has the same types and
+``"!"``, names its type (see json_codec). Invariant: either ``decode(encode(value))`` has the same types and
 content as ``value``, or ``encode`` raises ``EncodingError``. Decoding never unpickles or imports anything,
 and a stored name can't make it run arbitrary code.
 """

@@ -1,4 +1,14 @@
-"""The classes that the codec can store, and the error that it raises for anything else."""
+"""Finds storable classes, reads and rebuilds their instances, and refuses other values.
+
+The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. A class is
+found through an annotation, a registration or an already imported module. The search reads only
+``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``. The codec never
+imports pydantic, because a process that has a model has already imported it.
+
+Objects are rebuilt without calling ``__init__``, as in ``copy``, because the stored state has already
+passed through the constructor, validators and ``__post_init__``. A msgspec Struct can only be created
+through its constructor, so its ``__post_init__`` runs and its fields are then reset to the stored state.
+"""
 
 from __future__ import annotations
 
@@ -15,104 +25,6 @@ from typing import Any, TypeVar
 
 import msgspec
 
-# --- Defines the codec's internal exception, which records the path to the offending value ------------------
-# The public functions convert ``RefusalError`` to ``EncodingError`` or ``DecodingError``. The path is built
-# while the exception propagates, so valid values pay nothing for path tracking.
-
-_SHOWN_PARTS = 12
-
-
-class RefusalError(Exception):
-    """A value can't be encoded or decoded. ``parts`` is the path to the value, innermost segment first."""
-
-    def __init__(self, reason: str, type_name: str) -> None:
-        super().__init__(reason)
-        self.reason = reason
-        self.type_name = type_name
-        self.parts: list[str] = []
-
-    def under(self, part: str) -> RefusalError:
-        """Add the enclosing container's path segment and return this error."""
-        self.parts.append(part)
-        return self
-
-    @property
-    def path(self) -> str:
-        """The location inside the value, such as ``["items"][3].owner``. A very deep path is shortened."""
-        parts = self.parts[::-1]
-        if len(parts) > _SHOWN_PARTS:
-            half = _SHOWN_PARTS // 2
-            parts = [*parts[:half], "…", *parts[-half:]]
-        return "".join(parts)
-
-
-def item(key: object) -> str:
-    """Format a dict key or list index as a path segment."""
-    return f'["{key[:60]}"]' if type(key) is str and key.isprintable() else f"[{shown(key)}]"
-
-
-def shown(value: object) -> str:
-    """Return a truncated ``repr``. Never raises, even if the value's ``__repr__`` does."""
-    try:
-        return repr(value)[:60]
-    except Exception:
-        return f"<{type_name(type(value))}>"
-
-
-def type_name(cls: type) -> str:
-    if cls.__module__ == "builtins":
-        return cls.__qualname__
-    return f"{cls.__module__}.{cls.__qualname__}"
-
-
-_BUILTINS = (str, int, float, bytes, list, dict, tuple, set, frozenset)
-
-_REASONS: tuple[tuple[type | tuple[type, ...], str], ...] = (
-    (types.CoroutineType, "it was never awaited: return its result with `await`"),
-    (AsyncIterator, "it can be read only once: materialise it with `[item async for item in ...]`"),
-    (io.IOBase, "an open file belongs to its process: use its content or its path"),
-    (Iterator, "it can be read only once: materialise it with `list(...)`"),
-    ((bytearray, memoryview), "convert it with `bytes(...)`"),
-    (PurePath, "use its text: `str(...)`"),
-)
-
-
-def reason_against(value: Any) -> str:
-    """Return the clause of the error message that says why the value can't be stored and what to do."""
-    for kinds, reason in _REASONS:
-        if isinstance(value, kinds):
-            return reason
-    if callable(value):
-        return "code can't be stored: use a value, or a name by which the code is found again"
-    if (from_pydantic := _pydantic_reason(type(value))) is not None:
-        return from_pydantic
-    base = next((base.__name__ for base in _BUILTINS if isinstance(value, base)), None)
-    if base is not None:
-        return f"a subclass of {base} would lose its type when decoded: use a plain {base}"
-    return "use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct"
-
-
-def _pydantic_reason(cls: type) -> str | None:
-    """Return advice for pydantic field types and pydantic 1 models, without importing pydantic."""
-    if hasattr(cls, "get_secret_value"):
-        return "a secret would be readable in the store: pass the name under which the task finds it"
-    if hasattr(cls, "__fields_set__") and hasattr(cls, "__fields__"):
-        return "it is a model of pydantic 1: use its `.dict()`, or make it a model of pydantic 2"
-    if cls.__module__.partition(".")[0] in ("pydantic", "pydantic_core"):
-        return "use its text: `str(...)`"
-    return None
-
-
-# --- Names and finds storable classes, and reads and rebuilds their instances -------------------------------
-# The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. A class is
-# found through an annotation, a registration or an already imported module. The search reads only
-# ``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``. The codec never
-# imports pydantic, because a process that has a model has already imported it.
-# Objects are rebuilt without calling ``__init__``, as in ``copy``, because the stored state has already
-# passed through the constructor, validators and ``__post_init__``. A msgspec Struct can only be created
-# through its constructor, so its ``__post_init__`` runs and its fields are then reset to the stored state.
-
-
 C = TypeVar("C", bound=type)
 
 _registered: dict[str, type] = {}
@@ -125,14 +37,14 @@ def register(cls: C, *aliases: str) -> C:
     another name. For a moved or renamed class, pass its earlier stored names as ``aliases``, in the form
     ``module:Qualified.Name``. Raises ``TypeError`` if instances of the class can't be stored.
     """
-    if not is_storable(cls):
+    if not _is_storable(cls):
         raise TypeError(f"{type_name(cls)} is not a dataclass, enum, named tuple, pydantic model or Struct")
-    for name in (raw_name(cls), *aliases):
+    for name in (_raw_name(cls), *aliases):
         _registered[name] = cls
     return cls
 
 
-def raw_name(cls: type) -> str:
+def _raw_name(cls: type) -> str:
     """Return ``module:Qualified.Name``, using the real module name for a program run with ``python -m``."""
     module = cls.__module__
     if module == "__main__":
@@ -144,9 +56,9 @@ def raw_name(cls: type) -> str:
 @lru_cache(maxsize=1024)
 def stored_name(cls: type) -> str:
     """Return the name to store for ``cls``. Raise RefusalError if the decoder could not find the class."""
-    name = raw_name(cls)
+    name = _raw_name(cls)
     found = _registered.get(name) or _imported(name)
-    if found is not None and raw_name(found) == name:
+    if found is not None and _raw_name(found) == name:
         return name
     if "<locals>" in name:
         advice = "its class is defined inside a function: move the class to the top of its module"
@@ -164,7 +76,7 @@ def find(name: str, annotation: Any) -> type:
             " annotations, or pass it to effectlog's codec.register",
             name,
         )
-    if not is_storable(cls):
+    if not _is_storable(cls):
         raise RefusalError("it is not a dataclass, enum, named tuple, pydantic model or Struct here", name)
     return cls
 
@@ -208,7 +120,7 @@ def classes_in(annotation: Any) -> Iterator[type]:
         yield from classes_in(part)
 
 
-def is_storable(cls: type) -> bool:
+def _is_storable(cls: type) -> bool:
     return issubclass(cls, Enum) or is_namedtuple(cls) or is_record(cls)
 
 
@@ -322,3 +234,91 @@ def _added(cls: type, field: str) -> RefusalError:
     return RefusalError(
         f"the stored object lacks the field {field!r}; give the field a default", type_name(cls)
     )
+
+
+# --- Refusing a value ---------------------------------------------------------------------------------------
+# The public functions convert ``RefusalError`` to ``EncodingError`` or ``DecodingError``. The path is built
+# while the exception propagates, so valid values pay nothing for path tracking.
+
+_SHOWN_PARTS = 12
+
+
+class RefusalError(Exception):
+    """A value can't be encoded or decoded. ``parts`` is the path to the value, innermost segment first."""
+
+    def __init__(self, reason: str, type_name: str) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.type_name = type_name
+        self.parts: list[str] = []
+
+    def under(self, part: str) -> RefusalError:
+        """Add the enclosing container's path segment and return this error."""
+        self.parts.append(part)
+        return self
+
+    @property
+    def path(self) -> str:
+        """The location inside the value, such as ``["items"][3].owner``. A very deep path is shortened."""
+        parts = self.parts[::-1]
+        if len(parts) > _SHOWN_PARTS:
+            half = _SHOWN_PARTS // 2
+            parts = [*parts[:half], "…", *parts[-half:]]
+        return "".join(parts)
+
+
+def item(key: object) -> str:
+    """Format a dict key or list index as a path segment."""
+    return f'["{key[:60]}"]' if type(key) is str and key.isprintable() else f"[{shown(key)}]"
+
+
+def shown(value: object) -> str:
+    """Return a truncated ``repr``. Never raises, even if the value's ``__repr__`` does."""
+    try:
+        return repr(value)[:60]
+    except Exception:
+        return f"<{type_name(type(value))}>"
+
+
+def type_name(cls: type) -> str:
+    if cls.__module__ == "builtins":
+        return cls.__qualname__
+    return f"{cls.__module__}.{cls.__qualname__}"
+
+
+_BUILTINS = (str, int, float, bytes, list, dict, tuple, set, frozenset)
+
+_REASONS: tuple[tuple[type | tuple[type, ...], str], ...] = (
+    (types.CoroutineType, "it was never awaited: return its result with `await`"),
+    (AsyncIterator, "it can be read only once: materialise it with `[item async for item in ...]`"),
+    (io.IOBase, "an open file belongs to its process: use its content or its path"),
+    (Iterator, "it can be read only once: materialise it with `list(...)`"),
+    ((bytearray, memoryview), "convert it with `bytes(...)`"),
+    (PurePath, "use its text: `str(...)`"),
+)
+
+
+def reason_against(value: Any) -> str:
+    """Return the clause of the error message that says why the value can't be stored and what to do."""
+    for kinds, reason in _REASONS:
+        if isinstance(value, kinds):
+            return reason
+    if callable(value):
+        return "code can't be stored: use a value, or a name by which the code is found again"
+    if (from_pydantic := _pydantic_reason(type(value))) is not None:
+        return from_pydantic
+    base = next((base.__name__ for base in _BUILTINS if isinstance(value, base)), None)
+    if base is not None:
+        return f"a subclass of {base} would lose its type when decoded: use a plain {base}"
+    return "use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct"
+
+
+def _pydantic_reason(cls: type) -> str | None:
+    """Return advice for pydantic field types and pydantic 1 models, without importing pydantic."""
+    if hasattr(cls, "get_secret_value"):
+        return "a secret would be readable in the store: pass the name under which the task finds it"
+    if hasattr(cls, "__fields_set__") and hasattr(cls, "__fields__"):
+        return "it is a model of pydantic 1: use its `.dict()`, or make it a model of pydantic 2"
+    if cls.__module__.partition(".")[0] in ("pydantic", "pydantic_core"):
+        return "use its text: `str(...)`"
+    return None

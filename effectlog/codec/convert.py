@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 
-# --- Checks a value against a type annotation without converting the value ----------------------------------
+# --- Checking against an annotation -------------------------------------------------------------------------
 # Only definite mismatches are reported. A value passes if the annotation is unspecific or can't be checked at
 # run time. As in type checkers, an ``int`` is accepted as a ``float``.
 
@@ -48,7 +48,7 @@ def misfit(value: object, annotation: Any) -> str | None:
     if type(value) is annotation and annotation in _PLAIN:
         return None
     try:
-        found = _first(value, annotation)
+        found = _first_misfit(value, annotation)
     except Exception:  # An annotation can be any object, so inspecting it can raise any error.
         return None
     if found is None:
@@ -67,14 +67,14 @@ def declared(annotation: Any) -> str:
     return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)
 
 
-def _first(value: Any, annotation: Any) -> tuple[str, str] | None:
+def _first_misfit(value: Any, annotation: Any) -> tuple[str, str] | None:
     """Return the path and actual type of the first part of ``value`` that does not match the annotation."""
     annotation = _unwrapped(annotation)
     if isinstance(annotation, str) or any(annotation is open_ for open_ in _OPEN):
         return None
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in (typing.Union, types.UnionType):
-        arms = [_first(value, part) for part in parts]
+        arms = [_first_misfit(value, part) for part in parts]
         return None if None in arms else next((arm for arm in arms if arm and arm[0]), arms[0])
     if origin is typing.Literal:
         fits = any(type(value) is type(part) and value == part for part in parts)
@@ -85,7 +85,7 @@ def _first(value: Any, annotation: Any) -> tuple[str, str] | None:
     if not fits:
         return "", _kind(value)
     for path, inner, part in _declared_parts(value, annotation, parts):
-        if (found := _first(inner, part)) is not None:
+        if (found := _first_misfit(inner, part)) is not None:
             return path + found[0], found[1]
     return None
 
@@ -156,7 +156,7 @@ def _required(cls: Any) -> set[str]:
     return set(cls.__required_keys__) - optional if hints else set()
 
 
-# --- Converts a value from an operator, a look-up or JSON to a function's declared return type --------------
+# --- Converting to an annotation ----------------------------------------------------------------------------
 
 _UNDECLARED = (Any, inspect.Signature.empty)
 
@@ -226,11 +226,11 @@ def _by_parts(value: Any, annotation: Any) -> Any:
     if origin is dict and isinstance(value, dict):
         return {_convert(key, parts[0]): _convert(item, parts[1]) for key, item in value.items()}
     if isinstance(annotation, type) and issubclass(annotation, Enum):
-        return _member(annotation, value)
+        return _enum_member(annotation, value)
     raise TypeError("conversion to the declared type is not supported; give a value of that type itself")
 
 
-def _member(cls: type[Enum], value: Any) -> Enum:
+def _enum_member(cls: type[Enum], value: Any) -> Enum:
     named = cls.__members__.get(value) if isinstance(value, str) else None
     return named if named is not None else cls(value)
 
@@ -247,7 +247,7 @@ def _first_fit(value: object, arms: tuple[Any, ...]) -> Any:
     raise ValueError("; ".join(failures))
 
 
-# --- Preserves the digits of user-entered JSON numbers until they become floats or Decimals -----------------
+# --- Preserving entered digits ------------------------------------------------------------------------------
 # The command that stores a number chooses its type, and workers never do. Workers of different builds must
 # replay a stored value identically, because an effect key may contain the value.
 
@@ -351,7 +351,7 @@ def _members(value: dict[str, Any], model: Any) -> Mapping[str, Any]:
     return {key: getattr(model, names.get(key, key), None) for key in value}
 
 
-# --- Converts values to untagged JSON, which any program can send -------------------------------------------
+# --- Untagged JSON ------------------------------------------------------------------------------------------
 # In this form, a dataclass equals the matching JSON object from a webhook. The receiving task declares the
 # type that it expects, and ``convert`` builds that type.
 

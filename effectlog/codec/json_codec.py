@@ -1,4 +1,30 @@
-"""The built-in codec: stores values as JSON, with tags for the types that JSON lacks."""
+"""The built-in codec: stores values as JSON, with tags for the types that JSON lacks.
+
+============  =======================================================================
+tag           members
+============  =======================================================================
+int           v: hexadecimal text, for integers outside 64 bits
+float         v: "nan", "inf" or "-inf"
+str           v: base64 of UTF-8 with surrogates, for text with lone surrogates
+bytes         v: base64
+dict          v: [[key, value], ...], for keys that aren't text or a dict that has a "!" key
+tuple         v: [...]
+set           v: [...], ordered by their stored form; same for frozenset
+counter       v: as dict; same for ordereddict; defaultdict also has f: the factory's name
+datetime      v: wall time, zone or offset [name], fold; same for time
+date          v: ISO text
+timedelta     v: [days, seconds, microseconds]
+decimal       v: text; same for uuid
+enum          c: class, v: member name, or a Flag's number
+namedtuple    c: class, v: [...]
+object        c: class, v: {field: value}, x: {attribute: value} for non-field attributes
+unset         msgspec's UNSET
+============  =======================================================================
+
+A released tag must never change its meaning, which ``tests/fixtures/codec`` checks. ``Tagger`` also builds
+the canonical form for fingerprints, which ignores dict order and attributes that are not fields. The
+canonical form omits a class's module, because the module is ``__main__`` in a script but not in a worker.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +37,7 @@ from hashlib import blake2b
 from json import JSONEncoder
 from json.encoder import encode_basestring_ascii
 from math import inf
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -27,83 +54,122 @@ if TYPE_CHECKING:
 
 T = TypeVar("T", datetime, time)
 
-# --- Converts dates, times and time zones to JSON values and back -------------------------------------------
-# A ``ZoneInfo`` is restored from its key. Any other fixed-offset zone, such as pydantic's own class, is
-# restored as a ``datetime.timezone`` with the same offset and name. A zone with changing offsets that isn't a
-# ``ZoneInfo`` is refused, because the decoder could not restore its rules.
-
-_MICROSECOND = timedelta(microseconds=1)
-
-
-def moment_parts(value: datetime | time) -> dict[str, Any]:
-    """Return the wall time, zone and fold of a ``datetime`` or ``time`` as a JSON object."""
-    parts: dict[str, Any] = {"v": value.replace(tzinfo=None).isoformat()}
-    if value.fold:
-        parts["fold"] = 1
-    if value.tzinfo is not None:
-        parts |= _zone_parts(value.tzinfo)
-    return parts
-
-
-def moment(cls: type[T], parts: dict[str, Any]) -> T:
-    """Rebuild a ``datetime`` or ``time`` from the output of ``moment_parts``."""
-    return cls.fromisoformat(parts["v"]).replace(tzinfo=_zone(parts), fold=parts.get("fold", 0))
-
-
-def _zone_parts(zone: tzinfo) -> dict[str, Any]:
-    if type(zone) is ZoneInfo and zone.key is not None:
-        return {"zone": zone.key}
-    offset = zone.utcoffset(None)
-    if offset is None or isinstance(zone, ZoneInfo):
-        raise RefusalError("its time zone can't be found again; use zoneinfo.ZoneInfo", type_name(type(zone)))
-    name = zone.tzname(None)
-    if name is None or name == timezone(offset).tzname(None):
-        return {"offset": offset // _MICROSECOND}
-    return {"offset": offset // _MICROSECOND, "name": name}
-
-
-def _zone(parts: dict[str, Any]) -> tzinfo | None:
-    if "zone" in parts:
-        return ZoneInfo(parts["zone"])
-    if "offset" not in parts:
-        return None
-    offset = timedelta(microseconds=parts["offset"])
-    if "name" in parts:
-        return timezone(offset, parts["name"])
-    return timezone(offset) if offset else UTC
-
-
-def duration_parts(value: timedelta) -> list[int]:
-    return [value.days, value.seconds, value.microseconds]
-
-
-# --- Converts storable values to JSON values, with tags for the types that JSON lacks -----------------------
-# ============  ======================================================================= tag           members
-# ============  ======================================================================= int           v:
-# hexadecimal text, for integers outside 64 bits float         v: "nan", "inf" or "-inf" str           v:
-# base64 of UTF-8 with surrogates, for text with lone surrogates bytes         v: base64 dict          v:
-# [[key, value], ...], for keys that aren't text or a dict that has a "!" key tuple         v: [...] set
-# v: [...], ordered by their stored form; same for frozenset counter       v: as dict; same for ordereddict;
-# defaultdict also has f: the factory's name datetime      v: wall time, zone or offset [name], fold; same for
-# time date          v: ISO text timedelta     v: [days, seconds, microseconds] decimal       v: text; same
-# for uuid enum          c: class, v: member name, or a Flag's number namedtuple    c: class, v: [...] object
-# c: class, v: {field: value}, x: {attribute: value} for non-field attributes unset         msgspec's UNSET
-# ============  =======================================================================
-# A released tag must never change its meaning, which ``tests/fixtures/codec`` checks. ``Tagger`` also builds
-# the canonical form for fingerprints, which ignores dict order and attributes that are not fields. The
-# canonical form omits a class's module, because the module is ``__main__`` in a script but not in a worker.
-
 TAG = "!"
 MAX_DEPTH = 100
-LARGEST = 2**63 - 1
-SMALLEST = -(2**63)
+_LARGEST = 2**63 - 1
+_SMALLEST = -(2**63)
 
-FACTORIES: Mapping[str, Callable[[], Any]] = {
+_FACTORIES: Mapping[str, Callable[[], Any]] = {
     cls.__name__: cls for cls in (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
 }
 
-to_ascii = JSONEncoder(allow_nan=False, separators=(",", ":")).encode
+_to_ascii = JSONEncoder(allow_nan=False, separators=(",", ":")).encode
 to_sorted_ascii = JSONEncoder(allow_nan=False, separators=(",", ":"), sort_keys=True).encode
+
+_hash = blake2b(digest_size=12)
+_whole_hash = blake2b(digest_size=32)
+_TAG_BYTES = b'{"!":'  # Always a tag, because these quotes would be escaped inside a string.
+
+# msgspec reads and writes the JSON because it is several times faster than the standard library here. Values
+# with non-ASCII text are written by the standard library, which can escape such text.
+_write = msgspec.json.Encoder().encode
+_read = msgspec.json.Decoder().decode
+
+
+class Codec(Protocol):
+    """Converts arguments and results to bytes and back. Pass a custom codec as ``EffectLog(codec=...)``.
+
+    ``decode(encode(value))`` must return an equal value of the same types, in any process that runs the same
+    code. Rows written by earlier releases of the codec must stay readable.
+    """
+
+    def encode(self, value: object) -> bytes:
+        """Return the bytes to store. Raise ``EncodingError`` if decoding would not restore the value."""
+        ...
+
+    def decode(self, data: bytes, annotation: Any = None) -> Any:
+        """Return the decoded value, or raise ``DecodingError``. ``annotation`` is its declared type."""
+        ...
+
+
+class JsonCodec:
+    """The built-in codec: tagged, ASCII-only JSON that never downgrades a type silently."""
+
+    def encode(self, value: object, *, root: str = "result") -> bytes:
+        """Encode the value as ASCII JSON. Raise ``EncodingError`` if it contains an unsupported type.
+
+        The error names the path to the unsupported part (starting with ``root``), its type and the remedy.
+        """
+        try:
+            tagged = _stored.tag(value)
+            data = _write(tagged)
+            return data if data.isascii() else _to_ascii(tagged).encode("ascii")
+        except Exception as error:
+            raise _encoding_error(error, value, root) from None
+
+    def decode(self, data: bytes, annotation: Any = None) -> Any:
+        """Decode a stored value. Stored class names are looked up in ``annotation`` first.
+
+        Raises ``DecodingError`` if the bytes are damaged, or if a class can't be found or no longer matches
+        the stored data. No other exception is raised.
+        """
+        try:
+            node = _read(data)
+            return _Untagger(annotation).untag(node) if _TAG_BYTES in data else node
+        except RefusalError as refusal:
+            raise DecodingError(
+                f"a stored {refusal.type_name} can't be rebuilt: {refusal.reason} (at value{refusal.path})",
+                path=refusal.path,
+                type_name=refusal.type_name,
+            ) from None
+        except Exception as error:
+            raise DecodingError(
+                f"stored bytes can't be read as a value and may be damaged: {error}",
+                path="",
+                type_name="value",
+                damaged=True,
+            ) from error
+
+
+def encode_as(codec: Codec, value: object, root: str) -> bytes:
+    """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``."""
+    return codec.encode(value, root=root) if type(codec) is JsonCodec else codec.encode(value)
+
+
+def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> str:
+    """Return a hash of 24 hex digits that is the same for equal values, in every process and release.
+
+    Set and dict order, the hash seed and a class's module don't affect the hash. Types do affect it: ``1``,
+    ``1.0``, ``True`` and ``"1"`` all differ. With ``whole``, the hash has 64 digits and resists deliberate
+    collisions. Raises ``EncodingError`` if the value has no stable encoding.
+    """
+    try:
+        # The fast paths for str and int give the same result as ``Tagger`` in a quarter of the time.
+        if type(value) is str and value.isascii():
+            canonical = encode_basestring_ascii(value)
+        elif type(value) is int and _SMALLEST <= value <= _LARGEST:
+            canonical = str(value)
+        else:
+            canonical = to_sorted_ascii(_canonical.tag(value))
+    except Exception as error:
+        raise _encoding_error(error, value, root) from None
+    mixed = (_whole_hash if whole else _hash).copy()  # Copying a hasher is twice as fast as creating one.
+    mixed.update(canonical.encode("ascii"))
+    return mixed.hexdigest()
+
+
+def _encoding_error(error: Exception, value: object, root: str) -> EncodingError:
+    refused = error if isinstance(error, RefusalError) else RefusalError(str(error), type_name(type(value)))
+    if isinstance(error, RecursionError):
+        refused.reason = "the call stack is too deep to encode it here"
+    return EncodingError(
+        f"{root}{refused.path} of type {refused.type_name} can't be stored; {refused.reason}",
+        path=refused.path,
+        type_name=refused.type_name,
+    )
+
+
+# --- Encoding -----------------------------------------------------------------------------------------------
 
 
 class Tagger:
@@ -111,7 +177,7 @@ class Tagger:
 
     def __init__(self, *, canonical: bool) -> None:
         self._canonical = canonical
-        self._name = _bare_name if canonical else classes.stored_name
+        self._name: Callable[[Any], str] = attrgetter("__qualname__") if canonical else classes.stored_name
         self._handlers: dict[type, Callable[[Any, int], Any]] = {
             str: _text,
             int: _integer,
@@ -183,7 +249,7 @@ class Tagger:
     def _defaultdict(self, value: defaultdict[Any, Any], depth: int) -> Any:
         factory = value.default_factory
         name = getattr(factory, "__name__", "") if factory is not None else None
-        if name is not None and FACTORIES.get(name) is not factory:
+        if name is not None and _FACTORIES.get(name) is not factory:
             raise RefusalError(
                 "its default factory can't be stored; use a builtin type or return dict(...)", "defaultdict"
             )
@@ -226,7 +292,7 @@ def _text(value: str, _: int) -> Any:
     if value.isascii() or _is_encodable(value):
         return value
     # JSON would join two lone surrogates into one character.
-    return {TAG: "str", "v": to_base64(value.encode("utf-8", "surrogatepass"))}
+    return {TAG: "str", "v": _to_base64(value.encode("utf-8", "surrogatepass"))}
 
 
 def _is_encodable(text: str) -> bool:
@@ -239,14 +305,14 @@ def _is_encodable(text: str) -> bool:
 
 def _integer(value: int, _: int) -> Any:
     # Use hexadecimal, because Python limits the number of digits in a decimal conversion.
-    return value if SMALLEST <= value <= LARGEST else {TAG: "int", "v": hex(value)}
+    return value if _SMALLEST <= value <= _LARGEST else {TAG: "int", "v": hex(value)}
 
 
 def _float(value: float, _: int) -> Any:
     return value if -inf < value < inf else {TAG: "float", "v": repr(value)}
 
 
-def to_base64(value: bytes) -> str:
+def _to_base64(value: bytes) -> str:
     return base64.b64encode(value).decode("ascii")
 
 
@@ -255,13 +321,13 @@ def _scalar(name: str, content: Callable[[Any], Any]) -> Callable[[Any, int], An
 
 
 _SCALARS: dict[type, Callable[[Any, int], Any]] = {
-    bytes: _scalar("bytes", to_base64),
+    bytes: _scalar("bytes", _to_base64),
     date: _scalar("date", date.isoformat),
-    timedelta: _scalar("timedelta", duration_parts),
+    timedelta: _scalar("timedelta", lambda value: [value.days, value.seconds, value.microseconds]),
     Decimal: _scalar("decimal", str),
     UUID: _scalar("uuid", str),
-    datetime: lambda value, _: {TAG: "datetime", **moment_parts(value)},
-    time: lambda value, _: {TAG: "time", **moment_parts(value)},
+    datetime: lambda value, _: {TAG: "datetime", **_moment_parts(value)},
+    time: lambda value, _: {TAG: "time", **_moment_parts(value)},
     type(msgspec.UNSET): lambda _value, _depth: {TAG: "unset"},
     OwnError: lambda value, _: value.value,  # ``ErrorInfo.type`` may be this enum. Store it as a string.
 }
@@ -275,15 +341,14 @@ def _member(value: Enum) -> Any:
     return value.name
 
 
-def _bare_name(cls: type) -> str:
-    return cls.__qualname__
+_stored = Tagger(canonical=False)
+_canonical = Tagger(canonical=True)
+
+# --- Decoding -----------------------------------------------------------------------------------------------
 
 
-# --- Rebuilds values from tagged JSON, creating only the types that ``Tagger`` writes -----------------------
-
-
-class Untagger:
-    """Decodes one tree of stored JSON values. ``annotation`` is used to find the classes that it names."""
+class _Untagger:
+    """Decodes tagged JSON, creating only types that ``Tagger`` writes. ``annotation`` helps find classes."""
 
     def __init__(self, annotation: Any) -> None:
         self._annotation = annotation
@@ -295,7 +360,7 @@ class Untagger:
         if type(node) is not dict:
             return node
         if TAG not in node:
-            return self._members(node, "[{}]")
+            return self._members(node, item)
         name = node[TAG]
         build = _BUILDERS.get(name) if isinstance(name, str) else None
         if build is None:
@@ -311,13 +376,13 @@ class Untagger:
             raise refusal.under(f"[{len(values)}]") from None
         return values
 
-    def _members(self, nodes: dict[str, Any], part: str) -> dict[str, Any]:
+    def _members(self, nodes: dict[str, Any], segment: Callable[[str], str]) -> dict[str, Any]:
         values: dict[str, Any] = {}
         for name, node in nodes.items():
             try:
                 values[name] = self.untag(node)
             except RefusalError as refusal:
-                raise refusal.under(item(name) if part == "[{}]" else part.format(name)) from None
+                raise refusal.under(segment(name)) from None
         return values
 
     def pairs(self, node: dict[str, Any]) -> dict[Any, Any]:
@@ -331,7 +396,9 @@ class Untagger:
         return values
 
     def items(self, node: dict[str, Any]) -> list[Any]:
-        return self._items(_a_list(node["v"]))
+        if type(node["v"]) is not list:
+            raise RefusalError("the stored form is damaged: a list was expected", "value")
+        return self._items(node["v"])
 
     def enum(self, node: dict[str, Any]) -> Any:
         """Decode an enum member by name, or a Flag by number."""
@@ -353,8 +420,8 @@ class Untagger:
     def object(self, node: dict[str, Any]) -> Any:
         """Decode a dataclass, pydantic model or Struct."""
         cls = self._find(node, object)
-        fields = self._members(node["v"], ".{}")
-        return classes.rebuild(cls, classes.State(fields, self._members(node.get("x", {}), ".{}")))
+        fields = self._members(node["v"], ".{}".format)
+        return classes.rebuild(cls, classes.State(fields, self._members(node.get("x", {}), ".{}".format)))
 
     def _find(self, node: dict[str, Any], base: type) -> Any:
         cls = classes.find(node["c"], self._annotation)
@@ -363,148 +430,81 @@ class Untagger:
         return cls
 
 
-def _a_list(node: Any) -> list[Any]:
-    if type(node) is not list:
-        raise RefusalError("the stored form is damaged: a list was expected", "value")
-    return node
-
-
 def _from_base64(node: dict[str, Any]) -> bytes:
     return base64.b64decode(node["v"], validate=True)
 
 
-def _default_dict(walk: Untagger, node: dict[str, Any]) -> Any:
-    factory = None if node["f"] is None else FACTORIES[node["f"]]
+def _default_dict(walk: _Untagger, node: dict[str, Any]) -> Any:
+    factory = None if node["f"] is None else _FACTORIES[node["f"]]
     return defaultdict(factory, walk.pairs(node))
 
 
-_BUILDERS: dict[str, Callable[[Untagger, dict[str, Any]], Any]] = {
+_BUILDERS: dict[str, Callable[[_Untagger, dict[str, Any]], Any]] = {
     "int": lambda _, node: int(node["v"], 16),
     "float": lambda _, node: float(node["v"]),
     "str": lambda _, node: _from_base64(node).decode("utf-8", "surrogatepass"),
     "bytes": lambda _, node: _from_base64(node),
-    "dict": Untagger.pairs,
+    "dict": _Untagger.pairs,
     "tuple": lambda walk, node: tuple(walk.items(node)),
     "set": lambda walk, node: set(walk.items(node)),
     "frozenset": lambda walk, node: frozenset(walk.items(node)),
     "counter": lambda walk, node: Counter(walk.pairs(node)),
     "ordereddict": lambda walk, node: OrderedDict(walk.pairs(node)),
     "defaultdict": _default_dict,
-    "datetime": lambda _, node: moment(datetime, node),
-    "time": lambda _, node: moment(time, node),
+    "datetime": lambda _, node: _moment(datetime, node),
+    "time": lambda _, node: _moment(time, node),
     "date": lambda _, node: date.fromisoformat(node["v"]),
     "timedelta": lambda _, node: timedelta(*node["v"]),
     "decimal": lambda _, node: Decimal(node["v"]),
     "uuid": lambda _, node: UUID(node["v"]),
-    "enum": Untagger.enum,
-    "namedtuple": Untagger.namedtuple,
-    "object": Untagger.object,
+    "enum": _Untagger.enum,
+    "namedtuple": _Untagger.namedtuple,
+    "object": _Untagger.object,
     "unset": lambda _walk, _node: msgspec.UNSET,
 }
 
-# --- Defines the codec protocol, the built-in JSON codec and argument fingerprints --------------------------
-# msgspec reads and writes the JSON because it is several times faster than the standard library here. Values
-# with non-ASCII text are written by the standard library, which can escape such text.
 
-_FINGERPRINT_BYTES = 12
-_hash = blake2b(digest_size=_FINGERPRINT_BYTES)
-_whole_hash = blake2b(digest_size=32)
-_TAG_BYTES = b'{"!":'  # Always a tag, because these quotes would be escaped inside a string.
+# --- Times and time zones -----------------------------------------------------------------------------------
+# A ``ZoneInfo`` is restored from its key. Any other fixed-offset zone, such as pydantic's own class, is
+# restored as a ``datetime.timezone`` with the same offset and name. A zone with changing offsets that isn't a
+# ``ZoneInfo`` is refused, because the decoder could not restore its rules.
 
-_write = msgspec.json.Encoder().encode
-_read = msgspec.json.Decoder().decode
-_stored = Tagger(canonical=False)
-_canonical = Tagger(canonical=True)
+_MICROSECOND = timedelta(microseconds=1)
 
 
-class Codec(Protocol):
-    """Converts arguments and results to bytes and back. Pass a custom codec as ``EffectLog(codec=...)``.
-
-    ``decode(encode(value))`` must return an equal value of the same types, in any process that runs the same
-    code. Rows written by earlier releases of the codec must stay readable.
-    """
-
-    def encode(self, value: object) -> bytes:
-        """Return the bytes to store. Raise ``EncodingError`` if decoding would not restore the value."""
-        ...
-
-    def decode(self, data: bytes, annotation: Any = None) -> Any:
-        """Return the decoded value, or raise ``DecodingError``. ``annotation`` is its declared type."""
-        ...
+def _moment_parts(value: datetime | time) -> dict[str, Any]:
+    """Return the wall time, zone and fold of a ``datetime`` or ``time`` as a JSON object."""
+    parts: dict[str, Any] = {"v": value.replace(tzinfo=None).isoformat()}
+    if value.fold:
+        parts["fold"] = 1
+    if value.tzinfo is not None:
+        parts |= _zone_parts(value.tzinfo)
+    return parts
 
 
-class JsonCodec:
-    """The built-in codec: tagged, ASCII-only JSON that never downgrades a type silently."""
-
-    def encode(self, value: object, *, root: str = "result") -> bytes:
-        """Encode the value as ASCII JSON. Raise ``EncodingError`` if it contains an unsupported type.
-
-        The error names the path to the unsupported part (starting with ``root``), its type and the remedy.
-        """
-        try:
-            tagged = _stored.tag(value)
-            data = _write(tagged)
-            return data if data.isascii() else to_ascii(tagged).encode("ascii")
-        except Exception as error:
-            raise _encoding_error(error, value, root) from None
-
-    def decode(self, data: bytes, annotation: Any = None) -> Any:
-        """Decode a stored value. Stored class names are looked up in ``annotation`` first.
-
-        Raises ``DecodingError`` if the bytes are damaged, or if a class can't be found or no longer matches
-        the stored data. No other exception is raised.
-        """
-        try:
-            node = _read(data)
-            return Untagger(annotation).untag(node) if _TAG_BYTES in data else node
-        except RefusalError as refusal:
-            raise DecodingError(
-                f"a stored {refusal.type_name} can't be rebuilt: {refusal.reason} (at value{refusal.path})",
-                path=refusal.path,
-                type_name=refusal.type_name,
-            ) from None
-        except Exception as error:
-            raise DecodingError(
-                f"stored bytes can't be read as a value and may be damaged: {error}",
-                path="",
-                type_name="value",
-                damaged=True,
-            ) from error
+def _moment(cls: type[T], parts: dict[str, Any]) -> T:
+    """Rebuild a ``datetime`` or ``time`` from the output of ``_moment_parts``."""
+    return cls.fromisoformat(parts["v"]).replace(tzinfo=_zone(parts), fold=parts.get("fold", 0))
 
 
-def encode_as(codec: Codec, value: object, root: str) -> bytes:
-    """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``."""
-    return codec.encode(value, root=root) if type(codec) is JsonCodec else codec.encode(value)
+def _zone_parts(zone: tzinfo) -> dict[str, Any]:
+    if type(zone) is ZoneInfo and zone.key is not None:
+        return {"zone": zone.key}
+    offset = zone.utcoffset(None)
+    if offset is None or isinstance(zone, ZoneInfo):
+        raise RefusalError("its time zone can't be found again; use zoneinfo.ZoneInfo", type_name(type(zone)))
+    name = zone.tzname(None)
+    if name is None or name == timezone(offset).tzname(None):
+        return {"offset": offset // _MICROSECOND}
+    return {"offset": offset // _MICROSECOND, "name": name}
 
 
-def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> str:
-    """Return a hash of 24 hex digits that is the same for equal values, in every process and release.
-
-    Set and dict order, the hash seed and a class's module don't affect the hash. Types do affect it: ``1``,
-    ``1.0``, ``True`` and ``"1"`` all differ. With ``whole``, the hash has 64 digits and resists deliberate
-    collisions. Raises ``EncodingError`` if the value has no stable encoding.
-    """
-    try:
-        # The fast paths for str and int give the same result as ``Tagger`` in a quarter of the time.
-        if type(value) is str and value.isascii():
-            canonical = encode_basestring_ascii(value)
-        elif type(value) is int and SMALLEST <= value <= LARGEST:
-            canonical = str(value)
-        else:
-            canonical = to_sorted_ascii(_canonical.tag(value))
-    except Exception as error:
-        raise _encoding_error(error, value, root) from None
-    mixed = (_whole_hash if whole else _hash).copy()  # Copying a hasher is twice as fast as creating one.
-    mixed.update(canonical.encode("ascii"))
-    return mixed.hexdigest()
-
-
-def _encoding_error(error: Exception, value: object, root: str) -> EncodingError:
-    refused = error if isinstance(error, RefusalError) else RefusalError(str(error), type_name(type(value)))
-    if isinstance(error, RecursionError):
-        refused.reason = "the call stack is too deep to encode it here"
-    return EncodingError(
-        f"{root}{refused.path} of type {refused.type_name} can't be stored; {refused.reason}",
-        path=refused.path,
-        type_name=refused.type_name,
-    )
+def _zone(parts: dict[str, Any]) -> tzinfo | None:
+    if "zone" in parts:
+        return ZoneInfo(parts["zone"])
+    if "offset" not in parts:
+        return None
+    offset = timedelta(microseconds=parts["offset"])
+    if "name" in parts:
+        return timezone(offset, parts["name"])
+    return timezone(offset) if offset else UTC

@@ -1,4 +1,11 @@
-"""The built-in contracts of payment and messaging providers."""
+"""The built-in contracts of payment and messaging providers, as documented in November 2026.
+
+Providers change their behaviour, so each contract records its source and the date it was checked. Verify any
+value that you depend on, and override it with ``replace`` if your account differs. ``retention=None`` means
+the provider does not say how long it keeps keys; effectlog then resends automatically for only one hour. The
+contracts make no unsafe guesses. Undocumented values are left unknown, and undocumented errors have no
+classification rule.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 
-# --- Contracts of payment providers, as documented in November 2026 -----------------------------------------
-# Providers change their behaviour, so each contract records its source and the date it was checked. Verify
-# any value that you depend on, and override it with ``replace`` if your account differs. ``retention=None``
-# means the provider does not say how long it keeps keys; effectlog then resends automatically for only one
-# hour.
-# The contracts make no unsafe guesses. Undocumented values are left unknown, and undocumented errors have no
-# classification rule.
+# --- Payments -----------------------------------------------------------------------------------------------
 
 _PAYMENTS_READ: Final = date(2026, 11, 1)
 _UUID: Final = "[0-9a-fA-F]{8}-([0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}"
@@ -240,11 +241,11 @@ SHOPIFY: Final = Destination(
 """Shopify's Admin GraphQL API. Keep input fields in the same order on a resend: Shopify compares the order.
 """
 
-# --- Contracts of mail, chat, text-message and queue services, as documented in November 2026 ---------------
-# Providers change their behaviour, so verify any value that you depend on. Many of these services ignore
-# idempotency keys, so a second request sends a second message. Their contracts set ``on_repeat="ignores"``,
-# and the effect must then declare its own in-doubt policy: hold, look up, or accept a duplicate.
-# A service that only stores your identifier is never treated as deduplicating by that identifier.
+# --- Mail, chat, texts and queues ---------------------------------------------------------------------------
+# Many of these services ignore idempotency keys, so a second request sends a second message. Their contracts
+# set ``on_repeat="ignores"``, and the effect must then declare its own in-doubt policy: hold, look up, or
+# accept a duplicate. A service that only stores your identifier is never treated as deduplicating by that
+# identifier.
 
 _MESSAGING_READ: Final = date(2026, 11, 1)
 _FIVE_MINUTES: Final = timedelta(minutes=5)
@@ -369,7 +370,7 @@ Keep Message-ID and Date the same on a resend (``effectlog.clients.smtp``). The 
 copies (RFC 7352), and the recipient can recognise them as duplicates.
 """
 
-# --- Finds a built-in contract by its unique name -----------------------------------------------------------
+# --- Finding a contract -------------------------------------------------------------------------------------
 
 ALL: Final[tuple[Destination, ...]] = tuple(
     value for value in list(globals().values()) if isinstance(value, Destination)

@@ -170,9 +170,8 @@ from effectlog.telemetry.open_stores import unwatch, watch
 from effectlog.telemetry.settings import (
     SILENT,
     Counts,
-    Decider,
     Observer,
-    Producer,
+    Traced,
     configure,
     current_ids,
     harmless,
@@ -209,7 +208,7 @@ __all__ = [
     "watch",
 ]
 
-# --- Provides telemetry hooks that import the recording code only if telemetry is enabled -------------------
+# These hooks import the recording code only if telemetry is enabled.
 # Invariant: no hook ever propagates an exception to the effectlog code that calls it.
 
 
@@ -223,14 +222,14 @@ def observe(attempt: ObservedAttempt) -> Observer:
     return Recorder(attempt)
 
 
-def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer:
+def producing(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Traced:
     """Return a context manager that traces an enqueue or emit. ``attempt`` is the calling attempt."""
     inherited = None if attempt is None else attempt.run.trace
-    return _producer(operation, name, store, attempt) or Producer(inherited)
+    return _producer(operation, name, store, attempt) or Traced(inherited)
 
 
 @harmless(None)
-def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Producer | None:
+def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | None) -> Traced | None:
     if settings.tracer_provider() is None and "opentelemetry.trace" not in sys.modules:
         return None
     from effectlog.telemetry.spans import producer  # noqa: PLC0415 - imports OpenTelemetry
@@ -238,13 +237,13 @@ def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | N
     return producer(operation, name, store, attempt)
 
 
-def deciding(command: Decision, run: StoredRun | None = None) -> Decider:
+def deciding(command: Decision, run: StoredRun | None = None) -> Traced:
     """Return a context manager that traces a decision's commit. ``run`` is the affected run, if loaded."""
-    return _decider(command, run) or Decider()
+    return _decider(command, run) or Traced()
 
 
 @harmless(None)
-def _decider(command: Decision, run: StoredRun | None) -> Decider | None:
+def _decider(command: Decision, run: StoredRun | None) -> Traced | None:
     if not traces():
         return None
     from effectlog.telemetry.spans import decider  # noqa: PLC0415 - imports OpenTelemetry
@@ -267,9 +266,8 @@ def leave_out_statements() -> None:
     if "opentelemetry.context" in sys.modules:
         from opentelemetry import context  # noqa: PLC0415
 
-        context.attach(
-            context.set_value("suppress_instrumentation", value=True)
-        )  # Never detached: the setting ends with the current context.
+        # Never detached: the setting ends with the current context.
+        context.attach(context.set_value("suppress_instrumentation", value=True))
 
 
 @harmless(None)

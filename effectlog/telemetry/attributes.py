@@ -18,13 +18,11 @@ if TYPE_CHECKING:
 
 Attributes: TypeAlias = "dict[str, str | int | bool]"
 
-SYSTEM = "effectlog"
-
 
 def message(operation: str, kind: str, destination: str, store: str) -> Attributes:
     """Return ``messaging.*`` attributes, treating a run as a message sent to its task or event."""
     return {
-        "messaging.system": SYSTEM,
+        "messaging.system": "effectlog",
         "messaging.operation.type": kind,
         "messaging.operation.name": operation,
         "messaging.destination.name": destination,
@@ -33,12 +31,10 @@ def message(operation: str, kind: str, destination: str, store: str) -> Attribut
 
 
 def of_attempt(attempt: ObservedAttempt) -> Attributes:
-    found = _of_attempt(attempt.run, attempt.task.name, attempt.view.worker, attempt.store_name)
-    return (
-        found
-        | _within(attempt.run, attempt.task.name, attempt.fence.attempt)
-        | {"code.function.name": _qualified(attempt.task.function)}
-    )
+    task = attempt.task
+    found = _of_attempt(attempt.run, task.name, attempt.view.worker, attempt.store_name)
+    found |= _within(attempt.run, task.name, attempt.fence.attempt)
+    return found | {"code.function.name": _qualified(task.function)}
 
 
 def of_lost_attempt(run: StoredRun, attempt: AttemptRow, store: str) -> Attributes:
@@ -67,18 +63,14 @@ def _of_attempt(run: StoredRun, task: str, worker: str, store: str) -> Attribute
 
 
 def of_request(attempt: ObservedAttempt, call: EffectCall, effect: EffectRow) -> Attributes:
-    within = _within(attempt.run, attempt.task.name, attempt.fence.attempt)
-    found = (
-        of_effect(effect)
-        | within
-        | {
-            "code.function.name": _qualified(call.function),
-            "effectlog.request": effect.requests,
-            "effectlog.replayed": False,
-            "effectlog.in_doubt": effect.open_requests > 1,
-            "effectlog.policy": effect.policy.value,
-        }
-    )
+    found = of_effect(effect) | _within(attempt.run, attempt.task.name, attempt.fence.attempt)
+    found |= {
+        "code.function.name": _qualified(call.function),
+        "effectlog.request": effect.requests,
+        "effectlog.replayed": False,
+        "effectlog.in_doubt": effect.open_requests > 1,
+        "effectlog.policy": effect.policy.value,
+    }
     destination = call.spec.destination
     if destination is not None:
         found |= {"effectlog.destination": destination.name, "service.peer.name": destination.name}

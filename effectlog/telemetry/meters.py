@@ -23,39 +23,38 @@ if TYPE_CHECKING:
     from effectlog.telemetry.open_stores import OpenStore
     from effectlog.telemetry.settings import Counts
 
-
-# --- Reads gauge values from the open stores, on the collecting metric reader's thread ----------------------
-
-if TYPE_CHECKING:
     Values: TypeAlias = Iterator[tuple[float, dict[str, str]]]
     Gauge: TypeAlias = Callable[[OpenStore, float], Values]
     """A function that yields a gauge's values and attributes. It may reuse a read ``fresh`` seconds old."""
 
-STATES = ("pending", "running", "waiting", "held")
-WAITS = (MarkKind.TIMER, MarkKind.SIGNAL, MarkKind.RESULT, MarkKind.RATE, MarkKind.DOUBT)
-FRESH = 1.0
+# --- Gauges -------------------------------------------------------------------------------------------------
+# Gauges read the open stores on the thread of the collecting metric reader.
+
+_STATES = ("pending", "running", "waiting", "held")
+_WAITS = (MarkKind.TIMER, MarkKind.SIGNAL, MarkKind.RESULT, MarkKind.RATE, MarkKind.DOUBT)
+_FRESH = 1.0
 """Seconds for which a store read is cached, so that the gauges of one collection share the read."""
 
 
-def runs_by_state(store: OpenStore, fresh: float) -> Values:
+def _runs_by_state(store: OpenStore, fresh: float) -> Values:
     """Yield the number of runs in each non-terminal state."""
     if (found := store.backlog(fresh)) is not None:
-        yield from ((found.states.get(state, 0), {"run.state": state}) for state in STATES)
+        yield from ((found.states.get(state, 0), {"run.state": state}) for state in _STATES)
 
 
-def waiting_by_kind(store: OpenStore, fresh: float) -> Values:
+def _waiting_by_kind(store: OpenStore, fresh: float) -> Values:
     """Yield the number of parked runs for each kind of wait."""
     if (found := store.parked(fresh)) is not None:
-        yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in WAITS)
+        yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in _WAITS)
 
 
-def oldest_due(store: OpenStore, fresh: float) -> Values:
+def _oldest_due(store: OpenStore, fresh: float) -> Values:
     """Yield, per task, the seconds that its oldest due run or tick has waited for a worker (0 if none)."""
     if (found := store.backlog(fresh)) is not None:
         yield from _by_task(found.due)
 
 
-def dead_letters(store: OpenStore, fresh: float) -> Values:
+def _dead_letters(store: OpenStore, fresh: float) -> Values:
     """Yield the number of failed runs per task, across all workers."""
     if (found := store.backlog(fresh)) is not None:
         yield from _by_task(found.dead_letters)
@@ -66,43 +65,43 @@ def _by_task(found: dict[str, float] | dict[str, int]) -> Values:
     yield from ((value, {"task": task}) for task, value in (dict.fromkeys(registered(), 0) | found).items())
 
 
-def undecided_doubts(store: OpenStore, fresh: float) -> Values:
+def _undecided_doubts(store: OpenStore, fresh: float) -> Values:
     """Yield the number of effects in doubt that no attempt will resolve automatically."""
     if (found := store.backlog(fresh)) is not None and found.doubts is not None:
         yield found.doubts, {}
 
 
-def oldest_doubt(store: OpenStore, fresh: float) -> Values:
+def _oldest_doubt(store: OpenStore, fresh: float) -> Values:
     """Yield the seconds since the oldest effect in doubt was started, or 0 if no effect is in doubt."""
     if (found := store.backlog(fresh)) is not None:
         yield found.oldest_doubt, {}
 
 
-def open_questions(store: OpenStore, fresh: float) -> Values:
+def _open_questions(store: OpenStore, fresh: float) -> Values:
     """Yield the number of approval questions that a person can answer now."""
     if (found := store.questions(fresh)) is not None:
         yield found.count, {}
 
 
-def oldest_question(store: OpenStore, fresh: float) -> Values:
+def _oldest_question(store: OpenStore, fresh: float) -> Values:
     """Yield the age of the oldest open question in seconds, or 0 if no question is open."""
     if (found := store.questions(fresh)) is not None:
         yield found.oldest, {}
 
 
-def observer(gauge: Gauge) -> Callable[[CallbackOptions], Iterable[Observation]]:
+def _callback(gauge: Gauge) -> Callable[[CallbackOptions], Iterable[Observation]]:
     """Return an OpenTelemetry callback that reads the gauge for every open store."""
 
     def observe(_: CallbackOptions) -> Iterable[Observation]:
         for store in watched():
-            for value, attributes in gauge(store, FRESH):
+            for value, attributes in gauge(store, _FRESH):
                 named = {f"effectlog.{name}": text for name, text in attributes.items()}
                 yield Observation(value, {"effectlog.store": store.name, **named})
 
     return observe
 
 
-# --- Defines the metric instruments and records the metrics that arise outside attempts ---------------------
+# --- Instruments --------------------------------------------------------------------------------------------
 
 COUNTERS = {
     "effectlog.attempts": ("{attempt}", "Attempts whose end was recorded"),
@@ -115,7 +114,7 @@ COUNTERS = {
     "effectlog.takeovers": ("{takeover}", "Runs taken over from another owner"),
     "effectlog.dead_letters": ("{run}", "Runs that failed"),
 }
-TAKEOVERS = ("expired", "process dead", "released")
+_TAKEOVERS = ("expired", "process dead", "released")
 """The reasons for taking over a run from another owner."""
 _SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 1800, 3600)
 _SIZES = (1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
@@ -132,18 +131,18 @@ HISTOGRAMS = {
     ),
 }
 GAUGES = {
-    "effectlog.runs": ("{run}", "Runs that have not ended, by state", runs_by_state),
-    "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", waiting_by_kind),
-    "effectlog.runs.failed": ("{run}", "Dead letters in the store", dead_letters),
-    "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", oldest_due),
+    "effectlog.runs": ("{run}", "Runs that have not ended, by state", _runs_by_state),
+    "effectlog.runs.waiting": ("{run}", "Parked runs, by kind of wait", _waiting_by_kind),
+    "effectlog.runs.failed": ("{run}", "Dead letters in the store", _dead_letters),
+    "effectlog.due.oldest_age": ("s", "How long a task's oldest due run has waited", _oldest_due),
     "effectlog.doubts.undecided": (
         "{effect}",
         "Effects in doubt that only a person can resolve",
-        undecided_doubts,
+        _undecided_doubts,
     ),
-    "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", oldest_doubt),
-    "effectlog.questions.open": ("{question}", "Questions that a person can answer", open_questions),
-    "effectlog.question.oldest_age": ("s", "Age of the oldest open question", oldest_question),
+    "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", _oldest_doubt),
+    "effectlog.questions.open": ("{question}", "Questions that a person can answer", _open_questions),
+    "effectlog.question.oldest_age": ("s", "Age of the oldest open question", _oldest_question),
 }
 _PROCESSING = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
 """The histogram buckets that the semantic conventions specify for ``messaging.process.duration``."""
@@ -153,7 +152,7 @@ _MOST_ZEROS = 1000
 """The most series per counter to initialise to 0. An SDK keeps 2,000, and real counts need some of them."""
 
 
-class Meters:
+class _Meters:
     """The instruments of one meter provider."""
 
     def __init__(self, provider: MeterProvider) -> None:
@@ -166,7 +165,7 @@ class Meters:
             for name, (unit, text, bounds) in HISTOGRAMS.items()
         }
         for name, (unit, text, gauge) in GAUGES.items():
-            meter.create_observable_gauge(name, [observer(gauge)], unit, text)
+            meter.create_observable_gauge(name, [_callback(gauge)], unit, text)
         self._processing = meter.create_histogram(
             "messaging.process.duration",
             "s",
@@ -195,14 +194,14 @@ def _named(attributes: dict[str, str]) -> dict[str, str]:
 
 
 @lru_cache(maxsize=8)
-def _meters_of(provider: MeterProvider) -> Meters:
-    return Meters(provider)
+def _meters_of(provider: MeterProvider) -> _Meters:
+    return _Meters(provider)
 
 
-class FanOut:
+class _FanOut:
     """Forwards each metric to several recorders."""
 
-    def __init__(self, *listeners: Meters | Counts) -> None:
+    def __init__(self, *listeners: _Meters | Counts) -> None:
         self._listeners = listeners
 
     def count(self, name: str, **attributes: str) -> None:
@@ -218,12 +217,12 @@ class FanOut:
             listener.measure(name, value, **attributes)
 
 
-def meters() -> Meters | Counts | FanOut | None:
+def meters() -> _Meters | Counts | _FanOut | None:
     """Return a recorder for the meter provider, the Prometheus endpoint or both; None if neither is set."""
     provider, scraped = meter_provider(), settings.scraped
     if provider is None:
         return scraped
-    return _meters_of(provider) if scraped is None else FanOut(_meters_of(provider), scraped)
+    return _meters_of(provider) if scraped is None else _FanOut(_meters_of(provider), scraped)
 
 
 def processed(seconds: float, task: str, store: str, error: str) -> None:
@@ -262,7 +261,7 @@ def _counters_of(tasks: Iterable[str]) -> dict[str, list[dict[str, str]]]:
     ]
     return {
         "attempts": [task | {"outcome": outcome.value} for task in of_tasks for outcome in AttemptOutcome],
-        "takeovers": [task | {"reason": reason} for task in of_tasks for reason in TAKEOVERS],
+        "takeovers": [task | {"reason": reason} for task in of_tasks for reason in _TAKEOVERS],
         **dict.fromkeys(("holds", "lease.losses", "dead_letters"), of_tasks),
         **dict.fromkeys(("requests", "effects.completed", "resends"), effects),
         "replays": [effect | {"destination": ""} for effect in effects],

@@ -24,57 +24,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Shares one read between threads, so that a slow or unavailable store is queried only once --------------
-
-RETRY = 1.0
-"""Seconds before a failed read is retried, unless the caller requires a more recent result."""
-
-
-class SharedRead(Generic[T]):
-    """A cached, repeatable read with at most one query in progress."""
-
-    def __init__(self, read: Callable[[], Future[T]]) -> None:
-        self._read = read
-        self._latest: Future[T] | None = None
-        self._lock = threading.Lock()
-        self.began_at = 0.0
-        self.answered_at: float | None = None
-        """When the last read succeeded, by ``time.monotonic``."""
-        self.took = 0.0
-        """The duration of the last successful read, in seconds."""
-
-    def latest(self, fresh: float = 0.0) -> Future[T]:
-        """Return the latest read if it is running or under ``fresh`` seconds old; else start a new read."""
-        with self._lock:
-            latest = self._latest
-            if latest is None or (latest.done() and self._age() >= self._keeps(latest, fresh)):
-                self.began_at = time.monotonic()
-                latest = self._latest = _begun(self._read)
-                latest.add_done_callback(self._note)
-            return latest
-
-    def _age(self) -> float:
-        return time.monotonic() - self.began_at
-
-    def _keeps(self, latest: Future[T], fresh: float) -> float:
-        return min(fresh, RETRY) if latest.cancelled() or latest.exception() else fresh
-
-    def _note(self, read: Future[T]) -> None:
-        if not read.cancelled() and read.exception() is None:
-            self.answered_at = time.monotonic()
-            self.took = self.answered_at - self.began_at
-
-
-def _begun(read: Callable[[], Future[T]]) -> Future[T]:
-    try:
-        return read()
-    except EffectLogError as error:  # The log is closed.
-        refused: Future[T] = Future()
-        refused.set_exception(error)
-        return refused
-
-
-# --- Tracks the stores that are open in this process and reads their backlog for the gauges -----------------
 
 Call: TypeAlias = Callable[[Coroutine[Any, Any, Any]], "Future[Any]"]
 """A function that schedules a coroutine on the engine's event loop."""
@@ -83,8 +32,27 @@ PATIENCE = 2.0
 """Seconds to wait for a store read. After this timeout the gauge reports no value."""
 SHARE = 0.01
 """The fraction of time to spend on a read. Slow reads, such as of all waiting runs, repeat less often."""
-MAX_CACHE_AGE = 60.0
+_MAX_CACHE_AGE = 60.0
 """The longest time to cache a read, in seconds. A read may have been slow because of a temporary problem."""
+_RETRY = 1.0
+"""Seconds before a failed read is retried, unless the caller requires a more recent result."""
+
+
+_open: list[OpenStore] = []
+
+
+def watch(store: Store, call: Call) -> None:
+    """Expose this store's counts as gauges while the store is open."""
+    _open.append(OpenStore(store, call))
+
+
+def unwatch(store: Store) -> None:
+    """Stop exposing the gauges of a closed store."""
+    _open[:] = [one for one in _open if one.store is not store]
+
+
+def watched() -> Sequence[OpenStore]:
+    return tuple(_open)
 
 
 class Questions(Struct, frozen=True):
@@ -126,7 +94,7 @@ class OpenStore:
 
 
 def _kept_for(read: SharedRead[Any], fresh: float) -> float:
-    return max(fresh, min(MAX_CACHE_AGE, read.took / SHARE))
+    return max(fresh, min(_MAX_CACHE_AGE, read.took / SHARE))
 
 
 async def _backlog(store: Store) -> Backlog:
@@ -169,18 +137,43 @@ def _can_be_answered(asked: MarkRow, now: float) -> bool:
     return False
 
 
-_open: list[OpenStore] = []
+class SharedRead(Generic[T]):
+    """A cached read that threads share, so that a slow or unavailable store has only one query at a time."""
+
+    def __init__(self, read: Callable[[], Future[T]]) -> None:
+        self._read = read
+        self._latest: Future[T] | None = None
+        self._lock = threading.Lock()
+        self.began_at = 0.0
+        self.answered_at: float | None = None
+        """When the last read succeeded, by ``time.monotonic``."""
+        self.took = 0.0
+        """The duration of the last successful read, in seconds."""
+
+    def latest(self, fresh: float = 0.0) -> Future[T]:
+        """Return the latest read if it is running or under ``fresh`` seconds old; else start a new read."""
+        with self._lock:
+            latest = self._latest
+            if latest is None or (latest.done() and self._is_stale(latest, fresh)):
+                self.began_at = time.monotonic()
+                latest = self._latest = _begun(self._read)
+                latest.add_done_callback(self._note)
+            return latest
+
+    def _is_stale(self, latest: Future[T], fresh: float) -> bool:
+        failed = latest.cancelled() or latest.exception()
+        return time.monotonic() - self.began_at >= (min(fresh, _RETRY) if failed else fresh)
+
+    def _note(self, read: Future[T]) -> None:
+        if not read.cancelled() and read.exception() is None:
+            self.answered_at = time.monotonic()
+            self.took = self.answered_at - self.began_at
 
 
-def watch(store: Store, call: Call) -> None:
-    """Expose this store's counts as gauges while the store is open."""
-    _open.append(OpenStore(store, call))
-
-
-def unwatch(store: Store) -> None:
-    """Stop exposing the gauges of a closed store."""
-    _open[:] = [one for one in _open if one.store is not store]
-
-
-def watched() -> Sequence[OpenStore]:
-    return tuple(_open)
+def _begun(read: Callable[[], Future[T]]) -> Future[T]:
+    try:
+        return read()
+    except EffectLogError as error:  # The log is closed.
+        refused: Future[T] = Future()
+        refused.set_exception(error)
+        return refused

@@ -48,8 +48,6 @@ class Scraped:
         settings.scraped = None
         REGISTRY.unregister(self)
 
-    # --- recording -----------------------------------------------------------------------------
-
     def count(self, name: str, **labels: str) -> None:
         self._instrument(f"effectlog.{name}", labels).labels(**labels).inc()
 
@@ -73,8 +71,6 @@ class Scraped:
             return Counter(metric_name(name, unit), text, labels, registry=self._made)
         unit, text, bounds = HISTOGRAMS[name]
         return Histogram(metric_name(name, unit), text, labels, registry=self._made, buckets=bounds)
-
-    # --- exposition ----------------------------------------------------------------------------
 
     def text(self, accept: str) -> tuple[str, bytes]:
         """Return the content type and body of a scrape response that matches the ``Accept`` header."""

@@ -1,4 +1,4 @@
-"""Telemetry's settings, and the interfaces that do nothing while no provider is configured."""
+"""The parts of telemetry that never import OpenTelemetry unless the process already uses it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import os
 import re
 import sys
 from dataclasses import dataclass
-from functools import cache
 from importlib import metadata
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeAlias, TypeVar
 
@@ -33,7 +32,116 @@ R = TypeVar("R")
 D = TypeVar("D")
 logger = logging.getLogger("effectlog")
 
-# --- Defines the telemetry interfaces, with no-op implementations for when telemetry is off -----------------
+# --- Settings and providers ---------------------------------------------------------------------------------
+
+NAME = "effectlog"
+"""The instrumentation scope."""
+SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
+"""The version of the semantic conventions that effectlog follows."""
+_TO_BE_LOADED = any(
+    name in os.environ for name in ("OTEL_PYTHON_TRACER_PROVIDER", "OTEL_PYTHON_METER_PROVIDER")
+)
+"""Whether an environment variable names a provider, which the OpenTelemetry API loads on first use."""
+
+
+@dataclass(slots=True)
+class Settings:
+    """The options that ``configure`` sets."""
+
+    effect_keys: bool = True
+    baggage: bool = False
+    own_traces: bool = False
+    decided_by: bool = False
+    tracer_provider: TracerProvider | None = None
+    meter_provider: MeterProvider | None = None
+    scraped: Counts | None = None
+    """Metrics for the health endpoint, separate from any meter provider. ``configure`` keeps them."""
+
+
+settings = Settings()
+
+
+def configure(
+    *,
+    effect_keys: bool = True,
+    baggage: bool = False,
+    own_traces: bool = False,
+    decided_by: bool = False,
+    tracer_provider: TracerProvider | None = None,
+    meter_provider: MeterProvider | None = None,
+) -> None:
+    """Configure the telemetry that this process emits.
+
+    Each call replaces all earlier settings and applies from the next attempt.
+
+    Args:
+        effect_keys: include effect keys in spans and log lines, and idempotency keys in log lines. Disable
+            this option if the keys contain personal data.
+        baggage: store the enqueuer's baggage with the run and pass it to the task, in any process. This
+            option is off by default, because baggage also propagates to the task's outgoing requests.
+        own_traces: start a new trace for each attempt, linked to the enqueuer's trace, instead of continuing
+            the enqueuer's trace.
+        decided_by: include in spans the ``by=`` value of each resolution, approval, rejection and signal.
+        tracer_provider: used instead of the global tracer provider.
+        meter_provider: used instead of the global meter provider.
+    """
+    settings.effect_keys = user_warnings.show_effect_keys = effect_keys
+    settings.baggage = baggage
+    settings.own_traces = own_traces
+    settings.decided_by = decided_by
+    settings.tracer_provider = tracer_provider
+    settings.meter_provider = meter_provider
+
+
+@functools.cache
+def version() -> str | None:
+    """Return the installed version of effectlog, or None if the package is not installed."""
+    try:
+        return metadata.version(NAME)
+    except metadata.PackageNotFoundError:
+        return None
+
+
+def tracer_provider() -> TracerProvider | None:
+    """Return the active tracer provider or None, without importing OpenTelemetry just to check."""
+    if settings.tracer_provider is not None:
+        return settings.tracer_provider
+    api = _loaded("opentelemetry.trace")
+    if api is None:
+        return None
+    provider: TracerProvider = api.get_tracer_provider()
+    return None if isinstance(provider, (api.ProxyTracerProvider, api.NoOpTracerProvider)) else provider
+
+
+def meter_provider() -> MeterProvider | None:
+    """Return the active meter provider or None, without importing OpenTelemetry just to check."""
+    if settings.meter_provider is not None:
+        return settings.meter_provider
+    api = _loaded("opentelemetry.metrics")
+    if api is None:
+        return None
+    provider: MeterProvider = api.get_meter_provider()
+    # The API's placeholder provider class is private, so match it by name. If the class is ever renamed,
+    # metrics are sent to the placeholder, which drops them.
+    if isinstance(provider, api.NoOpMeterProvider) or "Proxy" in type(provider).__name__:
+        return None
+    return provider
+
+
+def counts() -> bool:
+    """Whether metrics are collected, by a meter provider or for the health endpoint."""
+    return settings.scraped is not None or meter_provider() is not None
+
+
+def _loaded(module: str) -> Any:
+    """Return the module, or None if it isn't in use, in which case no provider or span can have been set."""
+    if module not in sys.modules and not _TO_BE_LOADED:
+        return None
+    __import__(module)  # Blocks if another thread is still importing the module.
+    return sys.modules[module]
+
+
+# --- No-op interfaces ---------------------------------------------------------------------------------------
 
 NOTHING: AbstractContextManager[None] = contextlib.nullcontext()
 
@@ -133,13 +241,13 @@ class Observer:
 
 
 class Traced:
-    """A context manager around an operation that later attempts link to. The base class records no span."""
+    """A context manager around an enqueue, emit or decision. This base class records no span."""
 
     __slots__ = ("trace",)
 
     def __init__(self, trace: str | None = None) -> None:
         self.trace = trace
-        """The operation's serialised span context."""
+        """The operation's serialised span context, which is stored for later attempts to link to."""
 
     def __enter__(self) -> Self:
         return self
@@ -147,25 +255,13 @@ class Traced:
     def __exit__(self, *exception: object) -> None:
         pass
 
-
-class Producer(Traced):
-    """Traces one enqueue or emit. Its ``trace`` is stored for the process that claims the new runs."""
-
-    __slots__ = ()
-
     def made(self, run_ids: Sequence[str], *, created: bool) -> None:
         """Report the runs that the enqueue or emit returned. ``created`` is true if any run is new."""
 
 
-class Decider(Traced):
-    """Traces one decision about a run. Its ``traceparent`` is stored for the run's next attempt."""
-
-    __slots__ = ()
-
-
 SILENT = Observer()
 
-# --- Keeps telemetry errors, such as a failing span processor, out of runs and logs them once ---------------
+# --- Containing telemetry errors ----------------------------------------------------------------------------
 
 _logged: set[tuple[str, type[Exception]]] = set()
 
@@ -201,116 +297,7 @@ def _log_once(where: str, error: Exception) -> None:
     )
 
 
-# --- Holds the telemetry settings and finds providers without importing OpenTelemetry needlessly ------------
-
-NAME = "effectlog"
-"""The instrumentation scope."""
-SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
-"""The version of the semantic conventions that effectlog follows."""
-_TO_BE_LOADED = any(
-    name in os.environ for name in ("OTEL_PYTHON_TRACER_PROVIDER", "OTEL_PYTHON_METER_PROVIDER")
-)
-"""Whether an environment variable names a provider, which the OpenTelemetry API loads on first use."""
-
-
-@dataclass(slots=True)
-class Settings:
-    """The options that ``configure`` sets."""
-
-    effect_keys: bool = True
-    baggage: bool = False
-    own_traces: bool = False
-    decided_by: bool = False
-    tracer_provider: TracerProvider | None = None
-    meter_provider: MeterProvider | None = None
-    scraped: Counts | None = None
-    """Metrics for the health endpoint, separate from any meter provider. ``configure`` keeps them."""
-
-
-settings = Settings()
-
-
-def configure(
-    *,
-    effect_keys: bool = True,
-    baggage: bool = False,
-    own_traces: bool = False,
-    decided_by: bool = False,
-    tracer_provider: TracerProvider | None = None,
-    meter_provider: MeterProvider | None = None,
-) -> None:
-    """Configure the telemetry that this process emits.
-
-    Each call replaces all earlier settings and applies from the next attempt.
-
-    Args:
-        effect_keys: include effect keys in spans and log lines, and idempotency keys in log lines. Disable
-            this option if the keys contain personal data.
-        baggage: store the enqueuer's baggage with the run and pass it to the task, in any process. This
-            option is off by default, because baggage also propagates to the task's outgoing requests.
-        own_traces: start a new trace for each attempt, linked to the enqueuer's trace, instead of continuing
-            the enqueuer's trace.
-        decided_by: include in spans the ``by=`` value of each resolution, approval, rejection and signal.
-        tracer_provider: used instead of the global tracer provider.
-        meter_provider: used instead of the global meter provider.
-    """
-    settings.effect_keys = user_warnings.show_effect_keys = effect_keys
-    settings.baggage = baggage
-    settings.own_traces = own_traces
-    settings.decided_by = decided_by
-    settings.tracer_provider = tracer_provider
-    settings.meter_provider = meter_provider
-
-
-@cache
-def version() -> str | None:
-    """Return the installed version of effectlog, or None if the package is not installed."""
-    try:
-        return metadata.version(NAME)
-    except metadata.PackageNotFoundError:
-        return None
-
-
-def tracer_provider() -> TracerProvider | None:
-    """Return the active tracer provider or None, without importing OpenTelemetry just to check."""
-    if settings.tracer_provider is not None:
-        return settings.tracer_provider
-    api = loaded("opentelemetry.trace")
-    if api is None:
-        return None
-    provider: TracerProvider = api.get_tracer_provider()
-    return None if isinstance(provider, (api.ProxyTracerProvider, api.NoOpTracerProvider)) else provider
-
-
-def meter_provider() -> MeterProvider | None:
-    """Return the active meter provider or None, without importing OpenTelemetry just to check."""
-    if settings.meter_provider is not None:
-        return settings.meter_provider
-    api = loaded("opentelemetry.metrics")
-    if api is None:
-        return None
-    provider: MeterProvider = api.get_meter_provider()
-    # The API's placeholder provider class is private, so match it by name. If the class is ever renamed,
-    # metrics are sent to the placeholder, which drops them.
-    if isinstance(provider, api.NoOpMeterProvider) or "Proxy" in type(provider).__name__:
-        return None
-    return provider
-
-
-def counts() -> bool:
-    """Whether metrics are collected, by a meter provider or for the health endpoint."""
-    return settings.scraped is not None or meter_provider() is not None
-
-
-def loaded(module: str) -> Any:
-    """Return the module, or None if it isn't in use, in which case no provider or span can have been set."""
-    if module not in sys.modules and not _TO_BE_LOADED:
-        return None
-    __import__(module)  # Blocks if another thread is still importing the module.
-    return sys.modules[module]
-
-
-# --- Provides the trace and span ids that identify a run's spans in a tracing backend -----------------------
+# --- Trace ids ----------------------------------------------------------------------------------------------
 # Stored contexts are parsed as text, so that a process without OpenTelemetry can also display the ids.
 
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}")
@@ -319,7 +306,7 @@ _TRACEPARENT = re.compile(r"[0-9a-f]{2}-([0-9a-f]{32})-[0-9a-f]{16}-[0-9a-f]{2}"
 @harmless(None)
 def current_ids() -> tuple[str, str] | None:
     """Return the current span's trace id and span id in hex, or None if no span is current."""
-    api = loaded("opentelemetry.trace")
+    api = _loaded("opentelemetry.trace")
     context = None if api is None else api.get_current_span().get_span_context()
     if context is None or not context.is_valid:
         return None
@@ -333,10 +320,14 @@ def trace_id_of(run: StoredRun) -> str | None:
 
 
 def _trace_id(text: str | None) -> str | None:
+    context = _TRACEPARENT.fullmatch(fields_of(text).get("traceparent", ""))
+    return None if context is None else context[1]
+
+
+def fields_of(text: str | None) -> dict[str, str]:
+    """Return the fields of a stored span context. Missing or invalid text has none."""
     try:
         found = json.loads(text or "{}")
     except ValueError:
-        return None
-    span = found.get("traceparent") if isinstance(found, dict) else None
-    context = _TRACEPARENT.fullmatch(span) if isinstance(span, str) else None
-    return None if context is None else context[1]
+        return {}
+    return {k: v for k, v in found.items() if isinstance(v, str)} if isinstance(found, dict) else {}

@@ -23,6 +23,8 @@ from effectlog.store.protocol import BlockingTransactions
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
+    from effectlog.store.protocol import Store
+
 
 @dataclass(frozen=True, slots=True)
 class Boundary:
@@ -123,20 +125,17 @@ class StoppingStore:
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands up to the boundary, then stop."""
-        store, at = self.live, None
+        store: Store = self.live
+        at = None
         for index, command in enumerate(commands):
             pair = self.boundaries.around(command)
             if pair is not None and self._at in pair:
                 at = index + pair.index(self._at)
         if at is None:
-            return await self._apply(store, commands)
-        first = await self._apply(store, commands[:at]) if at else []
+            return await store.apply(commands)
+        first = await store.apply(commands[:at]) if at else []
         await self.stop()
-        return first + await self._apply(store, commands[at:])
-
-    async def _apply(self, store: Any, commands: Sequence[c.Command]) -> list[c.Outcome]:
-        outcomes: list[c.Outcome] = await store.apply(commands)
-        return outcomes
+        return first + await store.apply(commands[at:])
 
     def stops_before(self, transaction: Any, commands: Sequence[c.Command]) -> bool:
         """Record the boundaries of an effect's commit, and return whether to stop before the commit."""

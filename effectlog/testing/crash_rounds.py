@@ -13,18 +13,23 @@ import inspect
 import logging
 import multiprocessing
 import signal
+import sys
 import tempfile
 import threading
 import uuid
 import warnings
 from collections import Counter
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from effectlog import context
 from effectlog.attempt.calls import running_loop
+from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
+from effectlog.engine.batches import ENGINE_THREAD
 from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectLogWarning, RunHeld
 from effectlog.log import EffectLog
 from effectlog.model import EffectState, RunState
@@ -40,191 +45,19 @@ from effectlog.testing.crash_report import (
     Calls,
     CrashReport,
     CrashResult,
-    WatchedLog,
     judge,
     other_runs,
-    recording_sends,
 )
+from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 
-    from effectlog.decorators.spec import EffectSpec
     from effectlog.decorators.task import Task
     from effectlog.model import RunRecord
     from effectlog.store.protocol import Store
     from effectlog.store.rows import StoredSummary
 
-
-# --- Provides a SQLite file or a PostgreSQL schema for each round of a crash matrix -------------------------
-
-
-class Place(Protocol):
-    """The picklable location of one round's store, which several owners open in turn."""
-
-    @property
-    def address(self) -> str:
-        """The path or URL that is passed to ``setup``."""
-        ...
-
-    def store(self) -> Any:
-        """Return a new store object for the next owner."""
-        ...
-
-    async def presume_dead(self, store: Any) -> None:
-        """Make a paused owner look dead to other owners. Runs on the paused owner's engine loop."""
-        ...
-
-    async def let_time_pass(self, seconds: float) -> None:
-        """Shift stored times so that every owner sees ``seconds`` as having passed."""
-        ...
-
-    async def remove(self) -> None:
-        """Delete the round's data."""
-        ...
-
-
-@dataclass(frozen=True, slots=True)
-class File:
-    """One round's SQLite file, in the crash matrix's temporary directory."""
-
-    address: str
-
-    def store(self) -> Store:
-        return SqliteStore(self.address)
-
-    async def presume_dead(self, store: Any) -> None:
-        store.liveness.abandon()
-
-    async def let_time_pass(self, seconds: float) -> None:
-        await asyncio.to_thread(let_time_pass, self.address, seconds)
-
-    async def remove(self) -> None:
-        """Do nothing: the whole directory is deleted when the crash matrix ends."""
-
-
-def places(folder: Path, store: str | None) -> Callable[[], Place]:
-    """Return a factory that creates a new store location for each round.
-
-    Raises ConfigurationError unless ``store`` is None or the URL of a PostgreSQL database.
-    """
-    if store is None:
-        return lambda: File(str(folder / f"{uuid.uuid4().hex}.db"))
-    if sqlite_path(store) is not None:
-        raise ConfigurationError(
-            "crash_matrix(store=) must be the URL of a PostgreSQL test database; omit it for SQLite, where "
-            "each round has a new file whose path is passed to setup="
-        )
-    resolve_store(store)  # Raises if the PostgreSQL extra is not installed.
-    from effectlog.testing.crash_schemas import Schema  # noqa: PLC0415 - which needs it
-
-    return lambda: Schema(store, f"matrix_{uuid.uuid4().hex}")
-
-
-# --- Supplies the time, signals, approvals and child results that a run under test waits for ----------------
-
-LONGEST_DELAY = 5.0
-"""The longest start or retry delay to wait out, in seconds. A run delayed longer is reported as waiting."""
-_POLL_INTERVAL = 0.01
-"""Interval for polling the run's state, in seconds."""
-_IN_PLACE = 1.0
-"""Seconds after which a running task is sent all signals, in case it is waiting without being parked."""
-SENDER = "a test"
-
-
-@dataclass(frozen=True, slots=True)
-class Surroundings:
-    """Supplies the external inputs of one round. Picklable, so that a child process can use it."""
-
-    place: Place
-    signals: Mapping[str, Any]
-
-    async def execute(self, log: WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
-        """Execute a task that has an idempotency key, until its run ends or needs an unavailable input.
-
-        The caller reads the outcome from the run's record.
-        """
-        running = asyncio.ensure_future(run_approved(log, task, *args, **kwargs))
-        try:
-            while not (await asyncio.wait({running}, timeout=_POLL_INTERVAL))[0]:
-                # The read fails if the run doesn't exist yet or its simulated process has died.
-                with contextlib.suppress(EffectLogError):
-                    run = await log.find_run(task, task.options.idempotency_key or "")
-                    if not await self._provide(log, run.id):
-                        break
-        finally:
-            running.cancel()
-        with contextlib.suppress(EffectLogError, asyncio.CancelledError):
-            await running
-
-    async def _provide(self, log: WatchedLog, run_id: str) -> bool:
-        """Supply any input that the run is waiting for. Return False if that input is unavailable."""
-        run = await log.run_service.summary(run_id)
-        due_in = run.row.due_in(log.run_service.engine.store.clock.wall())
-        match run.row.state:
-            case RunState.WAITING:
-                return await self._end_wait(log, run, due_in)
-            case RunState.PENDING:
-                return due_in <= LONGEST_DELAY
-            case RunState.RUNNING if run.running_since is not None:
-                if datetime.now(UTC).timestamp() - run.running_since > _IN_PLACE:
-                    for key in self.signals:
-                        await self._send(log, run_id, key)
-        return True
-
-    async def _end_wait(self, log: WatchedLog, run: StoredSummary, due_in: float) -> bool:
-        waiting = run.row.waiting
-        if run.awaited:
-            return await self._execute_awaited(log, run.awaited)
-        if waiting is not None and waiting.key in self.signals:
-            await self._send(log, run.row.id, waiting.key)
-        elif run.row.due_at >= FOREVER:
-            return False
-        elif due_in > 0:
-            await self.place.let_time_pass(due_in)
-        return True
-
-    async def _send(self, log: EffectLog, run_id: str, key: str) -> None:
-        with contextlib.suppress(ActionRefused):  # The run has succeeded in the meantime.
-            await log.send(run_id, key, self.signals[key], by=SENDER)
-
-    async def _execute_awaited(self, log: WatchedLog, run_ids: Sequence[str]) -> bool:
-        runs = [await log.run_service.summary(run_id) for run_id in run_ids]
-        async with log.worker_for({run.row.task for run in runs}):
-            while runs:
-                for run in runs:
-                    held = run.row.state is RunState.HELD and not await approve(log, run.row.id)
-                    if held or not await self._provide(log, run.row.id):
-                        return False
-                await asyncio.sleep(_POLL_INTERVAL)
-                again = [await log.run_service.summary(run.row.id) for run in runs]
-                runs = [run for run in again if not run.row.state.ended]
-        return True
-
-
-async def run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
-    """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
-    while True:
-        try:
-            return await log.run(task, *args, **kwargs)
-        except RunHeld as held:
-            if not await approve(log, held.run_id):
-                raise
-
-
-async def approve(log: EffectLog, run_id: str) -> bool:
-    """Approve all of a run's open questions. Return False if the run is held for another reason."""
-    record = await (await log.get_run(run_id)).record()
-    asked = [question for question in record.questions if question.open]
-    for question in asked:
-        with contextlib.suppress(ActionRefused):  # The question is already answered, or the run has ended.
-            await log.approve(run_id, question.effect_key, by=SENDER, question=question.id)
-    return bool(asked) or record.state is not RunState.HELD
-
-
-# --- Crashes a task at every boundary, lets another owner take over, and counts the effects -----------------
-
-if TYPE_CHECKING:
     Ended: TypeAlias = tuple[RunRecord, Counter[str]]
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)
@@ -310,7 +143,8 @@ async def run_matrix(
     with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet():
         rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {})
         await rounds.without_fault()
-        if rounds.failed:  # A failure without a fault would recur in every round and hide other problems.
+        # A failure without a fault would recur in every round and hide other problems.
+        if rounds.results[0].state not in (RunState.SUCCEEDED, RunState.HELD):
             return rounds.report()
         if "crash" in faults:
             for boundary in rounds.boundaries[:-1]:  # The last boundary comes after the run has ended.
@@ -341,72 +175,55 @@ def _quiet() -> Iterator[None]:
         logger.setLevel(level)
 
 
+@dataclass
 class _Rounds:
-    def __init__(
-        self,
-        task: Task[..., Any, Any],
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-        new_place: Callable[[], Place],
-        setup: Callable[[str], object] | None,
-        signals: Mapping[str, Any],
-    ) -> None:
-        self._original = task
-        self._task = task.with_options(idempotency_key=KEY)
-        self._args = args
-        self._kwargs = kwargs
-        self._new_place = new_place
-        self._setup = setup
-        self._signals = signals
-        self.boundaries: list[Boundary] = []
-        self.expected: dict[str, str] = {}
-        self.keyed: set[str] = set()
-        self.specs: dict[str, EffectSpec] = {}
-        self.made: Counter[str] | None = None
-        """The child runs that the task created in the fault-free round."""
-        self.results: list[CrashResult] = []
+    """Runs the rounds of one crash matrix and collects their results."""
+
+    task: Task[..., Any, Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    new_place: Callable[[], Place]
+    setup: Callable[[str], object] | None
+    signals: Mapping[str, Any]
+    results: list[CrashResult] = field(default_factory=list)
+    # The fault-free round sets the remaining fields: its boundaries, effects, calls and child runs.
+    boundaries: list[Boundary] = field(default_factory=list)
+    expected: dict[str, str] = field(default_factory=dict)
+    calls: Calls = field(default_factory=Calls)
+    made: Counter[str] | None = None
 
     @contextlib.asynccontextmanager
     async def _place(self) -> AsyncIterator[Place]:
         """Provide a temporary store for one round, and call ``setup`` to prepare the task's tables."""
-        place = self._new_place()
+        place = self.new_place()
         try:
-            if self._setup is not None and inspect.isawaitable(done := self._setup(place.address)):
+            if self.setup is not None and inspect.isawaitable(done := self.setup(place.address)):
                 await done
             yield place
         finally:
             await place.remove()
 
-    async def _execute(self, log: WatchedLog, place: Place) -> None:
-        await Surroundings(place, self._signals).execute(log, self._task, *self._args, **self._kwargs)
+    async def _execute(self, log: _WatchedLog, place: Place) -> None:
+        await _Surroundings(place, self.signals).execute(log, self.task, *self.args, **self.kwargs)
 
     async def _record(self, log: EffectLog) -> RunRecord:
-        return await (await log.find_run(self._original, KEY)).record()
-
-    async def _made(self, log: EffectLog) -> Counter[str]:
-        """Count the task's child runs by task name and idempotency key."""
-        made = await log.list_runs(
-            parent_id=(await log.find_run(self._original, KEY)).id, limit=1000, values=False
-        )
-        return Counter(f"{run.task} {run.idempotency_key!r}" for run in made)
+        return await (await log.find_run(self.task, KEY)).record()
 
     async def _finish(self, place: Place, calls: Calls) -> Ended:
         """Take over the run as a new owner and execute it to the end."""
-        log = WatchedLog(place.store(), calls, lease=LEASE, check_store=False)
+        log = _WatchedLog(place.store(), calls)
         async with asyncio.timeout(ROUND_TIMEOUT), log:
             await self._execute(log, place)
             return await self._ended(log)
 
     async def _ended(self, log: EffectLog) -> Ended:
-        return await self._record(log), await self._made(log)
-
-    @property
-    def failed(self) -> bool:
-        """Whether the run of the fault-free round neither succeeded nor was held."""
-        return self.results[0].state not in (RunState.SUCCEEDED, RunState.HELD)
+        """Return the run's record, and count its child runs by task name and idempotency key."""
+        record = await self._record(log)
+        made = await log.list_runs(parent_id=record.id, limit=1000, values=False)
+        return record, Counter(f"{run.task} {run.idempotency_key!r}" for run in made)
 
     def report(self) -> CrashReport:
-        return CrashReport(spec_of(self._original).name, tuple(self.results))
+        return CrashReport(spec_of(self.task).name, tuple(self.results))
 
     def _judge(self, fault: str, ended: Ended, calls: Calls) -> None:
         record, made = ended
@@ -418,21 +235,21 @@ class _Rounds:
     async def without_fault(self) -> None:
         async with self._place() as place:
             store = stopping(place.store())
-            with recording_sends(Calls()) as calls:
-                log = WatchedLog(store, calls, lease=LEASE, check_store=False)
+            with _recording_sends(Calls()) as calls:
+                log = _WatchedLog(store, calls)
                 async with log:
                     await self._execute(log, place)
                     record, self.made = ended = await self._ended(log)
         self.boundaries = store.boundaries.passed
         self.expected = {effect.key: effect.name for effect in record.effects}
-        self.keyed, self.specs = calls.keyed, calls.specs
+        self.calls = calls
         self._judge(WITHOUT_FAULT, ended, calls)
 
     async def crash(self, boundary: Boundary) -> None:
         async with self._place() as place:
-            with recording_sends(Calls()) as calls:
+            with _recording_sends(Calls()) as calls:
                 store = stopping(place.store(), boundary)
-                first = WatchedLog(store, calls, lease=LEASE, check_store=False)
+                first = _WatchedLog(store, calls)
                 with contextlib.suppress(EffectLogError):
                     async with first:
                         await self._execute(first, place)
@@ -444,14 +261,14 @@ class _Rounds:
         async with self._place() as place:
             await self._kill_at(place, boundary)
             calls = await self._calls_of_killed_process(place, boundary)
-            with recording_sends(calls):
+            with _recording_sends(calls):
                 ended = await self._finish(place, calls)
         self._judge(f"kill {boundary}", ended, calls)
 
     async def _kill_at(self, place: Place, boundary: Boundary) -> None:
         child = multiprocessing.get_context("spawn").Process(
-            target=execute_until_killed,
-            args=(Surroundings(place, self._signals), boundary, self._original, self._args, self._kwargs),
+            target=_execute_until_killed,
+            args=(_Surroundings(place, self.signals), boundary, self.task, self.args, self.kwargs),
         )
         await asyncio.to_thread(child.start)
         await asyncio.to_thread(child.join, ROUND_TIMEOUT)
@@ -463,7 +280,7 @@ class _Rounds:
 
     async def _calls_of_killed_process(self, place: Place, boundary: Boundary) -> Calls:
         """Reconstruct a killed process's effect calls from its journal and its crash point."""
-        calls = Calls(keyed=set(self.keyed), specs=dict(self.specs))
+        calls = Calls(keyed=set(self.calls.keyed), specs=dict(self.calls.specs))
         async with EffectLog(place.store(), lease=LEASE, check_store=False) as log:
             effects = {effect.key: effect for effect in (await self._record(log)).effects}
         for key, effect in effects.items():
@@ -475,45 +292,41 @@ class _Rounds:
 
     async def stale_owner(self, boundary: Boundary) -> None:
         """Pause the owner at the boundary, let a second owner finish the run, then resume the first."""
-        paused, go_on = asyncio.Event(), asyncio.Event()
+        paused, resume = asyncio.Event(), asyncio.Event()
         loop = asyncio.get_running_loop()
 
         async def pause() -> None:  # Runs on the engine's event loop.
             await place.presume_dead(store.inner)
             loop.call_soon_threadsafe(paused.set)
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(_wait(go_on), loop))
+            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(resume.wait(), loop))
 
         async with self._place() as place:
             store = stopping(place.store(), boundary, pause)
-            with recording_sends(Calls()) as calls:
-                log = WatchedLog(store, calls, lease=LEASE, check_store=False)
+            with _recording_sends(Calls()) as calls:
+                log = _WatchedLog(store, calls)
                 async with asyncio.timeout(ROUND_TIMEOUT), log:
                     first = asyncio.create_task(self._execute(log, place))
                     # A task body that takes a different branch this time may never reach the boundary.
-                    reached = asyncio.create_task(_wait(paused))
+                    reached = asyncio.create_task(paused.wait())
                     try:
                         await asyncio.wait({first, reached}, return_when=asyncio.FIRST_COMPLETED)
                         await self._finish(place, calls)
                     finally:
                         reached.cancel()
-                        go_on.set()
+                        resume.set()
                     await first
                     ended = await self._ended(log)
         self._judge(f"stale owner {boundary}", ended, calls)
 
     async def request_fault(self, key: str, kind: str) -> None:
         async with self._place() as place:
-            with recording_sends(Calls(fault=(key, kind))) as calls:
+            with _recording_sends(Calls(fault=(key, kind))) as calls:
                 ended = await self._finish(place, calls)
         self._judge(f"{kind} {key}", ended, calls)
 
 
-async def _wait(event: asyncio.Event) -> None:
-    await event.wait()
-
-
-def execute_until_killed(
-    around: Surroundings,
+def _execute_until_killed(
+    around: _Surroundings,
     boundary: Boundary,
     task: Task[..., Any, Any],
     args: tuple[Any, ...],
@@ -523,8 +336,243 @@ def execute_until_killed(
 
     async def main() -> None:
         store = stopping(around.place.store(), boundary, kill_this_process)
-        log = WatchedLog(store, Calls(), lease=LEASE, check_store=False)
+        log = _WatchedLog(store, Calls())
         async with log:
-            await around.execute(log, task.with_options(idempotency_key=KEY), *args, **kwargs)
+            await around.execute(log, task, *args, **kwargs)
 
     asyncio.run(main())
+
+
+# --- Observing the task -------------------------------------------------------------------------------------
+
+
+class _WatchedLog(EffectLog):
+    """An ``EffectLog`` that counts effect function calls and skips the destinations' settle time.
+
+    No request is still in transit when the next simulated process starts, so rounds don't need to wait.
+    """
+
+    def __init__(self, store: Any, calls: Calls) -> None:
+        super().__init__(store, lease=LEASE, check_store=False)
+        self._runtime = replace(self._runtime, around_request=calls.around, longest_settle=0.0, patience=0.02)
+
+    def worker_for(self, tasks: Iterable[str]) -> Worker:
+        """Return a worker that executes only the declared tasks with these names."""
+        declared = registered()
+        specs = {name: declared[name] for name in tasks if name in declared}
+
+        async def nothing() -> None:
+            """Do nothing: this worker registers no subscriptions."""
+
+        return Worker(
+            self._runtime,
+            lambda: specs,
+            concurrency=len(specs) or 1,
+            name=None,
+            retention=None,
+            drain=None,
+            prepare=nothing,
+            make_run=self._enqueuer.tick,
+        )
+
+
+_NETWORK_EVENTS = frozenset({"socket.connect", "http.client.send", "smtplib.send", "subprocess.Popen"})
+_watching: list[Calls] = []
+
+
+@contextlib.contextmanager
+def _recording_sends(calls: Calls) -> Iterator[Calls]:
+    """Record network use by task bodies outside effects. Supports one crash matrix at a time."""
+    _begin_auditing()
+    _watching.append(calls)
+    try:
+        yield calls
+    finally:
+        _watching.remove(calls)
+
+
+@cache
+def _begin_auditing() -> None:
+    """Install the audit hook that detects network use.
+
+    An audit hook can't be removed, so the hook is added once and does nothing between crash matrices.
+    """
+    sys.addaudithook(_audit_hook)
+
+
+def _audit_hook(event: str, args: tuple[Any, ...]) -> None:
+    if not _watching or event not in _NETWORK_EVENTS:
+        return
+    here = None if threading.current_thread().name == ENGINE_THREAD else context.place.get()
+    if here is None or isinstance(here, context.Request):
+        return
+    target = args[1] if event == "socket.connect" else args[0]
+    for calls in _watching:
+        calls.outside.add(f"{event} {target if event == 'socket.connect' else ''}".strip())
+
+
+# --- A store for each round ---------------------------------------------------------------------------------
+
+
+class Place(Protocol):
+    """The picklable location of one round's store, which several owners open in turn."""
+
+    @property
+    def address(self) -> str:
+        """The path or URL that is passed to ``setup``."""
+        ...
+
+    def store(self) -> Any:
+        """Return a new store object for the next owner."""
+        ...
+
+    async def presume_dead(self, store: Any) -> None:
+        """Make a paused owner look dead to other owners. Runs on the paused owner's engine loop."""
+        ...
+
+    async def let_time_pass(self, seconds: float) -> None:
+        """Shift stored times so that every owner sees ``seconds`` as having passed."""
+        ...
+
+    async def remove(self) -> None:
+        """Delete the round's data."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """One round's SQLite file, in the crash matrix's temporary directory."""
+
+    address: str
+
+    def store(self) -> Store:
+        return SqliteStore(self.address)
+
+    async def presume_dead(self, store: Any) -> None:
+        store.liveness.abandon()
+
+    async def let_time_pass(self, seconds: float) -> None:
+        await asyncio.to_thread(let_time_pass, self.address, seconds)
+
+    async def remove(self) -> None:
+        """Do nothing: the whole directory is deleted when the crash matrix ends."""
+
+
+def places(folder: Path, store: str | None) -> Callable[[], Place]:
+    """Return a factory that creates a new store location for each round.
+
+    Raises ConfigurationError unless ``store`` is None or the URL of a PostgreSQL database.
+    """
+    if store is None:
+        return lambda: File(str(folder / f"{uuid.uuid4().hex}.db"))
+    if sqlite_path(store) is not None:
+        raise ConfigurationError(
+            "crash_matrix(store=) must be the URL of a PostgreSQL test database; omit it for SQLite, where "
+            "each round has a new file whose path is passed to setup="
+        )
+    resolve_store(store)  # Raises if the PostgreSQL extra is not installed.
+    from effectlog.testing.crash_schemas import Schema  # noqa: PLC0415 - which needs it
+
+    return lambda: Schema(store, f"matrix_{uuid.uuid4().hex}")
+
+
+# --- Time, signals and approvals ----------------------------------------------------------------------------
+
+_LONGEST_DELAY = 5.0
+"""The longest start or retry delay to wait out, in seconds. A run delayed longer is reported as waiting."""
+_POLL_INTERVAL = 0.01
+"""Interval for polling the run's state, in seconds."""
+_IN_PLACE = 1.0
+"""Seconds after which a running task is sent all signals, in case it is waiting without being parked."""
+_SENDER = "a test"
+
+
+@dataclass(frozen=True, slots=True)
+class _Surroundings:
+    """Supplies the external inputs of one round. Picklable, so that a child process can use it."""
+
+    place: Place
+    signals: Mapping[str, Any]
+
+    async def execute(self, log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
+        """Execute the task until its run ends or needs an unavailable input.
+
+        The caller reads the outcome from the run's record.
+        """
+        task = task.with_options(idempotency_key=KEY)
+        running = asyncio.ensure_future(_run_approved(log, task, *args, **kwargs))
+        try:
+            while not (await asyncio.wait({running}, timeout=_POLL_INTERVAL))[0]:
+                # The read fails if the run doesn't exist yet or its simulated process has died.
+                with contextlib.suppress(EffectLogError):
+                    run = await log.find_run(task, KEY)
+                    if not await self._provide(log, run.id):
+                        break
+        finally:
+            running.cancel()
+        with contextlib.suppress(EffectLogError, asyncio.CancelledError):
+            await running
+
+    async def _provide(self, log: _WatchedLog, run_id: str) -> bool:
+        """Supply any input that the run is waiting for. Return False if that input is unavailable."""
+        run = await log.run_service.summary(run_id)
+        due_in = run.row.due_in(log.run_service.engine.store.clock.wall())
+        match run.row.state:
+            case RunState.WAITING:
+                return await self._end_wait(log, run, due_in)
+            case RunState.PENDING:
+                return due_in <= _LONGEST_DELAY
+            case RunState.RUNNING if run.running_since is not None:
+                if datetime.now(UTC).timestamp() - run.running_since > _IN_PLACE:
+                    for key in self.signals:
+                        await self._send(log, run_id, key)
+        return True
+
+    async def _end_wait(self, log: _WatchedLog, run: StoredSummary, due_in: float) -> bool:
+        waiting = run.row.waiting
+        if run.awaited:
+            return await self._execute_awaited(log, run.awaited)
+        if waiting is not None and waiting.key in self.signals:
+            await self._send(log, run.row.id, waiting.key)
+        elif run.row.due_at >= FOREVER:
+            return False
+        elif due_in > 0:
+            await self.place.let_time_pass(due_in)
+        return True
+
+    async def _send(self, log: EffectLog, run_id: str, key: str) -> None:
+        with contextlib.suppress(ActionRefused):  # The run has succeeded in the meantime.
+            await log.send(run_id, key, self.signals[key], by=_SENDER)
+
+    async def _execute_awaited(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
+        runs = [await log.run_service.summary(run_id) for run_id in run_ids]
+        async with log.worker_for({run.row.task for run in runs}):
+            while runs:
+                for run in runs:
+                    held = run.row.state is RunState.HELD and not await _approve(log, run.row.id)
+                    if held or not await self._provide(log, run.row.id):
+                        return False
+                await asyncio.sleep(_POLL_INTERVAL)
+                again = [await log.run_service.summary(run.row.id) for run in runs]
+                runs = [run for run in again if not run.row.state.ended]
+        return True
+
+
+async def _run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
+    """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
+    while True:
+        try:
+            return await log.run(task, *args, **kwargs)
+        except RunHeld as held:
+            if not await _approve(log, held.run_id):
+                raise
+
+
+async def _approve(log: EffectLog, run_id: str) -> bool:
+    """Approve all of a run's open questions. Return False if the run is held for another reason."""
+    record = await (await log.get_run(run_id)).record()
+    asked = [question for question in record.questions if question.open]
+    for question in asked:
+        with contextlib.suppress(ActionRefused):  # The question is already answered, or the run has ended.
+            await log.approve(run_id, question.effect_key, by=_SENDER, question=question.id)
+    return bool(asked) or record.state is not RunState.HELD

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
 __all__ = ["GUARANTEES", "Failure", "Report", "StoreNotConformant", "check_store"]
 
-# --- Holds the results of a store check, by guarantee name --------------------------------------------------
-
 
 class StoreNotConformant(AssertionError):
     """The store fails at least one guarantee that effectlog relies on. The message lists every failure."""
@@ -65,8 +63,6 @@ class Report:
         lines = [f"  missing: {failure.name}\n    {failure.reason}" for failure in self.failed]
         return "\n".join([head, *lines])
 
-
-# --- Checks every guarantee against a store and reports the results by name ---------------------------------
 
 _TOPICS = (
     runs.RUNS,
@@ -111,6 +107,12 @@ async def check_store(
 
     Raises StoreError if the store can't be opened. A failed guarantee is listed in the report, not raised.
     """
+
+    async def pass_time(seconds: float) -> None:
+        result = asyncio.sleep(seconds) if advance is None else advance(seconds)
+        if inspect.isawaitable(result):
+            await result
+
     store = await open_store()
     report = Report(store.name)
     try:
@@ -120,13 +122,13 @@ async def check_store(
             if guarantee.shared and not shared:
                 report.skipped[guarantee.name] = "separate instances of this store don't see the same data"
                 continue
-            await _try(guarantee, Bench(store, open_store, _passer(advance)), report)
+            await _check(guarantee, Bench(store, open_store, pass_time), report)
     finally:
         await store.close()
     return report
 
 
-async def _try(guarantee: Guarantee, bench: Bench, report: Report) -> None:
+async def _check(guarantee: Guarantee, bench: Bench, report: Report) -> None:
     try:
         try:
             await guarantee.check(bench)
@@ -145,17 +147,3 @@ def _reason(error: Exception) -> str:
     while first.__context__ is not None and not first.__suppress_context__:
         first = first.__context__
     return str(first) if isinstance(first, AssertionError) else f"{type(first).__name__}: {first}"
-
-
-def _passer(
-    advance: Callable[[float], Awaitable[None] | None] | None,
-) -> Callable[[float], Awaitable[None]]:
-    if advance is None:
-        return asyncio.sleep
-
-    async def pass_time(seconds: float) -> None:
-        result = advance(seconds)
-        if inspect.isawaitable(result):
-            await result
-
-    return pass_time

@@ -1,28 +1,56 @@
-"""What guarantees are written with: assertions, a scratch namespace, and topics."""
+"""The tools for writing guarantees: topics, assertions and a scratch namespace in a store."""
 
 from __future__ import annotations
 
 import asyncio
-import math
 import uuid
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from effectlog.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.commands import Refused
 from effectlog.store.rows import NewRun, RequestClock
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from effectlog.store.commands import Outcome, Refusal
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow, RunRow, StoredRun
 
 T = TypeVar("T")
+_Check: TypeAlias = "Callable[[Bench], Awaitable[None]]"
 
-# --- Provides the assertions that conformance checks use ----------------------------------------------------
+LEASE = 60.0
+"""A lease duration, in seconds, that is long enough not to expire during a check."""
+
+ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
+
+
+@dataclass(frozen=True, slots=True)
+class Guarantee:
+    """One requirement on a store. If ``shared``, the check needs two store objects with the same data."""
+
+    name: str
+    topic: str
+    shared: bool
+    check: _Check
+
+
+class Topic:
+    """A group of related guarantees, in definition order."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.guarantees: list[Guarantee] = []
+
+    def guarantee(self, name: str, *, shared: bool = False) -> Callable[[_Check], _Check]:
+        """Register the decorated function as the check of the guarantee ``name``."""
+
+        def register(check: _Check) -> _Check:
+            self.guarantees.append(Guarantee(name, self.name, shared, check))
+            return check
+
+        return register
 
 
 class GuaranteeBroken(AssertionError):
@@ -39,9 +67,9 @@ def equal(actual: object, wanted: object, what: str) -> None:
         raise GuaranteeBroken(f"{what}: expected {wanted!r}, got {actual!r}")
 
 
-def expect_refused(outcome: Outcome, *reasons: Refusal) -> Refused:
+def expect_refused(outcome: c.Outcome, *reasons: c.Refusal) -> c.Refused:
     """Raise GuaranteeBroken unless the command was refused, for one of ``reasons`` if any are given."""
-    if not isinstance(outcome, Refused):
+    if not isinstance(outcome, c.Refused):
         raise GuaranteeBroken(f"the command was accepted ({type(outcome).__name__}); expected a refusal")
     if reasons and outcome.reason not in reasons:
         wanted = " or ".join(f"'{reason}'" for reason in reasons)
@@ -49,25 +77,19 @@ def expect_refused(outcome: Outcome, *reasons: Refusal) -> Refused:
     return outcome
 
 
-def accepted(outcome: Outcome, kind: type[T]) -> T:
+def accepted(outcome: c.Outcome, kind: type[T]) -> T:
     """Return the outcome if it is an instance of ``kind``; otherwise raise GuaranteeBroken."""
     if not isinstance(outcome, kind):
         raise GuaranteeBroken(f"expected a {kind.__name__}, got {outcome!r}")
     return outcome
 
 
-# --- Provides a scratch namespace in a store, and shorthand commands for conformance checks -----------------
-# Every scratch run and task has a random name, so the workers of a live store never claim the runs.
-# ``Bench.clean`` removes the scratch data.
-
-LEASE = 60.0
-"""A lease duration, in seconds, that is long enough not to expire during a check."""
-
-_ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
-
-
 class Bench:
-    """A private namespace in a store, for checking one guarantee."""
+    """A private namespace in a store, for checking one guarantee.
+
+    Every run and task has a random name, so the workers of a live store never claim the runs. A method whose
+    name ends in ``_of`` builds a command without applying it.
+    """
 
     def __init__(
         self,
@@ -81,10 +103,8 @@ class Bench:
         self._open_store = open_store
         self._others: list[Store] = []
         self._made: list[str] = []
-        self.scheduled: list[str] = []
-        """The tasks whose schedules ``clean`` must remove."""
-        self.limits: list[str] = []
-        """The rate limits that ``clean`` must remove."""
+        self.undo: list[c.Command] = []
+        """The commands with which ``clean`` removes any scratch data other than runs."""
 
     async def other(self) -> Store:
         """Open another store object on the same data, as a second process would."""
@@ -110,6 +130,23 @@ class Bench:
         (outcome,) = await self.batch(command)
         return outcome
 
+    async def refuses(self, command: c.Command, *reasons: c.Refusal) -> c.Refused:
+        """Apply a command that the store must refuse."""
+        return expect_refused(await self.do(command), *reasons)
+
+    async def clean(self) -> None:
+        """Remove this namespace's data, and close the extra store objects."""
+        for store in self._others:
+            await store.close()
+        for command in self.undo:
+            await self.store.apply([command])
+        await self.store.apply([c.CancelRun(run_id, force=True) for run_id in self._made])
+        for run_id in self._made:
+            stored = await self.store.get(run_id)
+            doubts = [effect.key for effect in stored.effects if effect.unsettled] if stored else []
+            await self.store.apply([self.settle_of(run_id, key, applied=False) for key in doubts])
+        await self.store.apply([c.Purge(0.0, ENDED, len(self._made), run_ids=tuple(self._made))])
+
     # --- runs ---------------------------------------------------------------------------------
 
     async def create(self, task: str = "task", **fields: Any) -> str:
@@ -122,16 +159,18 @@ class Bench:
         fields.setdefault("tasks", tuple(c.TaskLimit((self.name(task),)) for task in tasks))
         return c.Claim(owner=self.name(owner), worker=f"worker {owner}", limit=limit, **fields)
 
+    async def claimed(self, *tasks: str, **fields: Any) -> tuple[StoredRun, ...]:
+        return accepted(await self.do(self.claim_of(*tasks, **fields)), c.Claimed).runs
+
     async def claim(self, *tasks: str, **fields: Any) -> list[str]:
         """Claim runs and return their ids in the order claimed."""
-        claimed = accepted(await self.do(self.claim_of(*(tasks or ("task",)), **fields)), c.Claimed)
-        return [stored.row.id for stored in claimed.runs]
+        return [stored.row.id for stored in await self.claimed(*(tasks or ("task",)), **fields)]
 
     async def take(self, run_id: str, **fields: Any) -> c.Fence:
         """Claim exactly this run."""
-        claimed = accepted(await self.do(self.claim_of(run_id=run_id, **fields)), c.Claimed)
-        equal([stored.row.id for stored in claimed.runs], [run_id], "the runs claimed by id")
-        return c.Fence(run_id, claimed.runs[0].row.attempt)
+        claimed = await self.claimed(run_id=run_id, **fields)
+        equal([stored.row.id for stored in claimed], [run_id], "the runs claimed by id")
+        return c.Fence(run_id, claimed[0].row.attempt)
 
     async def running(self, *, task: str = "task", **fields: Any) -> c.Fence:
         """Create a run, claim it and return the attempt's fence."""
@@ -163,6 +202,9 @@ class Bench:
     async def release(self, fence: c.Fence) -> None:
         await self.end(fence, RunState.PENDING, AttemptOutcome.RELEASED)
 
+    async def park(self, fence: c.Fence, wait: c.Wait, **fields: Any) -> RunState:
+        return await self.end(fence, RunState.WAITING, AttemptOutcome.WAITED, wait=wait, **fields)
+
     def expiry_of(self, fence: c.Fence, *, dead: str | None = "a", **fields: Any) -> c.EndAttempt:
         """Return the command with which another worker ends a dead owner's attempt."""
         return c.EndAttempt(
@@ -192,6 +234,9 @@ class Bench:
     async def run(self, run_id: str) -> RunRow:
         return (await self.stored(run_id)).row
 
+    async def state(self, run_id: str) -> RunState:
+        return (await self.run(run_id)).state
+
     # --- effects ------------------------------------------------------------------------------
 
     def start_of(self, fence: c.Fence, key: str = "charge", seen: int = 0, **fields: Any) -> c.StartEffect:
@@ -209,6 +254,12 @@ class Bench:
             known = [effect for effect in (await self.stored(fence.run_id)).effects if effect.key == key]
             fields["seen"] = known[0].version if known else 0
         return accepted(await self.do(self.start_of(fence, key, **fields)), c.EffectStored).effect
+
+    async def started(self, key: str = "charge", **fields: Any) -> c.Fence:
+        """Create a running attempt that has one request in flight."""
+        fence = await self.running()
+        await self.start(fence, key, **fields)
+        return fence
 
     def finish_of(
         self,
@@ -245,51 +296,3 @@ class Bench:
             if effect.key == key:
                 return effect
         raise GuaranteeBroken(f"effect {key!r} of run {run_id} is gone")
-
-    # --- the end ------------------------------------------------------------------------------
-
-    async def clean(self) -> None:
-        """Remove this namespace's runs, schedules and rate limits, and close the extra store objects."""
-        for store in self._others:
-            await store.close()
-        if self.scheduled:
-            await self.store.apply([c.PutSchedules(tuple(self.scheduled), ())])
-        await self.store.apply([c.ForgetLimit(name, -math.inf) for name in self.limits])
-        await self.store.apply([c.CancelRun(run_id, force=True) for run_id in self._made])
-        for run_id in self._made:
-            stored = await self.store.get(run_id)
-            doubts = [effect.key for effect in stored.effects if effect.unsettled] if stored else []
-            await self.store.apply([self.settle_of(run_id, key, applied=False) for key in doubts])
-        await self.store.apply([c.Purge(0.0, _ENDED, len(self._made), run_ids=tuple(self._made))])
-
-
-# --- Defines a guarantee as a name and a function that checks it --------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class Guarantee:
-    """One requirement on a store. If ``shared``, the check needs two store objects with the same data."""
-
-    name: str
-    topic: str
-    shared: bool
-    check: Callable[[Bench], Awaitable[None]]
-
-
-class Topic:
-    """A group of related guarantees, in definition order."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-        self.guarantees: list[Guarantee] = []
-
-    def guarantee(
-        self, name: str, *, shared: bool = False
-    ) -> Callable[[Callable[[Bench], Awaitable[None]]], Callable[[Bench], Awaitable[None]]]:
-        """Register the decorated function as the check of the guarantee ``name``."""
-
-        def register(check: Callable[[Bench], Awaitable[None]]) -> Callable[[Bench], Awaitable[None]]:
-            self.guarantees.append(Guarantee(name, self.name, shared, check))
-            return check
-
-        return register

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from effectlog.errors import StoreError
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
-from effectlog.testing.conformance.bench import LEASE, Topic, accepted, equal, expect, expect_refused
+from effectlog.testing.conformance.bench import LEASE, Topic, accepted, equal, expect
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -18,9 +18,8 @@ if TYPE_CHECKING:
     from effectlog.testing.conformance.bench import Bench
 
 
-# --- Checks which runs a claim takes, and in which order ----------------------------------------------------
-
 CLAIMS = Topic("claims")
+"""Checks which runs a claim takes, and in which order."""
 
 _MOMENT = 0.01
 """The smallest difference between due times, in seconds, that every clock can distinguish."""
@@ -80,8 +79,8 @@ async def _(bench: Bench) -> None:
         await bench.start(fence)
         await bench.finish(fence)
         await bench.release(fence)
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    recorded = {run.row.id: [effect.key for effect in run.effects] for run in claimed.runs}
+    claimed = await bench.claimed("task")
+    recorded = {run.row.id: [effect.key for effect in run.effects] for run in claimed}
     equal(recorded, {fence.run_id: ["charge"] for fence in fences}, "the claimed runs' effect keys")
 
 
@@ -108,11 +107,10 @@ async def _(bench: Bench) -> None:
 
 @CLAIMS.guarantee("a claim hands out arguments and journal, and the run is its claimer's")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.finish(fence, result=b"7")
     await bench.release(fence)
-    (stored,) = accepted(await bench.do(bench.claim_of("task", owner="b")), c.Claimed).runs
+    (stored,) = await bench.claimed("task", owner="b")
     equal(
         (stored.args, [effect.result for effect in stored.effects]), (b"[]", [b"7"]), "arguments and journal"
     )
@@ -125,9 +123,9 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     accepted(await bench.do(c.NoteTrace(fence, "00-ab-cd-01")), c.Done)
     await bench.release(fence)
-    (stored,) = accepted(await bench.do(bench.claim_of("task", owner="b")), c.Claimed).runs
+    (stored,) = await bench.claimed("task", owner="b")
     equal([attempt.trace for attempt in stored.attempts], ["00-ab-cd-01", None], "the attempts' traces")
-    expect_refused(await bench.do(c.NoteTrace(fence, "00-ef-ef-01")), c.Refusal.NOT_OWNER)
+    await bench.refuses(c.NoteTrace(fence, "00-ef-ef-01"), c.Refusal.NOT_OWNER)
     read = await bench.stored(fence.run_id)
     equal([attempt.trace for attempt in read.attempts], ["00-ab-cd-01", None], "the stored traces")
 
@@ -149,8 +147,7 @@ async def _(bench: Bench) -> None:
 @CLAIMS.guarantee("a run that somebody has is not claimed by its id either")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    claimed = accepted(await bench.do(bench.claim_of(run_id=fence.run_id, owner="b")), c.Claimed)
-    equal(claimed.runs, (), "the second claim's runs")
+    equal(await bench.claimed(run_id=fence.run_id, owner="b"), (), "the second claim's runs")
 
 
 @CLAIMS.guarantee("two claims of one batch share no run")
@@ -204,9 +201,8 @@ async def _(bench: Bench) -> None:
         equal(await bench.claim(run_id=first, tasks=tasks), [first], "the first claim")
         equal(await bench.claim(run_id=second, tasks=tasks, owner="b"), [], "a claim beyond the limit")
         await bench.end(c.Fence(first, 1))
-        equal(
-            await bench.claim(run_id=second, tasks=tasks, owner="b"), [second], "a claim once a slot is free"
-        )
+        claimed = await bench.claim(run_id=second, tasks=tasks, owner="b")
+        equal(claimed, [second], "a claim once a slot is free")
 
 
 @CLAIMS.guarantee("runs without a concurrency key do not wait for one another")
@@ -224,11 +220,8 @@ async def _(bench: Bench) -> None:
     harmless = await bench.create()
     equal(await bench.claim("task", "other", suspects=False), [harmless], "a claim without suspects")
     got = await bench.claim("task", "other")
-    equal(
-        (len(got), got[0] in suspects),
-        (1, True),
-        "the number of claimed runs, and whether the first is a suspect",
-    )
+    found = (len(got), got[0] in suspects)
+    equal(found, (1, True), "the number of claimed runs, and whether the first is a suspect")
 
 
 @CLAIMS.guarantee("a suspect at the head of the line does not hide the runs behind it")
@@ -239,16 +232,25 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(limit=1, suspects=False), [harmless], "a claim without suspects")
 
 
-# --- Checks that a run has one owner at a time, and that a former owner's writes are refused ----------------
-
 LEASES = Topic("lease")
+"""Checks that a run has one owner at a time, and that a former owner's writes are refused."""
+
+
+async def _stale(bench: Bench) -> tuple[c.Fence, c.Fence]:
+    """Return the stale fence of owner ``a`` and the current fence of its successor ``b``."""
+    fence = await bench.running()
+    return fence, await bench.find_abandoned(fence)
+
+
+async def _renew(bench: Bench, lease: float, *fences: c.Fence) -> c.Renewed:
+    return accepted(await bench.do(c.Renew(bench.name("a"), lease, fences)), c.Renewed)
 
 
 @LEASES.guarantee("a live lease is respected")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await bench.claim(owner="b"), [], "the runs claimed by a second owner")
-    expect_refused(await bench.do(bench.expiry_of(fence, dead=None)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.expiry_of(fence, dead=None), c.Refusal.NOT_OWNER)
     equal((await bench.run(fence.run_id)).owner, bench.name("a"), "the owner after that")
 
 
@@ -275,16 +277,10 @@ async def _(bench: Bench) -> None:
     equal(fences, sorted(set(fences)), "the fences in their order")
 
 
-async def _stale(bench: Bench) -> tuple[c.Fence, c.Fence]:
-    """Return the stale fence of owner ``a`` and the current fence of its successor ``b``."""
-    fence = await bench.running()
-    return fence, await bench.find_abandoned(fence)
-
-
 @LEASES.guarantee("a stale fence starts no effect")
 async def _(bench: Bench) -> None:
     stale, _ = await _stale(bench)
-    expect_refused(await bench.do(bench.start_of(stale)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.start_of(stale), c.Refusal.NOT_OWNER)
     equal((await bench.stored(stale.run_id)).effects, [], "the journal after that")
 
 
@@ -292,7 +288,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     stale, _ = await _stale(bench)
     before = (await bench.run(stale.run_id)).lease_expires
-    renewed = accepted(await bench.do(c.Renew(bench.name("a"), 10 * LEASE, (stale,))), c.Renewed)
+    renewed = await _renew(bench, 10 * LEASE, stale)
     equal(renewed.lost, frozenset({stale.run_id}), "the runs reported as lost")
     equal((await bench.run(stale.run_id)).lease_expires, before, "the lease of the owner after that")
 
@@ -301,8 +297,8 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     stale, current = await _stale(bench)
     for state in (RunState.SUCCEEDED, RunState.FAILED, RunState.PENDING):
-        expect_refused(await bench.do(bench.end_of(stale, state)), c.Refusal.NOT_OWNER)
-    expect_refused(await bench.do(bench.expiry_of(stale)), c.Refusal.NOT_OWNER)
+        await bench.refuses(bench.end_of(stale, state), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.expiry_of(stale), c.Refusal.NOT_OWNER)
     row = await bench.run(stale.run_id)
     equal((row.state, row.attempt), (RunState.RUNNING, current.attempt), "state and attempt after that")
 
@@ -311,7 +307,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     stale, current = await _stale(bench)
     run = bench.new_run()
-    expect_refused(await bench.do(c.CreateRuns((run,), run.task, "k", fence=stale)), c.Refusal.NOT_OWNER)
+    await bench.refuses(c.CreateRuns((run,), run.task, "k", fence=stale), c.Refusal.NOT_OWNER)
     equal(await bench.store.get(run.id), None, "the run from the refused command")
     accepted(await bench.do(c.CreateRuns((run,), run.task, "k", fence=current)), c.Created)
 
@@ -319,19 +315,19 @@ async def _(bench: Bench) -> None:
 @LEASES.guarantee("a stale fence gives nothing back and looks nothing up")
 async def _(bench: Bench) -> None:
     stale, current = await _stale(bench)
-    expect_refused(await bench.do(c.MarkReleasing(stale)), c.Refusal.NOT_OWNER)
+    await bench.refuses(c.MarkReleasing(stale), c.Refusal.NOT_OWNER)
     await bench.start(current)
     await bench.finish(current, c.RequestOutcome.UNKNOWN)
     looked_up = bench.settle_of(stale.run_id, applied=True, fence=stale)
-    expect_refused(await bench.do(looked_up), c.Refusal.NOT_OWNER)
+    await bench.refuses(looked_up, c.Refusal.NOT_OWNER)
 
 
 @LEASES.guarantee("an attempt that was given back owns nothing")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.release(fence)
-    expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
-    renewed = accepted(await bench.do(c.Renew(bench.name("a"), LEASE, (fence,))), c.Renewed)
+    await bench.refuses(bench.start_of(fence), c.Refusal.NOT_OWNER)
+    renewed = await _renew(bench, LEASE, fence)
     equal(renewed.lost, frozenset({fence.run_id}), "the runs reported as lost")
     row = await bench.run(fence.run_id)
     equal((row.state, row.owner), (RunState.PENDING, None), "the run's state and owner")
@@ -340,21 +336,17 @@ async def _(bench: Bench) -> None:
 @LEASES.guarantee("a lease is renewed by its owner alone, and each run answers for itself")
 async def _(bench: Bench) -> None:
     mine, theirs = await bench.running(), await bench.running(owner="b")
-    command = c.Renew(bench.name("a"), LEASE, (mine, theirs, c.Fence("no such run", 1)))
-    renewed = accepted(await bench.do(command), c.Renewed)
+    renewed = await _renew(bench, LEASE, mine, theirs, c.Fence("no such run", 1))
     equal(renewed.lost, frozenset({theirs.run_id, "no such run"}), "the runs reported as lost")
 
 
 @LEASES.guarantee("a renewal says which runs were asked to cancel")
 async def _(bench: Bench) -> None:
-    asked, left = await bench.running(), await bench.running()
-    await bench.do(c.CancelRun(asked.run_id))
-    renewed = accepted(await bench.do(c.Renew(bench.name("a"), LEASE, (asked, left))), c.Renewed)
-    equal(
-        (renewed.cancelling, renewed.lost),
-        (frozenset({asked.run_id}), frozenset()),
-        "cancelling and lost runs",
-    )
+    cancelled, left = await bench.running(), await bench.running()
+    await bench.do(c.CancelRun(cancelled.run_id))
+    renewed = await _renew(bench, LEASE, cancelled, left)
+    reported = (renewed.cancelling, renewed.lost)
+    equal(reported, (frozenset({cancelled.run_id}), frozenset()), "cancelling and lost runs")
 
 
 @LEASES.guarantee("the attempt of an owner known to be dead is ended at once, and counts as a crash")
@@ -372,7 +364,7 @@ async def _(bench: Bench) -> None:
 @LEASES.guarantee("an owner's death ends its own attempts only")
 async def _(bench: Bench) -> None:
     fence = await bench.running(owner="b")
-    expect_refused(await bench.do(bench.expiry_of(fence, dead="a")), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.expiry_of(fence, dead="a"), c.Refusal.NOT_OWNER)
     listed = await bench.store.lapsed(frozenset({bench.name("a")}))
     expect(fence.run_id not in [row.id for row in listed], "another owner's run is listed as lapsed")
 
@@ -388,9 +380,8 @@ async def _(bench: Bench) -> None:
     )
 
 
-# --- Checks that leases expire and delayed runs become due at the right time --------------------------------
-
 TIME = Topic("time")
+"""Checks that leases expire and delayed runs become due at the right time."""
 
 # Keep these durations short: the suite really sleeps if the store's clock can't be advanced.
 _SHORT, _PAST_SHORT = 0.1, 0.15
@@ -407,31 +398,31 @@ _STATES_AFTER_EXPIRY = (RunState.RUNNING, RunState.PENDING)
 """The possible run states after a lease expires. A live store's worker may already have ended the attempt."""
 
 
-async def _ended(bench: Bench, fence: c.Fence) -> RunState:
+async def _end_expired(bench: Bench, fence: c.Fence) -> RunState:
     """End an expired attempt, unless a live worker already has, and return the run's state."""
     await bench.do(bench.expiry_of(fence, dead=None))
-    return (await bench.run(fence.run_id)).state
+    return await bench.state(fence.run_id)
 
 
 @TIME.guarantee("an expired lease starts no effect")
 async def _(bench: Bench) -> None:
-    expect_refused(await bench.do(bench.start_of(await _lapsed(bench))), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.start_of(await _lapsed(bench)), c.Refusal.NOT_OWNER)
 
 
 @TIME.guarantee("an expired lease is not renewed")
 async def _(bench: Bench) -> None:
     fence = await _lapsed(bench)
-    renewed = accepted(await bench.do(c.Renew(bench.name("a"), 60.0, (fence,))), c.Renewed)
+    renewed = await _renew(bench, 60.0, fence)
     equal(renewed.lost, frozenset({fence.run_id}), "the runs reported as lost")
 
 
 @TIME.guarantee("an expired lease ends nothing and creates nothing")
 async def _(bench: Bench) -> None:
     fence = await _lapsed(bench)
-    expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.end_of(fence), c.Refusal.NOT_OWNER)
     run = bench.new_run()
-    expect_refused(await bench.do(c.CreateRuns((run,), run.task, "k", fence=fence)), c.Refusal.NOT_OWNER)
-    expect((await bench.run(fence.run_id)).state in _STATES_AFTER_EXPIRY, "the run has ended")
+    await bench.refuses(c.CreateRuns((run,), run.task, "k", fence=fence), c.Refusal.NOT_OWNER)
+    expect(await bench.state(fence.run_id) in _STATES_AFTER_EXPIRY, "the run has ended")
 
 
 @TIME.guarantee("an expired lease is listed as lapsed, and anybody may end it")
@@ -439,17 +430,17 @@ async def _(bench: Bench) -> None:
     live = await bench.running()
     fence = await _lapsed(bench)
     listed = [row.id for row in await bench.store.lapsed(frozenset())]
-    taken = (await bench.run(fence.run_id)).state is RunState.PENDING
+    taken = await bench.state(fence.run_id) is RunState.PENDING
     expect(taken or fence.run_id in listed, "the run is not listed as lapsed")
     expect(live.run_id not in listed, "a run with a live lease is listed as lapsed")
-    equal(await _ended(bench, fence), RunState.PENDING, "the run's state")
+    equal(await _end_expired(bench, fence), RunState.PENDING, "the run's state")
     equal((await bench.stored(fence.run_id)).attempts[0].outcome, AttemptOutcome.EXPIRED, "the outcome")
 
 
 @TIME.guarantee("a renewed lease lasts from its renewal on")
 async def _(bench: Bench) -> None:
     fence = await bench.running(lease=5 * _SHORT)
-    renewed = accepted(await bench.do(c.Renew(bench.name("a"), 60.0, (fence,))), c.Renewed)
+    renewed = await _renew(bench, 60.0, fence)
     equal(renewed.lost, frozenset(), "the runs reported as lost")
     await bench.pass_time(5 * _PAST_SHORT)
     await bench.start(fence)
@@ -460,7 +451,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(c.Renew(bench.name("a"), _SHORT, (fence,)))
     await bench.pass_time(_PAST_SHORT)
-    expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.start_of(fence), c.Refusal.NOT_OWNER)
 
 
 @TIME.guarantee("an outcome that comes after the lease is recorded while no later attempt exists")
@@ -471,7 +462,7 @@ async def _(bench: Bench) -> None:
     await bench.pass_time(_PAST_SHORT)
     stored = await bench.finish(fence, result=b"7")
     equal((stored.late, stored.effect.result), (False, b"7"), "late flag and result")
-    await _ended(bench, fence)
+    await _end_expired(bench, fence)
     equal((await bench.effect(fence.run_id)).result, b"7", "the result after the takeover")
 
 
@@ -480,7 +471,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running(lease=2.0)
     await bench.start(fence)
     settlement = bench.settle_of(fence.run_id, applied=False)
-    expect_refused(await bench.do(settlement), c.Refusal.BEING_EXECUTED)
+    await bench.refuses(settlement, c.Refusal.BEING_EXECUTED)
     await bench.do(c.Renew(bench.name("a"), _SHORT, (fence,)))
     await bench.pass_time(_PAST_SHORT)
     accepted(await bench.do(settlement), c.EffectStored)
@@ -504,9 +495,8 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(), [fence.run_id], "the runs claimed after the delay")
 
 
-# --- Checks concurrent commands, within one process and across processes ------------------------------------
-
 CONCURRENCY = Topic("concurrency")
+"""Checks concurrent commands, within one process and across processes."""
 
 _PATIENCE = 10.0
 
@@ -600,8 +590,7 @@ async def _(bench: Bench) -> None:
 
 @CONCURRENCY.guarantee("a decision made at the same time by several is made once", shared=True)
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.crash(fence)
     stores = [bench.store, await bench.other()]
     decisions = [bench.settle_of(fence.run_id, applied=n % 2 == 0, by=f"person {n}") for n in range(6)]
@@ -613,8 +602,7 @@ async def _(bench: Bench) -> None:
 )
 async def _(bench: Bench) -> None:
     other = await bench.other()
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.finish(fence, result=b"7")
     seen = await other.get(fence.run_id)
     equal(seen and [effect.result for effect in seen.effects], [b"7"], "the results read by another store")

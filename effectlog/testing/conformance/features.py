@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -25,9 +26,8 @@ if TYPE_CHECKING:
     from effectlog.testing.conformance.bench import Bench
 
 
-# --- Checks that a request needs its approval, and that an approval covers no other operation ---------------
-
 APPROVALS = Topic("approvals")
+"""Checks that a request needs its approval, and that an approval covers no other operation."""
 
 _PAY = Question("pay", "bank", {"cents": "1999"}, ("Pay ", "1999", " cents?"))
 
@@ -76,9 +76,9 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(), [], "the runs claimed before the answer")
     answered = accepted(await bench.do(_answer(run_id)), c.MarkStored)
     equal(answered.state, RunState.PENDING, "the run state returned for the answer")
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal({mark.kind for mark in claimed.runs[0].marks}, {MarkKind.QUESTION, MarkKind.ANSWER}, "run marks")
-    fence = c.Fence(run_id, claimed.runs[0].row.attempt)
+    claimed = await bench.claimed("task")
+    equal({mark.kind for mark in claimed[0].marks}, {MarkKind.QUESTION, MarkKind.ANSWER}, "run marks")
+    fence = c.Fence(run_id, claimed[0].row.attempt)
     for other in ({"cents": "2999"}, {"cents": "1999", "currency": "USD"}, {}):
         expect_refused(await _start(bench, fence, replace(_PAY, fingerprints=other)), c.Refusal.UNAPPROVED)
     for changed in (replace(_PAY, effect="refund"), replace(_PAY, contract="bank (account b)"), None):
@@ -105,7 +105,7 @@ async def _(bench: Bench) -> None:
     await bench.do(c.RetryRun(run_id))
     fence = await bench.take(run_id)
     seen = (await bench.effect(run_id)).version
-    expect_refused(await bench.do(bench.start_of(fence, seen=seen, question=_PAY)), c.Refusal.UNAPPROVED)
+    await bench.refuses(bench.start_of(fence, seen=seen, question=_PAY), c.Refusal.UNAPPROVED)
     equal((await _ask(bench, fence)).key, "2:charge", "the question asked after the retry")
 
 
@@ -115,9 +115,8 @@ async def _(bench: Bench) -> None:
     first = accepted(await bench.do(_answer(run_id)), c.MarkStored).mark
     equal(accepted(await bench.do(_answer(run_id)), c.MarkStored).mark, first, "the same answer again")
     for other in (_answer(run_id, approved=False), _answer(run_id, by="bob")):
-        refused = await bench.do(other)
-        expect_refused(refused, c.Refusal.CONFLICT)
-        equal(isinstance(refused, c.Refused) and refused.mark, first, "the answer that the refusal shows")
+        refused = await bench.refuses(other, c.Refusal.CONFLICT)
+        equal(refused.mark, first, "the answer that the refusal shows")
 
 
 @APPROVALS.guarantee("an answer that came while its attempt was ending is not missed")
@@ -132,7 +131,7 @@ async def _(bench: Bench) -> None:
         hold = bench.end_of(fence, RunState.HELD, AttemptOutcome.HELD, asks=("charge",))
         both = (_answer(fence.run_id), hold)
         await bench.batch(*(both if answered_first else reversed(both)))
-        state = (await bench.run(fence.run_id)).state
+        state = await bench.state(fence.run_id)
         equal(state, RunState.PENDING, f"the run's state, answered first: {answered_first}")
 
 
@@ -143,7 +142,7 @@ async def _(bench: Bench) -> None:
         await _ask(bench, fence, key)
     equal(await _hold(bench, fence, "charge", "other"), RunState.HELD, "the run's state")
     await bench.do(_answer(fence.run_id, "other"))
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state after one answer")
+    equal(await bench.state(fence.run_id), RunState.PENDING, "the run's state after one answer")
 
 
 @APPROVALS.guarantee("a rejection is final, also after a retry")
@@ -152,9 +151,8 @@ async def _(bench: Bench) -> None:
     no = accepted(await bench.do(_answer(run_id, approved=False, reason="wrong IBAN")), c.MarkStored).mark
     for _ in range(2):
         fence = await bench.take(run_id)
-        refused = await bench.do(c.Ask(fence, "charge", _PAY))
-        expect_refused(refused, c.Refusal.REJECTED)
-        equal(isinstance(refused, c.Refused) and refused.mark, no, "the answer that the refusal shows")
+        refused = await bench.refuses(c.Ask(fence, "charge", _PAY), c.Refusal.REJECTED)
+        equal(refused.mark, no, "the answer that the refusal shows")
         expect_refused(await _start(bench, fence), c.Refusal.UNAPPROVED)
         await bench.end(fence, RunState.FAILED)
         await bench.do(c.RetryRun(run_id))
@@ -165,12 +163,10 @@ async def _(bench: Bench) -> None:
     run_id = await _asked(bench, within=0.3)
     equal(await bench.claim(), [], "the runs claimed before the due time")
     await bench.pass_time(0.4)
-    expect_refused(await bench.do(_answer(run_id)), c.Refusal.LATE)
+    await bench.refuses(_answer(run_id), c.Refusal.LATE)
     equal(await bench.claim(), [run_id], "the runs claimed after the due time")
     fence = c.Fence(run_id, (await bench.run(run_id)).attempt)
-    refused = await bench.do(c.Ask(fence, "charge", _PAY))
-    expect_refused(refused, c.Refusal.REJECTED)
-    answer = refused.mark if isinstance(refused, c.Refused) else None
+    answer = (await bench.refuses(c.Ask(fence, "charge", _PAY), c.Refusal.REJECTED)).mark
     equal(answer is not None and verdict_of(answer).expired, True, "whether the question expired")
 
 
@@ -183,7 +179,7 @@ async def _(bench: Bench) -> None:
     expect_refused(await _start(bench, fence), c.Refusal.UNAPPROVED)
     again = await _ask(bench, fence, fingerprints={"cents": "2999"})
     equal(again.key, "2:charge", "the new question")
-    expect_refused(await bench.do(_answer(run_id)), c.Refusal.CHANGED)
+    await bench.refuses(_answer(run_id), c.Refusal.CHANGED)
     accepted(await bench.do(_answer(run_id, question=id_of(again))), c.MarkStored)
 
 
@@ -193,11 +189,11 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     run_id = await _asked(bench)
     await bench.do(c.CancelRun(run_id))
-    expect_refused(await bench.do(_answer(run_id)), c.Refusal.WRONG_STATE)
+    await bench.refuses(_answer(run_id), c.Refusal.WRONG_STATE)
     await bench.do(c.RetryRun(run_id))
-    expect_refused(await bench.do(_answer(run_id)), c.Refusal.NOT_ASKED)
-    expect_refused(await bench.do(_answer(run_id, "other")), c.Refusal.NOT_ASKED)
-    expect_refused(await bench.do(_answer("no such run")), c.Refusal.NOT_FOUND)
+    await bench.refuses(_answer(run_id), c.Refusal.NOT_ASKED)
+    await bench.refuses(_answer(run_id, "other"), c.Refusal.NOT_ASKED)
+    await bench.refuses(_answer("no such run"), c.Refusal.NOT_FOUND)
     fence = await bench.take(run_id)
     again = await _ask(bench, fence)
     await bench.do(_answer(run_id, question=id_of(again)))
@@ -212,14 +208,14 @@ async def _(bench: Bench) -> None:
     await bench.do(_answer(run_id))
     fence = await bench.take(run_id)
     other = replace(_PAY, fingerprints={"cents": "2999"})
-    expect_refused(await bench.do(c.Ask(fence, "charge", other)), c.Refusal.CONFLICT)
+    await bench.refuses(c.Ask(fence, "charge", other), c.Refusal.CONFLICT)
 
 
 @APPROVALS.guarantee("an attempt that lost its run asks nothing")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.find_abandoned(fence)
-    expect_refused(await bench.do(c.Ask(fence, "charge", _PAY)), c.Refusal.NOT_OWNER)
+    await bench.refuses(c.Ask(fence, "charge", _PAY), c.Refusal.NOT_OWNER)
     equal((await bench.stored(fence.run_id)).marks, [], "the marks of the run")
 
 
@@ -235,9 +231,8 @@ async def _(bench: Bench) -> None:
     equal(found, [open_still], "the runs with open questions")
 
 
-# --- Checks that a schedule's tick and its run are recorded atomically, and only once -----------------------
-
 SCHEDULES = Topic("schedules")
+"""Checks that a schedule's tick and its run are recorded atomically, and only once."""
 
 _HOUR = 3600.0
 _HOURLY = "every 3600 s"
@@ -245,12 +240,12 @@ _HOURLY = "every 3600 s"
 
 async def _put(bench: Bench, task: str = "task", **fields: Any) -> ScheduleRow:
     schedule = c.Schedule(bench.name(task), fields.pop("expression", _HOURLY), **fields)
-    bench.scheduled.append(schedule.task)
+    bench.undo.append(c.PutSchedules((schedule.task,), ()))
     accepted(await bench.do(c.PutSchedules((schedule.task, *schedule.aliases), (schedule,))), c.Done)
-    return await _row(bench, task)
+    return await _schedule(bench, task)
 
 
-async def _row(bench: Bench, task: str = "task") -> ScheduleRow:
+async def _schedule(bench: Bench, task: str = "task") -> ScheduleRow:
     found = [row for row in await bench.store.schedules() if row.task == bench.name(task)]
     if not found:
         raise GuaranteeBroken(f"the schedule of {bench.name(task)} is gone")
@@ -303,9 +298,9 @@ async def _(bench: Bench) -> None:
     first, second = await bench.batch(one, other)
     (run_id,) = accepted(first, c.Ticked).run_ids
     expect_refused(second, c.Refusal.CHANGED)
-    expect_refused(await bench.do(other), c.Refusal.CHANGED)
-    equal((await bench.run(run_id)).state, RunState.PENDING, "the state of the tick's run")
-    moved = await _row(bench)
+    await bench.refuses(other, c.Refusal.CHANGED)
+    equal(await bench.state(run_id), RunState.PENDING, "the state of the tick's run")
+    moved = await _schedule(bench)
     equal((moved.last_at, moved.next_at), (row.next_at, row.next_at + _HOUR), "the last and next ticks")
     equal((moved.last_run, moved.last_state), (run_id, RunState.PENDING), "the schedule's last run")
     equal(await bench.store.get(other.runs[0].runs[0].id), None, "the second tick's run")
@@ -315,28 +310,28 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     row = await _put(bench)
     await _put(bench, expression="every 1800 s")
-    expect_refused(await bench.do(_tick(bench, row)), c.Refusal.CHANGED)
+    await bench.refuses(_tick(bench, row), c.Refusal.CHANGED)
 
 
 @SCHEDULES.guarantee("a tick whose key has a run makes no other, and moves the schedule on")
 async def _(bench: Bench) -> None:
     row = await _put(bench)
     await bench.do(_tick(bench, row, key="noon"))
-    again = accepted(await bench.do(_tick(bench, await _row(bench), key="noon")), c.Ticked)
+    again = accepted(await bench.do(_tick(bench, await _schedule(bench), key="noon")), c.Ticked)
     equal(again.run_ids, (), "the runs created by the repeated tick")
-    equal((await _row(bench)).next_at, row.next_at + 2 * _HOUR, "the next tick")
+    equal((await _schedule(bench)).next_at, row.next_at + 2 * _HOUR, "the next tick")
 
 
 @SCHEDULES.guarantee("with overlap='skip' a tick makes no run while the last one is not over")
 async def _(bench: Bench) -> None:
     (run_id,) = accepted(await bench.do(_tick(bench, await _put(bench, overlap="skip"))), c.Ticked).run_ids
-    skipped = accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
+    skipped = accepted(await bench.do(_tick(bench, await _schedule(bench))), c.Ticked)
     equal((skipped.run_ids, skipped.skipped_for), ((), run_id), "a tick's outcome while a run is pending")
-    equal((await _row(bench)).skipped, 1, "the ticks that were skipped")
+    equal((await _schedule(bench)).skipped, 1, "the ticks that were skipped")
     await bench.end(await bench.take(run_id), RunState.FAILED)
-    after = accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
+    after = accepted(await bench.do(_tick(bench, await _schedule(bench))), c.Ticked)
     equal(len(after.run_ids), 1, "the runs created by a tick after the last run failed")
-    equal((await _row(bench)).skipped, 0, "the ticks that were skipped since")
+    equal((await _schedule(bench)).skipped, 0, "the ticks that were skipped since")
 
 
 @SCHEDULES.guarantee("a paused schedule takes no tick, whoever declares it again, and goes on from now")
@@ -344,16 +339,15 @@ async def _(bench: Bench) -> None:
     row = await _put(bench)
     accepted(await bench.do(c.PauseSchedule(row.task, paused=True)), c.Done)
     expect((await _put(bench)).paused, "declaring the schedule again resumed it")
-    expect_refused(await bench.do(_tick(bench, row)), c.Refusal.CHANGED)
+    await bench.refuses(_tick(bench, row), c.Refusal.CHANGED)
     accepted(await bench.do(c.PauseSchedule(row.task, paused=False)), c.Done)
-    equal((await _row(bench)).paused, False, "whether the schedule is paused")
-    accepted(await bench.do(_tick(bench, await _row(bench))), c.Ticked)
-    expect_refused(await bench.do(c.PauseSchedule(bench.name("none"), paused=True)), c.Refusal.NOT_FOUND)
+    equal((await _schedule(bench)).paused, False, "whether the schedule is paused")
+    accepted(await bench.do(_tick(bench, await _schedule(bench))), c.Ticked)
+    await bench.refuses(c.PauseSchedule(bench.name("none"), paused=True), c.Refusal.NOT_FOUND)
 
-
-# --- Checks runs that wait for other runs to end ------------------------------------------------------------
 
 CHILDREN = Topic("children")
+"""Checks runs that wait for other runs to end."""
 
 
 def _park_of(bench: Bench, parent: c.Fence, *awaited: str) -> c.EndAttempt:
@@ -365,11 +359,11 @@ async def _park(bench: Bench, parent: c.Fence, *awaited: str) -> RunState:
     return accepted(await bench.do(_park_of(bench, parent, *awaited)), c.RunMoved).state
 
 
-async def _look(bench: Bench, run_id: str) -> RunState:
+async def _wake(bench: Bench, run_id: str) -> RunState:
     """Wake the run if the store lists it in ``to_wake``, as a worker would. Return the run's state."""
     if run_id in (await bench.store.due(())).to_wake:
         await bench.do(c.Wake(run_id))
-    return (await bench.run(run_id)).state
+    return await bench.state(run_id)
 
 
 @CHILDREN.guarantee("a run that waits for others goes on once all of them have ended, however they ended")
@@ -381,10 +375,10 @@ async def _(bench: Bench) -> None:
     equal(set(stored.awaited), {fence.run_id for fence in children}, "the awaited runs")
     await bench.end(children[0])
     await bench.end(children[1], RunState.FAILED)
-    equal(await _look(bench, parent.run_id), RunState.WAITING, "the parent's state with 2 children left")
+    equal(await _wake(bench, parent.run_id), RunState.WAITING, "the parent's state with 2 children left")
     await bench.do(c.CancelRun(children[2].run_id, force=True))
     await bench.crash(children[3], state=RunState.FAILED)
-    equal(await _look(bench, parent.run_id), RunState.PENDING, "the parent's state after all have ended")
+    equal(await _wake(bench, parent.run_id), RunState.PENDING, "the parent's state after all have ended")
     equal(await bench.claim(), [parent.run_id], "the runs claimed")
 
 
@@ -402,7 +396,7 @@ async def _(bench: Bench) -> None:
         parent, child = await bench.running(), await bench.running(task="child")
         both = (bench.end_of(child), _park_of(bench, parent, child.run_id))
         await bench.batch(*(both if ends_first else reversed(both)))
-        equal(await _look(bench, parent.run_id), RunState.PENDING, f"run state, ends first: {ends_first}")
+        equal(await _wake(bench, parent.run_id), RunState.PENDING, f"run state, ends first: {ends_first}")
 
 
 @CHILDREN.guarantee("a run that is tried again is waited for again")
@@ -412,9 +406,9 @@ async def _(bench: Bench) -> None:
     await bench.end(first, RunState.FAILED)
     await bench.do(c.RetryRun(first.run_id))
     await bench.end(last)
-    equal(await _look(bench, parent.run_id), RunState.WAITING, "the parent's state during the retry")
+    equal(await _wake(bench, parent.run_id), RunState.WAITING, "the parent's state during the retry")
     await bench.end(await bench.take(first.run_id))
-    equal(await _look(bench, parent.run_id), RunState.PENDING, "the parent's state after both have ended")
+    equal(await _wake(bench, parent.run_id), RunState.PENDING, "the parent's state after both have ended")
 
 
 @CHILDREN.guarantee("of runs that wait for each other, the one goes on that is told of it")
@@ -423,9 +417,9 @@ async def _(bench: Bench) -> None:
     await _park(bench, first, second.run_id)
     await _park(bench, second, first.run_id)
     await bench.do(c.Wake(first.run_id))
-    equal((await bench.run(first.run_id)).state, RunState.WAITING, "the run's state after a plain Wake")
+    equal(await bench.state(first.run_id), RunState.WAITING, "the run's state after a plain Wake")
     await bench.do(c.Wake(first.run_id, in_ring=True))
-    states = [(await bench.run(fence.run_id)).state for fence in (first, second)]
+    states = [await bench.state(fence.run_id) for fence in (first, second)]
     equal(states, [RunState.PENDING, RunState.WAITING], "the states after Wake(in_ring=True)")
 
 
@@ -433,15 +427,15 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     parent, child = await bench.running(), await bench.running(task="child")
     await _park(bench, parent, child.run_id)
-    await _look(bench, parent.run_id)
+    await _wake(bench, parent.run_id)
     expect(parent.run_id not in (await bench.store.due(())).to_wake, "the run stays in to_wake after a Wake")
     await bench.do(c.CancelRun(parent.run_id))
     await bench.end(child)
     expect(parent.run_id not in (await bench.store.due(())).to_wake, "an ended run is listed in to_wake")
     asleep = await bench.running()
-    await bench.end(asleep, RunState.WAITING, AttemptOutcome.WAITED, wait=c.Wait(MarkKind.SIGNAL, "paid"))
+    await bench.park(asleep, c.Wait(MarkKind.SIGNAL, "paid"))
     await bench.do(c.Wake(asleep.run_id))
-    equal((await bench.run(asleep.run_id)).state, RunState.WAITING, "the state of a run awaiting a signal")
+    equal(await bench.state(asleep.run_id), RunState.WAITING, "the state of a run awaiting a signal")
 
 
 @CHILDREN.guarantee("a run is not purged while another waits for it, or while its parent has not ended")
@@ -458,14 +452,13 @@ async def _(bench: Bench) -> None:
     equal(accepted(await bench.do(purge), c.Purged).count, 2, "the runs purged after the parent ended")
 
 
-# --- Checks that rate limits hold across all workers and cause no unnecessary waiting -----------------------
-
 LIMITS = Topic("limits")
+"""Checks that rate limits hold across all workers and cause no unnecessary waiting."""
 
 
 def _limit(bench: Bench, interval: float = 60.0, burst: int = 1) -> c.Limit:
     name = bench.name("limit")
-    bench.limits.append(name)
+    bench.undo.append(c.ForgetLimit(name, -math.inf))
     return c.Limit(name, interval, burst, since=1.0)
 
 
@@ -474,8 +467,8 @@ async def _look_up(bench: Bench, limit: c.Limit) -> c.Turn | None:
     return outcome.turn if isinstance(outcome, c.Refused) else None
 
 
-async def _start_limited(bench: Bench, fence: c.Fence, limit: c.Limit, key: str = "charge") -> c.Outcome:
-    return await bench.do(replace(bench.start_of(fence, key), limit=limit))
+async def _start_limited(bench: Bench, fence: c.Fence, limit: c.Limit) -> c.Outcome:
+    return await bench.do(bench.start_of(fence, limit=limit))
 
 
 def _turn(outcome: c.Outcome) -> c.Turn:
@@ -489,12 +482,9 @@ def _turn(outcome: c.Outcome) -> c.Turn:
 async def _(bench: Bench) -> None:
     limit = _limit(bench, burst=2)
     fences = [await bench.running() for _ in range(4)]
-    outcomes = await bench.batch(*(replace(bench.start_of(fence), limit=limit) for fence in fences))
-    equal(
-        [isinstance(outcome, c.EffectStored) for outcome in outcomes],
-        [True, True, False, False],
-        "whether each request started",
-    )
+    outcomes = await bench.batch(*(bench.start_of(fence, limit=limit) for fence in fences))
+    started = [isinstance(outcome, c.EffectStored) for outcome in outcomes]
+    equal(started, [True, True, False, False], "whether each request started")
     first, second = (_turn(outcome).delay for outcome in outcomes[2:])
     expect(59 < first <= 60.1 and 59 < second - first < 61, f"the retry delays are {first} and {second} s")  # noqa: PLR2004
     stored = await bench.store.get(fences[2].run_id)
@@ -551,11 +541,10 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     wait = c.Wait(MarkKind.RATE, "api", delay=0.05, lane=2)
-    end = c.EndAttempt(fence, AttemptOutcome.WAITED, RunState.WAITING, wait=wait)
-    equal(accepted(await bench.do(end), c.RunMoved).state, RunState.WAITING, "the run's state")
+    equal(await bench.park(fence, wait), RunState.WAITING, "the run's state")
     await bench.pass_time(0.1)
-    claimed = accepted(await bench.do(bench.claim_of(run_id=fence.run_id)), c.Claimed)
-    waited = claimed.runs[0].row.waited
+    claimed = await bench.claimed(run_id=fence.run_id)
+    waited = claimed[0].row.waited
     equal(waited and (waited.key, waited.lane), ("api", 2), "the run's last wait")
 
 

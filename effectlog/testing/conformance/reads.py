@@ -1,9 +1,10 @@
-"""Checks the results of a store's read methods."""
+"""Guarantees about a store's read methods."""
 
 from __future__ import annotations
 
 import asyncio
 import math
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -27,16 +28,16 @@ EVENT = "effectlog.conformance"
 """The only event whose subscription is left in the store after a check, because no command removes it."""
 
 
+async def _find(bench: Bench, **query: Any) -> list[str]:
+    return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
+
+
 @READS.guarantee("runs are listed newest first, by task and state, and from any run on")
 async def _(bench: Bench) -> None:
     ids = [await bench.create("listed") for _ in range(4)]
     await bench.create("other")
     await bench.take(ids[1])
-
-    async def found(**query: Any) -> list[str]:
-        query.setdefault("task", bench.name("listed"))
-        return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
-
+    found = partial(_find, bench, task=bench.name("listed"))
     equal(await found(), ids[::-1], "the runs of the task")
     equal(await found(limit=2), [ids[3], ids[2]], "the two newest runs")
     equal(await found(before=ids[2]), [ids[1], ids[0]], "runs before the third")
@@ -54,10 +55,7 @@ async def _(bench: Bench) -> None:
     for run, error in ((first, "shop.Declined"), (second, "Declined")):
         fence = await bench.take(run.id)
         await bench.end(fence, RunState.FAILED, error=ErrorInfo(error, "no"))
-
-    async def found(**query: Any) -> list[str]:
-        return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
-
+    found = partial(_find, bench)
     newest_first = [second.id, first.id]
     equal(await found(idempotency_key=bench.name("key")), newest_first, "runs with the key, of any scope")
     equal(await found(correlation_id=bench.name("order")), newest_first, "runs with the correlation id")
@@ -81,11 +79,7 @@ async def _(bench: Bench) -> None:
         ids.append(await bench.create("dated"))
         await bench.pass_time(0.05)
     times = [(await bench.stored(run_id)).created_at for run_id in ids]
-
-    async def found(**query: Any) -> list[str]:
-        query.setdefault("task", bench.name("dated"))
-        return [stored.row.id for stored in await bench.store.find(RunFilter(**query))]
-
+    found = partial(_find, bench, task=bench.name("dated"))
     equal(await found(since=times[1]), [ids[2], ids[1]], "runs since the second run, inclusive")
     equal(await found(until=times[1]), [ids[0]], "runs until the second run, exclusive")
     equal(await found(since=times[1], until=times[2]), [ids[1]], "runs between two times")
@@ -138,14 +132,14 @@ async def _(bench: Bench) -> None:
     await bench.do(c.EndAttempt(failed, AttemptOutcome.ERROR, RunState.FAILED, error=error))
     await bench.start(held, policy=Policy.HOLD)
     await bench.end(held)
-    asked = [waiting, "no such run", *(fence.run_id for fence in (held, failed, done, running))]
+    run_ids = [waiting, "no such run", *(fence.run_id for fence in (held, failed, done, running))]
     expected = {
         "no such run": None,
         held.run_id: RunEnd(RunState.HELD),
         failed.run_id: RunEnd(RunState.FAILED, error=error),
         done.run_id: RunEnd(RunState.SUCCEEDED, b'"done"'),
     }
-    equal(await bench.store.ends(asked), expected, "the result of ends()")
+    equal(await bench.store.ends(run_ids), expected, "the result of ends()")
     equal(await bench.store.ends([]), {}, "the result of ends([])")
 
 
@@ -155,14 +149,10 @@ async def _(bench: Bench) -> None:
     for gone in ids[1:3]:
         await bench.do(c.CancelRun(gone))
     await bench.do(c.Purge(0.0, (RunState.CANCELLED,), 10, run_ids=(ids[1], ids[2])))
-
-    async def after(run_id: str) -> list[str]:
-        query = RunFilter(task=bench.name("listed"), before=run_id)
-        return [stored.row.id for stored in await bench.store.find(query)]
-
-    equal(await after(ids[3]), [ids[0]], "runs before an existing run")
-    equal(await after(ids[2]), [ids[0]], "runs before a purged run")
-    equal(await after(ids[0]), [], "runs before the oldest")
+    found = partial(_find, bench, task=bench.name("listed"))
+    equal(await found(before=ids[3]), [ids[0]], "runs before an existing run")
+    equal(await found(before=ids[2]), [ids[0]], "runs before a purged run")
+    equal(await found(before=ids[0]), [], "runs before the oldest")
 
 
 @READS.guarantee("a store that lists names finds ids by their beginning and end, and every task")
@@ -176,12 +166,8 @@ async def _(bench: Bench) -> None:
     equal(await store.ids_with(ids[1][2:], 10), [ids[1]], "ids matching a suffix")
     equal(await store.ids_with(ids[2], 10), [ids[2]], "ids matching a whole id")
     equal(await store.ids_with(f"{bench.prefix}%", 10), [], "ids matching a literal percent sign")
-    names = await store.task_names()
-    equal(
-        sorted(name for name in names if name.startswith(bench.prefix)),
-        [bench.name("a"), bench.name("b")],
-        "tasks",
-    )
+    names = [name for name in await store.task_names() if name.startswith(bench.prefix)]
+    equal(sorted(names), [bench.name("a"), bench.name("b")], "tasks")
 
 
 @READS.guarantee("a store that lists whole runs measures them, and reads them as it reads each one")
@@ -284,8 +270,7 @@ async def _(bench: Bench) -> None:
     await bench.create("b")
     both = await bench.store.due(tasks)
     expect(
-        both.now and 0.9 * _HOUR < (both.next_in or 0) <= _HOUR,
-        f"runs due now and in an hour give {both}",
+        both.now and 0.9 * _HOUR < (both.next_in or 0) <= _HOUR, f"runs due now and in an hour give {both}"
     )
     equal(await bench.store.due([bench.name("c")]), Due(now=False, next_in=None), "due() for another task")
 

@@ -9,15 +9,14 @@ from msgspec.structs import replace
 from effectlog.errors import StoreError
 from effectlog.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.testing.conformance.bench import Topic, accepted, equal, expect, expect_refused
+from effectlog.testing.conformance.bench import ENDED, Topic, accepted, equal, expect, expect_refused
 
 if TYPE_CHECKING:
     from effectlog.testing.conformance.bench import Bench
 
 
-# --- Checks a run's life cycle, from its creation to its end ------------------------------------------------
-
 RUNS = Topic("runs")
+"""Checks a run's life cycle, from its creation to its end."""
 
 _BROKE = ErrorInfo("ValueError", "it broke", "Traceback …")
 
@@ -98,9 +97,9 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence, result=b"1")
-    expect_refused(await bench.do(bench.end_of(fence, result=b"2")), c.Refusal.NOT_OWNER)
-    expect_refused(await bench.do(bench.end_of(fence, RunState.FAILED)), c.Refusal.NOT_OWNER)
-    expect_refused(await bench.do(bench.expiry_of(fence)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.end_of(fence, result=b"2"), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.end_of(fence, RunState.FAILED), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.expiry_of(fence), c.Refusal.NOT_OWNER)
     stored = await bench.stored(fence.run_id)
     equal((stored.row.state, stored.result), (RunState.SUCCEEDED, b"1"), "run state and result")
 
@@ -134,7 +133,7 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     follow_up = bench.new_run("on_dead", scope=bench.name("on_dead"), idempotency_key="dead")
     await bench.end(fence, RunState.FAILED, on_dead=follow_up)
-    equal((await bench.run(follow_up.id)).state, RunState.PENDING, "the state of the run for the dead letter")
+    equal(await bench.state(follow_up.id), RunState.PENDING, "the state of the run for the dead letter")
     again = bench.new_run("on_dead", scope=follow_up.scope, idempotency_key="dead")
     await bench.end(await bench.running(), RunState.FAILED, on_dead=again)
     equal(await bench.store.get(again.id), None, "a second run for the same dead letter")
@@ -142,18 +141,16 @@ async def _(bench: Bench) -> None:
 
 @RUNS.guarantee("no run for a dead letter is created while there is none")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence, policy=Policy.HOLD)
+    fence = await bench.started(policy=Policy.HOLD)
     unwanted = [bench.new_run("on_dead", scope=bench.name("s"), idempotency_key=str(n)) for n in range(2)]
     equal(await bench.end(fence, RunState.FAILED, on_dead=unwanted[0]), RunState.HELD, "state while in doubt")
-    expect_refused(await bench.do(bench.end_of(fence, RunState.FAILED, on_dead=unwanted[1])))
+    await bench.refuses(bench.end_of(fence, RunState.FAILED, on_dead=unwanted[1]))
     for run in unwanted:
         equal(await bench.store.get(run.id), None, "the on_dead run of a run that didn't fail")
 
 
-# --- Checks cancelling and retrying runs, including races with the run's owner ------------------------------
-
 CANCELLING = Topic("cancel and retry")
+"""Checks cancelling and retrying runs, including races with the run's owner."""
 
 
 async def _cancel(bench: Bench, run_id: str, **fields: Any) -> tuple[RunState, bool]:
@@ -172,7 +169,7 @@ async def _(bench: Bench) -> None:
     run_id = await bench.create()
     equal(await _cancel(bench, run_id), (RunState.CANCELLED, True), "the cancel outcome")
     equal(await bench.claim(), [], "the runs claimed")
-    equal((await bench.run(run_id)).state, RunState.CANCELLED, "the run's state")
+    equal(await bench.state(run_id), RunState.CANCELLED, "the run's state")
 
 
 @CANCELLING.guarantee("a run that somebody executes is asked to cancel, and goes on until it does")
@@ -210,21 +207,18 @@ async def _(bench: Bench) -> None:
 @CANCELLING.guarantee("a run whose owner is dead is cancelled at once")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    said = await _cancel(bench, fence.run_id, dead_owners=frozenset({bench.name("a")}))
-    equal(said, (RunState.CANCELLED, True), "the cancel outcome")
-    equal(
-        (await bench.stored(fence.run_id)).attempts[0].outcome,
-        AttemptOutcome.EXPIRED,
-        "the attempt's outcome",
-    )
+    outcome = await _cancel(bench, fence.run_id, dead_owners=frozenset({bench.name("a")}))
+    equal(outcome, (RunState.CANCELLED, True), "the cancel outcome")
+    stored = await bench.stored(fence.run_id)
+    equal(stored.attempts[0].outcome, AttemptOutcome.EXPIRED, "the attempt's outcome")
 
 
 @CANCELLING.guarantee("a forced cancel fences the owner out")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     equal(await _cancel(bench, fence.run_id, force=True), (RunState.CANCELLED, True), "the cancel outcome")
-    expect_refused(await bench.do(bench.start_of(fence)), c.Refusal.NOT_OWNER)
-    expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.start_of(fence), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.end_of(fence), c.Refusal.NOT_OWNER)
     stored = await bench.stored(fence.run_id)
     equal((stored.row.state, stored.row.owner), (RunState.CANCELLED, None), "state and owner")
     equal(stored.attempts[0].outcome, AttemptOutcome.CANCELLED, "the attempt's outcome")
@@ -232,8 +226,7 @@ async def _(bench: Bench) -> None:
 
 @CANCELLING.guarantee("a held run can be cancelled")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence, policy=Policy.HOLD)
+    fence = await bench.started(policy=Policy.HOLD)
     await bench.crash(fence, state=RunState.FAILED)
     equal(await _cancel(bench, fence.run_id), (RunState.CANCELLED, True), "the cancel outcome")
 
@@ -253,18 +246,14 @@ async def _(bench: Bench) -> None:
     for run_id in ((await _failed(bench)).run_id, cancelled):
         equal(accepted(await bench.do(c.RetryRun(run_id)), c.RunMoved).state, RunState.PENDING, "run state")
         row = await bench.run(run_id)
-        equal(
-            (row.errors, row.crashes, row.error, row.finished_at),
-            (0, 0, None, None),
-            "counters, error and end",
-        )
+        reset = (row.errors, row.crashes, row.error, row.finished_at)
+        equal(reset, (0, 0, None, None), "counters, error and end")
         await bench.take(run_id)
 
 
 @CANCELLING.guarantee("a retried run keeps its journal, and its fence goes on growing")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.finish(fence, result=b"7")
     await bench.end(fence, RunState.FAILED)
     await bench.do(c.RetryRun(fence.run_id))
@@ -285,16 +274,16 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.end(fence)
-    expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.WRONG_STATE)
-    expect_refused(await bench.do(c.RetryRun(await bench.create(), force=True)), c.Refusal.WRONG_STATE)
+    await bench.refuses(c.RetryRun(fence.run_id), c.Refusal.WRONG_STATE)
+    await bench.refuses(c.RetryRun(await bench.create(), force=True), c.Refusal.WRONG_STATE)
 
 
 @CANCELLING.guarantee("a live owner's run is retried only by force, and that fences the owner out")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.OWNER_ALIVE)
+    await bench.refuses(c.RetryRun(fence.run_id), c.Refusal.OWNER_ALIVE)
     accepted(await bench.do(c.RetryRun(fence.run_id, force=True)), c.RunMoved)
-    expect_refused(await bench.do(bench.end_of(fence)), c.Refusal.NOT_OWNER)
+    await bench.refuses(bench.end_of(fence), c.Refusal.NOT_OWNER)
     equal((await bench.take(fence.run_id, owner="b")).attempt, fence.attempt + 1, "the next fence")
 
 
@@ -308,12 +297,11 @@ async def _(bench: Bench) -> None:
 @CANCELLING.guarantee("cancel and retry of an unknown run are refused")
 async def _(bench: Bench) -> None:
     for command in (c.CancelRun("no such run"), c.RetryRun("no such run")):
-        expect_refused(await bench.do(command), c.Refusal.NOT_FOUND)
+        await bench.refuses(command, c.Refusal.NOT_FOUND)
 
-
-# --- Checks that an idempotency key maps to one set of runs per scope until they are purged -----------------
 
 IDEMPOTENCY = Topic("idempotency")
+"""Checks that an idempotency key maps to one set of runs per scope until they are purged."""
 
 
 def _keyed(bench: Bench, key: str | None = "k", scope: str = "scope", prints: str = "{}") -> c.CreateRuns:
@@ -351,11 +339,8 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     outcomes = await bench.batch(*(_keyed(bench) for _ in range(5)))
     created = [accepted(outcome, c.Created) for outcome in outcomes]
-    equal(
-        [outcome.created for outcome in created],
-        [True, False, False, False, False],
-        "the calls' created flags",
-    )
+    flags = [outcome.created for outcome in created]
+    equal(flags, [True, False, False, False, False], "the calls' created flags")
     equal({outcome.run_ids for outcome in created}, {created[0].run_ids}, "the returned run ids")
 
 
@@ -379,25 +364,8 @@ async def _(bench: Bench) -> None:
 
 @IDEMPOTENCY.guarantee("keys are told apart character by character")
 async def _(bench: Bench) -> None:
-    keys = [
-        "k",
-        "K",
-        "k ",
-        " k",
-        "k\n",
-        "k'",
-        'k"',
-        "k\\",
-        "ké",
-        "ke\u0301",
-        "🔑",
-        "1",
-        "1.0",
-        "null",
-        "[]",
-        "%",
-        "k_",
-    ]
+    keys = ["k", "K", "k ", " k", "k\n", "k'", 'k"', "k\\", "ké", "ke\u0301", "🔑"]
+    keys += ["1", "1.0", "null", "[]", "%", "k_"]  # These have a meaning in JSON or in a LIKE pattern.
     outcomes = await bench.batch(*(_keyed(bench, key) for key in keys))
     for key, outcome in zip(keys, outcomes, strict=True):
         expect(accepted(outcome, c.Created).created, f"the key {key!r} was confused with another key")
@@ -415,14 +383,11 @@ async def _(bench: Bench) -> None:
     equal((known.created, known.run_ids), (False, (first.runs[0].id,)), "the second outcome")
 
 
-# --- Checks that a purge removes whole runs that ended long enough ago with no effect in doubt --------------
-
 PURGE = Topic("purge")
+"""Checks that a purge removes whole runs that ended long enough ago with no effect in doubt."""
 
-_ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 
-
-def _purge(*run_ids: str, older_than: float = 0.0, states: tuple[RunState, ...] = _ENDED) -> c.Purge:
+def _purge(*run_ids: str, older_than: float = 0.0, states: tuple[RunState, ...] = ENDED) -> c.Purge:
     # Always purge by run id: a live store contains other runs, which the suite must not remove.
     return c.Purge(older_than, states, 10, run_ids=run_ids)
 
@@ -453,8 +418,7 @@ async def _(bench: Bench) -> None:
 
 @PURGE.guarantee("a run with an effect in doubt is never purged")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.do(c.CancelRun(fence.run_id, force=True))
     equal(accepted(await bench.do(_purge(fence.run_id)), c.Purged).count, 0, "the number of purged runs")
     await bench.settle(fence.run_id, applied=True)
@@ -480,7 +444,7 @@ async def _(bench: Bench) -> None:
 @PURGE.guarantee("a purge takes no more than its limit")
 async def _(bench: Bench) -> None:
     ids = tuple([await _ended(bench) for _ in range(3)])
-    purged = await bench.do(c.Purge(0.0, _ENDED, 2, run_ids=ids))
+    purged = await bench.do(c.Purge(0.0, ENDED, 2, run_ids=ids))
     equal(accepted(purged, c.Purged).count, 2, "the number of purged runs")
 
 
@@ -517,8 +481,7 @@ async def _(bench: Bench) -> None:
 
 @PURGE.guarantee("nothing is done to a run after it was purged in the same batch")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence)
+    fence = await bench.started()
     await bench.finish(fence, c.RequestOutcome.NOT_APPLIED)
     await bench.end(fence, RunState.FAILED)
     outcomes = await bench.batch(

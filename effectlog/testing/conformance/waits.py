@@ -1,4 +1,4 @@
-"""Checks waiting runs and the marks that record their timers, signals and deadlines."""
+"""Guarantees about waiting runs and the marks that record their timers, signals and deadlines."""
 
 from __future__ import annotations
 
@@ -25,11 +25,7 @@ async def _mark(bench: Bench, fence: c.Fence, kind: MarkKind, key: str, **fields
 
 async def _sleep(bench: Bench, fence: c.Fence, seconds: float, key: str = "nap") -> RunState:
     await _mark(bench, fence, MarkKind.TIMER, key, delay=seconds)
-    return await _park(bench, fence, c.Wait(MarkKind.TIMER, key))
-
-
-async def _park(bench: Bench, fence: c.Fence, wait: c.Wait, **fields: Any) -> RunState:
-    return await bench.end(fence, RunState.WAITING, AttemptOutcome.WAITED, wait=wait, **fields)
+    return await bench.park(fence, c.Wait(MarkKind.TIMER, key))
 
 
 def _send(run_id: str, value: bytes = b"1", key: str = "paid") -> c.Mark:
@@ -69,11 +65,11 @@ async def _(bench: Bench) -> None:
 @WAITS.guarantee("a signal wakes the run that waits for it, and is there at its next attempt")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _park(bench, fence, _SIGNAL), RunState.WAITING, "the run's state")
+    equal(await bench.park(fence, _SIGNAL), RunState.WAITING, "the run's state")
     sent = accepted(await bench.do(_send(fence.run_id)), c.MarkStored)
     equal(sent.state, RunState.PENDING, "the run state returned to the sender")
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    (mark,) = claimed.runs[0].marks
+    claimed = await bench.claimed("task")
+    (mark,) = claimed[0].marks
     equal((mark.key, mark.value, mark.by, mark.evidence), ("paid", b"1", "webhook", "evt_1"), "the mark")
 
 
@@ -81,7 +77,7 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     await bench.do(_send(fence.run_id))
-    equal(await _park(bench, fence, _SIGNAL), RunState.PENDING, "the run's state")
+    equal(await bench.park(fence, _SIGNAL), RunState.PENDING, "the run's state")
     equal(await bench.claim(), [fence.run_id], "the runs claimed")
 
 
@@ -92,15 +88,15 @@ async def _(bench: Bench) -> None:
         park = bench.end_of(fence, RunState.WAITING, AttemptOutcome.WAITED, wait=_SIGNAL)
         both = (_send(fence.run_id), park)
         await bench.batch(*(both if sent_first else reversed(both)))
-        equal((await bench.run(fence.run_id)).state, RunState.PENDING, f"run state, sent first: {sent_first}")
+        equal(await bench.state(fence.run_id), RunState.PENDING, f"run state, sent first: {sent_first}")
 
 
 @WAITS.guarantee("a signal that came before the first attempt is there in it")
 async def _(bench: Bench) -> None:
     run_id = await bench.create()
     await bench.do(_send(run_id))
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
+    claimed = await bench.claimed("task")
+    equal([mark.key for mark in claimed[0].marks], ["paid"], "the run's marks")
 
 
 @WAITS.guarantee("a signal that nobody waits for wakes nobody")
@@ -109,7 +105,7 @@ async def _(bench: Bench) -> None:
     await _sleep(bench, fence, 60.0, key="paid")
     await bench.do(_send(fence.run_id))
     await bench.do(_send(fence.run_id, key="other"))
-    equal((await bench.run(fence.run_id)).state, RunState.WAITING, "the state of a run that sleeps")
+    equal(await bench.state(fence.run_id), RunState.WAITING, "the state of a run that sleeps")
 
 
 @WAITS.guarantee("of two signals the first stays: the same is accepted again, another is refused with it")
@@ -117,9 +113,8 @@ async def _(bench: Bench) -> None:
     run_id = await bench.create()
     first = accepted(await bench.do(_send(run_id)), c.MarkStored).mark
     equal(accepted(await bench.do(_send(run_id)), c.MarkStored).mark, first, "the mark")
-    refused = await bench.do(_send(run_id, b"2"))
-    expect_refused(refused, c.Refusal.CONFLICT)
-    equal(isinstance(refused, c.Refused) and refused.mark, first, "the mark that the refusal shows")
+    refused = await bench.refuses(_send(run_id, b"2"), c.Refusal.CONFLICT)
+    equal(refused.mark, first, "the mark that the refusal shows")
 
 
 @WAITS.guarantee("a signal that its run could not take makes room for another until the run is retried")
@@ -129,13 +124,13 @@ async def _(bench: Bench) -> None:
     await bench.do(_send(fence.run_id, key="other"))
     error = ErrorInfo(UNFIT_SIGNAL, f"{name_of_signal('paid')}can't be taken")
     await bench.end(fence, RunState.FAILED, AttemptOutcome.ERROR, error=error)
-    expect_refused(await bench.do(_send(fence.run_id, b"2", key="other")), c.Refusal.CONFLICT)
+    await bench.refuses(_send(fence.run_id, b"2", key="other"), c.Refusal.CONFLICT)
     for outcome in await bench.batch(_send(fence.run_id, b"2"), _send(fence.run_id, b"3")):
         accepted(outcome, c.MarkStored)
     await bench.do(c.RetryRun(fence.run_id))
-    expect_refused(await bench.do(_send(fence.run_id, b"4")), c.Refusal.CONFLICT)
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    values = {mark.key: mark.value for mark in claimed.runs[0].marks}
+    await bench.refuses(_send(fence.run_id, b"4"), c.Refusal.CONFLICT)
+    claimed = await bench.claimed("task")
+    values = {mark.key: mark.value for mark in claimed[0].marks}
     equal(values, {"paid": b"3", "other": b"1"}, "the run's signals")
 
 
@@ -145,8 +140,8 @@ async def _(bench: Bench) -> None:
     await bench.do(_send(fence.run_id))
     await bench.end(fence)
     accepted(await bench.do(_send(fence.run_id)), c.MarkStored)
-    expect_refused(await bench.do(_send(fence.run_id, key="late")), c.Refusal.WRONG_STATE)
-    expect_refused(await bench.do(_send("no such run")), c.Refusal.NOT_FOUND)
+    await bench.refuses(_send(fence.run_id, key="late"), c.Refusal.WRONG_STATE)
+    await bench.refuses(_send("no such run"), c.Refusal.NOT_FOUND)
 
 
 @WAITS.guarantee("a failed run keeps a signal for its retry")
@@ -155,8 +150,8 @@ async def _(bench: Bench) -> None:
     await bench.end(fence, RunState.FAILED)
     await bench.do(_send(fence.run_id))
     await bench.do(c.RetryRun(fence.run_id))
-    claimed = accepted(await bench.do(bench.claim_of("task")), c.Claimed)
-    equal([mark.key for mark in claimed.runs[0].marks], ["paid"], "the run's marks")
+    claimed = await bench.claimed("task")
+    equal([mark.key for mark in claimed[0].marks], ["paid"], "the run's marks")
 
 
 @WAITS.guarantee("a deadline is recorded as passed only after it, and then stands")
@@ -164,16 +159,14 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     over = c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence)
     await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
-    expect_refused(await bench.do(over), c.Refusal.EARLY)
+    await bench.refuses(over, c.Refusal.EARLY)
     wait = c.Wait(MarkKind.SIGNAL, "paid", deadline="day")
-    equal(await _park(bench, fence, wait), RunState.WAITING, "the run's state")
+    equal(await bench.park(fence, wait), RunState.WAITING, "the run's state")
     await bench.pass_time(0.4)
     await bench.do(_send(fence.run_id))
     again = await bench.take(fence.run_id)
-    stored = accepted(
-        await bench.do(c.Mark(again.run_id, MarkKind.OVER, "day", signal="paid", fence=again)), c.MarkStored
-    )
-    equal(stored.mark.kind, MarkKind.OVER, "the mark of a deadline before a late signal")
+    mark = await _mark(bench, again, MarkKind.OVER, "day", signal="paid")
+    equal(mark.kind, MarkKind.OVER, "the mark of a deadline before a late signal")
 
 
 @WAITS.guarantee("a deadline is not recorded as passed where the signal came in time")
@@ -182,39 +175,34 @@ async def _(bench: Bench) -> None:
     await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
     await bench.do(_send(fence.run_id))
     await bench.pass_time(0.4)
-    refused = await bench.do(c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence))
-    expect_refused(refused, c.Refusal.CHANGED)
-    equal(isinstance(refused, c.Refused) and refused.mark and refused.mark.value, b"1", "the returned signal")
+    over = c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence)
+    refused = await bench.refuses(over, c.Refusal.CHANGED)
+    equal(refused.mark and refused.mark.value, b"1", "the returned signal")
 
 
 @WAITS.guarantee("an attempt that lost its run records no mark and parks nothing")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    await bench.crash(fence)
-    await bench.take(fence.run_id, owner="b")
-    expect_refused(
-        await bench.do(c.Mark(fence.run_id, MarkKind.FACT, "id", value=b"1", fence=fence)),
-        c.Refusal.NOT_OWNER,
-    )
+    await bench.find_abandoned(fence)
+    fact = c.Mark(fence.run_id, MarkKind.FACT, "id", value=b"1", fence=fence)
+    await bench.refuses(fact, c.Refusal.NOT_OWNER)
     park = bench.end_of(fence, RunState.WAITING, AttemptOutcome.WAITED, wait=_SIGNAL)
-    expect_refused(await bench.do(park), c.Refusal.NOT_OWNER)
+    await bench.refuses(park, c.Refusal.NOT_OWNER)
     equal((await bench.stored(fence.run_id)).marks, [], "the marks of the run")
 
 
 @WAITS.guarantee("a run is not parked over an effect that waits for a decision")
 async def _(bench: Bench) -> None:
-    fence = await bench.running()
-    await bench.start(fence, policy=Policy.HOLD)
-    equal(await _park(bench, fence, _SIGNAL), RunState.HELD, "the run's state")
+    fence = await bench.started(policy=Policy.HOLD)
+    equal(await bench.park(fence, _SIGNAL), RunState.HELD, "the run's state")
 
 
 @WAITS.guarantee("a run that waits to ask about a doubt again goes on at its time, or with the answer")
 async def _(bench: Bench) -> None:
     for answered in (False, True):
-        fence = await bench.running()
-        await bench.start(fence, policy=Policy.LOOK_UP)
+        fence = await bench.started(policy=Policy.LOOK_UP)
         wait = c.Wait(MarkKind.DOUBT, "charge", delay=60.0 if answered else 0.3)
-        equal(await _park(bench, fence, wait), RunState.WAITING, "the run's state")
+        equal(await bench.park(fence, wait), RunState.WAITING, "the run's state")
         if answered:
             settled = c.SettleEffect(fence.run_id, "charge", applied=True, by="webhook", result=b"1")
             accepted(await bench.do(settled), c.EffectStored)
@@ -229,13 +217,13 @@ async def _(bench: Bench) -> None:
     fence = await bench.running()
     effect = await bench.start(fence, policy=Policy.LOOK_UP)
     again = c.LookAgain(fence.run_id, effect.key, effect.version)
-    expect_refused(await bench.do(again), c.Refusal.WRONG_STATE)
+    await bench.refuses(again, c.Refusal.WRONG_STATE)
     await bench.end(fence, RunState.HELD, AttemptOutcome.HELD, holds=(effect.key,))
-    expect_refused(await bench.do(again), c.Refusal.CHANGED)
+    await bench.refuses(again, c.Refusal.CHANGED)
     (held,) = (await bench.stored(fence.run_id)).effects
     again = c.LookAgain(fence.run_id, held.key, held.version)
     equal(accepted(await bench.do(again), c.EffectStored).effect.policy, Policy.LOOK_UP, "the policy")
-    equal((await bench.run(fence.run_id)).state, RunState.PENDING, "the run's state")
+    equal(await bench.state(fence.run_id), RunState.PENDING, "the run's state")
     equal(len((await bench.stored(fence.run_id)).marks), 1, "the marks of the run")
 
 
@@ -245,15 +233,15 @@ async def _(bench: Bench) -> None:
         fence = await bench.running()
         await bench.end(fence, RunState.PENDING)
         fence = await bench.take(fence.run_id)
-        await _park(bench, fence, _SIGNAL, got_on=got_on)
+        await bench.park(fence, _SIGNAL, got_on=got_on)
         equal((await bench.run(fence.run_id)).errors, errors, f"the error count with got_on={got_on}")
 
 
 @WAITS.guarantee("a waiting run is cancelled at once, and not retried")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    await _park(bench, fence, _SIGNAL)
-    expect_refused(await bench.do(c.RetryRun(fence.run_id)), c.Refusal.WRONG_STATE)
+    await bench.park(fence, _SIGNAL)
+    await bench.refuses(c.RetryRun(fence.run_id), c.Refusal.WRONG_STATE)
     cancelled = accepted(await bench.do(c.CancelRun(fence.run_id)), c.RunMoved)
     equal(cancelled.state, RunState.CANCELLED, "the run's state")
     equal((await bench.run(fence.run_id)).waiting, None, "the run's wait")
@@ -266,4 +254,4 @@ async def _(bench: Bench) -> None:
     await bench.end(fence)
     await bench.do(c.Purge(0.0, (RunState.SUCCEEDED,), 10, run_ids=(fence.run_id,)))
     equal(await bench.store.get(fence.run_id), None, "the run")
-    expect_refused(await bench.do(_send(fence.run_id)), c.Refusal.NOT_FOUND)
+    await bench.refuses(_send(fence.run_id), c.Refusal.NOT_FOUND)

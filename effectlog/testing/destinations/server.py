@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from effectlog.clock import Duration
 
 
-# --- Defines the kinds of simulated destination and the contract that each kind documents -------------------
+# --- Kinds of destination -----------------------------------------------------------------------------------
 # A ``Behaviour`` describes how the server really acts, and its ``contract`` holds the server's promises. Two
 # kinds are deliberately misleading. ``forgets`` drops its keys long before its documented retention ends.
 # With ``late``, the first request takes effect only after a look-up has searched for it.
@@ -36,7 +36,7 @@ KEY_HEADER: Final = "Idempotency-Key"
 IN_FLIGHT: Final = "request_in_flight"
 KEY_MISUSED: Final = "key_used_with_other_parameters"
 EXISTS: Final = "already_exists"
-NEW_KEY: Final = "take_a_new_key"
+_NEW_KEY: Final = "take_a_new_key"
 _NOTHING: Final = timedelta(0)
 
 
@@ -48,7 +48,7 @@ _CLASSIFY: Final = by_code(
     (Verdict.IN_FLIGHT, 409, IN_FLIGHT),
     (Verdict.KEY_MISUSED, 400, KEY_MISUSED),
     (Verdict.APPLIED, 409, EXISTS),
-    (Verdict.NOT_APPLIED, 422, NEW_KEY),
+    (Verdict.NOT_APPLIED, 422, _NEW_KEY),
 )
 
 
@@ -178,7 +178,7 @@ KINDS: Final[dict[str, Behaviour]] = {
 }
 """The behaviour of each kind of simulated destination, by name."""
 
-# --- Records a simulated destination's requests and effects in its own SQLite database ----------------------
+# --- The ledger ---------------------------------------------------------------------------------------------
 # Requests and accepted effects are recorded separately, because tests compare the two counts. The
 # destination's database is separate from the task store, so no transaction spans both.
 # Invariant: an effect, its key and the request's outcome are written in one transaction. Keys are unique, so
@@ -226,7 +226,7 @@ class EffectSeen:
 
 
 @dataclass(frozen=True, slots=True)
-class StoredKey:
+class _StoredKey:
     """The request body and response stored for an idempotency key."""
 
     body: str
@@ -281,45 +281,41 @@ class Ledger:
             (at, request),
         )
 
-    def remember(self, key: str, first_at: float, stored: StoredKey) -> None:
+    def remember(self, key: str, first_at: float, stored: _StoredKey) -> None:
         self._db.execute(
             "INSERT INTO keys (key, first_at, body, status, answer, effect_id) VALUES (?, ?, ?, ?, ?, ?)",
             (key, first_at, stored.body, stored.status, json.dumps(stored.answer), stored.effect_id),
         )
 
-    def recall(self, key: str, oldest: float) -> StoredKey | None:
+    def recall(self, key: str, oldest: float) -> _StoredKey | None:
         """Return the key's record if the key was first used after ``oldest``. Delete an older record."""
         self._db.execute("DELETE FROM keys WHERE key = ? AND first_at <= ?", (key, oldest))
         row = self._db.execute("SELECT * FROM keys WHERE key = ?", (key,)).fetchone()
         if row is None:
             return None
-        return StoredKey(row["body"], row["status"], json.loads(row["answer"]), row["effect_id"])
+        return _StoredKey(row["body"], row["status"], json.loads(row["answer"]), row["effect_id"])
 
     def forget_keys(self) -> None:
         with self.transaction():
             self._db.execute("DELETE FROM keys")
 
     def requests(self) -> list[dict[str, Any]]:
-        return [asdict(RequestSeen(**_row(row))) for row in self._all("requests")]
+        return self._all("requests")
 
     def effects(self) -> list[dict[str, Any]]:
-        return [asdict(EffectSeen(**_row(row))) for row in self._all("effects")]
+        return self._all("effects")
 
-    def _all(self, table: str) -> list[sqlite3.Row]:
+    def _all(self, table: str) -> list[dict[str, Any]]:
         with self._mutex:
             everything = f"SELECT * FROM {table} ORDER BY id"  # noqa: S608 - table names are constants
-        return self._db.execute(everything).fetchall()
+        return [{**row, "body": json.loads(row["body"])} for row in self._db.execute(everything).fetchall()]
 
     def _insert(self, statement: str, values: tuple[Any, ...]) -> int:
         row = self._db.execute(statement + " RETURNING id", values).fetchone()
         return int(row[0])
 
 
-def _row(row: sqlite3.Row) -> dict[str, Any]:
-    return {**row, "body": json.loads(row["body"])}
-
-
-# --- Decides how a simulated destination handles a request, independently of HTTP ---------------------------
+# --- Handling a request -------------------------------------------------------------------------------------
 # Invariant: a request is recorded on arrival, before any other processing. A test that waits for a request
 # can therefore kill the sender immediately and still rely on the request count.
 
@@ -388,7 +384,8 @@ class Receiver:
             # Hold the lock until the key is free: a test may repeat the request once it sees the effect.
             shown_at_once.enter_context(self._changed)
             reply = self._execute(request, key, text, fault)
-        self._notify()
+        with self._changed:
+            self._changed.notify_all()
         self._pause(fault.delay_after)
         return None if fault.lose else reply
 
@@ -416,10 +413,6 @@ class Receiver:
         with self._changed:
             self._changed.notify_all()
             return self._faults.pop(0) if self._faults else Fault()
-
-    def _notify(self) -> None:
-        with self._changed:
-            self._changed.notify_all()
 
     @contextmanager
     def _alone(self, key: str | None) -> Iterator[bool]:
@@ -467,7 +460,7 @@ class Receiver:
                 return self._repeat(request, stored, text)
             reply, effect = self._perform(request, text, fault)
             if key is not None and self._keeps(reply.status, fault):
-                self.ledger.remember(key, self.now(), StoredKey(text, reply.status, reply.body, effect))
+                self.ledger.remember(key, self.now(), _StoredKey(text, reply.status, reply.body, effect))
             return reply
 
     def _perform(self, request: int, text: str, fault: Fault) -> tuple[Reply, int | None]:
@@ -483,7 +476,7 @@ class Receiver:
             return False
         return status < self.behaviour.stores_below or self.behaviour.asks_new_key
 
-    def _repeat(self, request: int, stored: StoredKey, text: str) -> Reply:
+    def _repeat(self, request: int, stored: _StoredKey, text: str) -> Reply:
         on_repeat = self.behaviour.contract.on_repeat
         outcome, reply = "duplicate", Reply(_OK, {"id": None})
         if on_repeat == "rejects":
@@ -491,7 +484,7 @@ class Receiver:
         elif on_repeat != "drops" and stored.body != text:
             outcome, reply = "misused", _error(400, KEY_MISUSED)
         elif self.behaviour.asks_new_key and stored.status >= _FIRST_ERROR:
-            outcome, reply = "refused", _error(422, NEW_KEY)
+            outcome, reply = "refused", _error(422, _NEW_KEY)
         elif on_repeat == "returns_current":
             reply = Reply(_OK, {**stored.answer, "state": "as it is now"})
         elif on_repeat == "replays":
@@ -504,7 +497,7 @@ def _error(status: int, code: str, **more: Any) -> Reply:
     return Reply(status, {"error": {"code": code, **more}})
 
 
-# --- Serves a simulated destination over HTTP, in the current process or a separate process -----------------
+# --- The HTTP server ----------------------------------------------------------------------------------------
 # To send a request, ``POST`` a JSON object with ``operation`` to any path, with the key in
 # ``Idempotency-Key``. ``GET /effects?operation=…`` is the look-up. Tests control the destination through
 # paths under ``/_control``.
@@ -554,25 +547,25 @@ class _Handler(BaseHTTPRequestHandler):
             return  # The sender died mid-request, so the request doesn't count.
         body = json.loads(data or b"{}")
         if self.path == "/_control":
-            self._answer(_control(self.receiver, body))
+            self._respond(_control(self.receiver, body))
         else:
-            self._answer(self.receiver.handle(self.headers.get(KEY_HEADER), body))
+            self._respond(self.receiver.handle(self.headers.get(KEY_HEADER), body))
 
     def do_GET(self) -> None:
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query))
         if url.path == "/effects":
-            self._answer(self.receiver.look_up(**query))
+            self._respond(self.receiver.look_up(**query))
         elif url.path in {"/_control/requests", "/_control/effects"}:
             count, seconds = int(query.get("count", 0)), float(query.get("timeout", 0))
-            self._answer(self.receiver.wait_for(url.path.rpartition("/")[2], count, seconds))
+            self._respond(self.receiver.wait_for(url.path.rpartition("/")[2], count, seconds))
         else:
-            self._answer(Reply(404, {"error": {"code": "no_such_page"}}))
+            self._respond(Reply(404, {"error": {"code": "no_such_page"}}))
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - inherited argument name
         """Log nothing: the ledger already records every request."""
 
-    def _answer(self, reply: Reply | None) -> None:
+    def _respond(self, reply: Reply | None) -> None:
         if reply is None:
             with suppress(OSError):
                 self.connection.shutdown(socket.SHUT_RDWR)
