@@ -1,4 +1,9 @@
-"""One attempt of one run: its journal, its writes, and whether it may still act."""
+"""One attempt of one run: its journal, its writes, and whether it may still act.
+
+The attempt's threads and asyncio tasks share this state with the engine's thread. No effect starts once the
+attempt is stopping. The attempt ends only when it loses the run, or when every request has returned and its
+outcome has been submitted to the engine.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +16,7 @@ import time
 from datetime import timedelta
 from enum import StrEnum
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec.structs import replace
 
@@ -38,7 +43,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Lists the reasons why an attempt stops accepting new work ----------------------------------------------
+AGAIN_AFTER = 1.0
+"""Minimum seconds before a run resumes after its body abandoned an effect in doubt."""
 
 
 class StopReason(StrEnum):
@@ -70,13 +76,14 @@ class StopReason(StrEnum):
         return self in (StopReason.CANCELLED, StopReason.RELEASED, StopReason.TIMED_OUT)
 
 
-# --- Tracks an attempt's journal, its active calls, and whether it may still start effects ------------------
-# The attempt's threads and asyncio tasks share this state with the engine's thread. No effect starts once the
-# attempt is stopping. The attempt ends only when it loses the run, or when every request has returned and its
-# outcome has been submitted to the engine.
+class LeaseOwner(Protocol):
+    """The part of the worker's ``Owner`` that an attempt uses."""
 
-AGAIN_AFTER = 1.0
-"""Minimum seconds before a run resumes after its body abandoned an effect in doubt."""
+    name: str
+
+    def beat(self) -> None: ...
+    def store_trouble(self) -> str: ...
+    async def notice_pause(self) -> None: ...
 
 
 class Attempt:
@@ -101,14 +108,15 @@ class Attempt:
         run: StoredRun,
         task: TaskSpec,
         *,
-        owner: str,
-        worker: str,
+        owner: LeaseOwner,
+        others: Callable[[], int],
         lease_until: float,
         call_effect: Callable[[Attempt, EffectCall | WaitCall], Any],
     ) -> None:
         self.runtime = runtime
         self.engine = runtime.engine
         self.run = run
+        self.run_id = run.row.id
         self.task = task
         self.owner = owner
         self._call_effect = call_effect
@@ -136,12 +144,9 @@ class Attempt:
         """The keys of all effects that this attempt has called."""
         self.unawaited: dict[int, tuple[str, Any]] = {}
         self.interrupt: Callable[[StopReason], None] = lambda _: None
-        self.want_renewal: Callable[[], None] = lambda: None
-        self.notice_pause: Callable[[], Coroutine[Any, Any, None]] | None = None
-        self.others: Callable[[], int] = lambda: 0
+        """Interrupts the body. The executor sets it."""
+        self.others = others
         """Returns how many other attempts are running on the same event loop."""
-        self.store_trouble: Callable[[], str] = lambda: ""
-        """Returns why the store can't renew the lease, or an empty string if no problem is known."""
         self._in_flight: dict[str, InFlight] = {}
         self._left_behind: set[asyncio.Task[Any]] = set()
         """The asyncio tasks that finish effect calls whose callers were cancelled."""
@@ -159,11 +164,7 @@ class Attempt:
             else utc(runtime.store.clock.wall()) + timedelta(seconds=task.timeout)
         )
         self.observer: Observer = SILENT
-        self.view = CurrentAttempt(run.row.id, run.row.attempt, task.name, worker, deadline)
-
-    @property
-    def run_id(self) -> str:
-        return self.fence.run_id
+        self.view = CurrentAttempt(run.row.id, run.row.attempt, task.name, owner.name, deadline)
 
     @property
     def extra(self) -> dict[str, Any]:
@@ -272,7 +273,7 @@ class Attempt:
     def _stop(self, stop_reason: StopReason, reason: str, back_in: float) -> None:
         if stop_reason is StopReason.LOST:
             self._lost_in_time = time.monotonic() < self.lease_until
-            self._unrenewed = self.store_trouble()
+            self._unrenewed = self.owner.store_trouble()
             self.lost_to_store = bool(self._unrenewed) and self.engine.outage.count_lost_run(self._unrenewed)
         self.stop_reason = stop_reason
         self.reason = reason or str(stop_reason)
@@ -323,9 +324,13 @@ class Attempt:
 
     async def pause_credit_by_now(self) -> float:
         """Return ``pause_credit``, updated to include a suspension that has only just ended."""
-        if self.notice_pause is not None:
-            with contextlib.suppress(EffectLogError):
-                await self.engine.read(self.notice_pause())
+        with contextlib.suppress(EffectLogError):
+            await self.engine.read(self.owner.notice_pause())
+        return self.pause_credit
+
+    def pause_credit_blocking(self) -> float:
+        with contextlib.suppress(EffectLogError):
+            self.engine.call(self.owner.notice_pause()).result()
         return self.pause_credit
 
     # --- active calls --------------------------------------------------------------------------
@@ -372,7 +377,6 @@ class Attempt:
 
     @property
     def any_call(self) -> InFlight | None:
-        """An arbitrary active effect call, or None if there is none."""
         return next(iter(list(self._in_flight.values())), None)
 
     def begin_request(self, key: str, timeout: float | None) -> None:
@@ -401,15 +405,12 @@ class Attempt:
     def is_left_behind(self, key: str) -> bool:
         return self._in_flight[key].left_behind
 
-    def go_on(self, call: Coroutine[Any, Any, Any]) -> None:
+    def finish_in_background(self, call: Coroutine[Any, Any, Any]) -> None:
         """Finish an effect call in the background after its caller was cancelled."""
         task = asyncio.get_running_loop().create_task(call)
         self._left_behind.add(task)
-        task.add_done_callback(self._forget)
-
-    def _forget(self, task: asyncio.Task[Any]) -> None:
-        self._left_behind.discard(task)
-        retrieve_exception(task)  # The journal already has the call's outcome.
+        task.add_done_callback(self._left_behind.discard)
+        task.add_done_callback(retrieve_exception)  # The journal already has the call's outcome.
 
     def doing(self) -> str:
         """Describe the attempt's task, run and active effects for a message."""
@@ -525,7 +526,7 @@ class Attempt:
 
     # --- cleanup -------------------------------------------------------------------------------
 
-    def let_go(self) -> None:
+    def free_state(self) -> None:
         """Free the attempt's data after it has finished executing.
 
         A pooled connection that the body opened keeps a reference to the context in which it was created.
@@ -537,14 +538,14 @@ class Attempt:
             self.journal, self.waits = {}, Waits(())
 
 
-# --- Submits marks without waiting for the commit, ordered before the attempt's later writes ----------------
+# --- Posting marks ------------------------------------------------------------------------------------------
 # An awaited run's *failure* is recorded only just before the body's next write. A body that has acted on the
 # failure therefore sees it again in every attempt. If the body just let the error propagate, retrying both
 # runs can still succeed. Recording another awaited run's outcome doesn't count as acting on a failure.
 
 
 def post_mark(attempt: Attempt, command: c.Mark) -> None:
-    """Submit a mark to the engine. If the mark can't be recorded, the attempt counts as lost."""
+    """Submit a mark ahead of later writes, without waiting. If it can't be recorded, the attempt is lost."""
     if command.kind is not MarkKind.RESULT:
         record_failures(attempt)
 

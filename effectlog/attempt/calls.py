@@ -24,9 +24,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow, RunEnd
 
 
-# --- Tracks an active effect call, so that other calls with the same key can wait for it --------------------
-
-
 class InFlight:
     """An active effect call that other calls with the same key can wait for."""
 
@@ -42,10 +39,6 @@ class InFlight:
         """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
         self.left_behind = False
         """Whether the caller was cancelled, in which case the request is not retried."""
-
-    @property
-    def loop(self) -> asyncio.AbstractEventLoop | None:
-        return None if self.task is None else self.task.get_loop()
 
     def over(self) -> Future[None]:
         """Return a future that completes when the call ends. The future is created on first use."""
@@ -91,13 +84,13 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-# --- Tracks calls that wait in the worker for a person or a look-up while other work continues --------------
+# --- Calls at rest ------------------------------------------------------------------------------------------
 
-LOOK = 0.5
+_POLL = 0.5
 """Seconds between polls of the store. All waiting calls of an attempt share one poll."""
 
 
-class _Open(NamedTuple):
+class _RestingCall(NamedTuple):
     caller: asyncio.Task[Any] | None
     """The asyncio task that makes the call, or None for a thread."""
     until: float
@@ -112,7 +105,7 @@ class Resting:
     """The calls that await approval or are in doubt. A caller that abandons one could run a fallback."""
 
     def __init__(self) -> None:
-        self._calls: dict[str, _Open] = {}
+        self._calls: dict[str, _RestingCall] = {}
         self.doubts: dict[str, str] = {}
         """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
@@ -125,7 +118,7 @@ class Resting:
         """Register or update a call that awaits approval or is in doubt."""
         loop = running_loop()
         caller = None if loop is None else asyncio.current_task(loop)
-        self._calls[key] = _Open(caller, until, rests, binds)
+        self._calls[key] = _RestingCall(caller, until, rests, binds)
 
     def until(self, key: str) -> float:
         """Return the monotonic time at which the run should resume for this call."""
@@ -147,6 +140,8 @@ class Resting:
 
     def others_bind(self, key: str | None) -> bool:
         """Whether any call other than ``key`` forbids its caller to run a fallback."""
+        if not self._calls:
+            return False
         return any(other != key and call.binds for other, call in list(self._calls.items()))
 
     def first(self) -> tuple[str, float]:
@@ -166,13 +161,13 @@ class Resting:
     def is_time_to_look(self) -> bool:
         """Whether the caller should reread the run now, on behalf of all waiting calls."""
         now = time.monotonic()
-        if now - self._looked_at < LOOK:
+        if now - self._looked_at < _POLL:
             return False
         self._looked_at = now
         return True
 
 
-# --- Tracks an attempt's marks, the task or thread that runs its body, and why it is parked -----------------
+# --- Marks and the body -------------------------------------------------------------------------------------
 
 
 class Waits:
@@ -180,6 +175,8 @@ class Waits:
 
     def __init__(self, marks: Iterable[MarkRow]) -> None:
         self.marks: dict[tuple[MarkKind, str], MarkRow] = {(mark.kind, mark.key): mark for mark in marks}
+        self.asked = any(kind is MarkKind.QUESTION for kind, _ in self.marks)
+        """Whether a person has been asked about any effect of the run."""
         self.parked: c.Wait | None = None
         self.look_up_in = 0.0
         """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
@@ -199,44 +196,47 @@ class Waits:
         """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
         self.bound_calls = 0
         """The number of active calls to functions wrapped by ``current_attempt().bind``."""
-        self._asked: set[tuple[MarkKind, str]] = set()
+        self._reached: set[tuple[MarkKind, str]] = set()
         self._callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
         """The asyncio tasks, other than the body's, that have called an effect or a wait."""
 
     def learn(self, mark: MarkRow) -> None:
         self.marks.setdefault((mark.kind, mark.key), mark)
+        self.asked |= mark.kind is MarkKind.QUESTION
 
     def end_of(self, run_id: str) -> RunEnd | None:
         """Return how an awaited run ended, or None if that is not known yet."""
-        self._asked.add((MarkKind.RESULT, run_id))
+        self._reached.add((MarkKind.RESULT, run_id))
         mark = self.marks.get((MarkKind.RESULT, run_id))
         return None if mark is None else mark.run_end
 
     def claim_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
         """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
-        if (kind, key) in self._asked:
+        if (kind, key) in self._reached:
             raise ConfigurationError(
                 f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
                 "give each wait and each fact of a run a key of its own"
             )
-        self._asked.add((kind, key))
+        self._reached.add((kind, key))
         return self.marks.get((kind, key))
 
     def note_reached(self, kind: MarkKind, key: str) -> None:
         """Note that the attempt has reached a mark. A signal may be read repeatedly, with the same value."""
-        self._asked.add((kind, key))
+        self._reached.add((kind, key))
 
     def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
         """Return the marks of these kinds that this attempt has not reached yet."""
-        recorded = [mark for identity, mark in self.marks.items() if identity not in self._asked]
+        recorded = [mark for identity, mark in self.marks.items() if identity not in self._reached]
         return [mark for mark in recorded if mark.kind in kinds]
 
     # --- other work ----------------------------------------------------------------------------
 
     def note_caller(self) -> asyncio.Task[Any] | None:
         """Return the running asyncio task, if any, and register it so that parking never abandons it."""
-        loop = running_loop()
-        task = None if loop is None else asyncio.current_task(loop)
+        try:
+            task = asyncio.current_task()
+        except RuntimeError:  # This thread runs no event loop.
+            task = None
         self.side_by_side |= self.body != (threading.get_ident() if task is None else task)
         if task is not None and task is not self.body:
             if self._callers is None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Detects concurrent work in an attempt that prevents the run from being parked or held ------------------
+# --- Work that prevents parking -----------------------------------------------------------------------------
 # Parking must not interrupt any work. A wait parks the run only from the body's own asyncio task or thread,
 # and only while no effect, bound call or other asyncio task of the attempt is active. Calls that wait in the
 # worker for a decision or a look-up end the attempt once its other work stops progressing.
@@ -38,7 +38,7 @@ STALLED_AFTER = 5.0
 remaining work either calls no effects or needs a lock or pool slot that a waiting call holds."""
 LONGEST_REQUEST = 60.0
 """Replaces ``STALLED_AFTER`` while an effect is running, since the effect may also be blocked on a lock."""
-TURN = 0.05
+_POOL_DELAY = 0.05
 """Seconds to allow for a pool to start its next queued call."""
 
 
@@ -50,7 +50,7 @@ class Parking:
         self._own_calls = own_calls
         """How many of the active effect calls belong to the wait itself."""
         self._since = time.monotonic()
-        self.said = 0.0
+        self.logged_at = 0.0
         """When the reason for not parking the run was last logged (monotonic)."""
 
     def blocked_by(self) -> str:
@@ -64,7 +64,7 @@ class Parking:
             return "a bound call is under way"
         if not waits.in_body:
             return "it waits beside the body"
-        others = self._others()
+        others = _tasks_beside(self._attempt, running_loop())
         callers = [task for task in others if waits.has_called(task)]
         if callers or (others and time.monotonic() - self._since < LEAVE_BEHIND_AFTER):
             return f"task {(callers or others)[0].get_name()} is at work"
@@ -73,16 +73,13 @@ class Parking:
     def _blocked_beside(self) -> str:
         """Like ``blocked_by``, for an effect that waits outside the body's own asyncio task or thread."""
         resting = self._attempt.resting
-        if not resting or others_progressing(self._attempt):
+        if others_progressing(self._attempt):
             return "other work in the run is making progress"
         return "a person is needed first" if resting.needs_person else ""
 
     def left_behind(self) -> list[str]:
         """Return the names of the asyncio tasks that would keep running after the run is parked."""
-        return [task.get_name() for task in self._others()]
-
-    def _others(self) -> list[asyncio.Task[Any]]:
-        return _tasks_beside(self._attempt, running_loop())
+        return [task.get_name() for task in _tasks_beside(self._attempt, running_loop())]
 
 
 def others_progressing(attempt: Attempt) -> bool:
@@ -90,18 +87,18 @@ def others_progressing(attempt: Attempt) -> bool:
     callers = attempt.resting.callers()
     if attempt.under_way > len(callers):
         return not is_stuck(attempt)
-    still = _still_for(attempt)
-    if still < TURN and not attempt.waits.in_body:
+    idle = _idle_for(attempt)
+    if idle < _POOL_DELAY and not attempt.waits.in_body:
         return True
-    return still < STALLED_AFTER and _others_at_work(attempt, callers)
+    return idle < STALLED_AFTER and _others_at_work(attempt, callers)
 
 
 def is_stuck(attempt: Attempt) -> bool:
     """Whether the active effect calls may be deadlocked, on each other or on a lock that the body holds."""
-    return _still_for(attempt) >= LONGEST_REQUEST
+    return _idle_for(attempt) >= LONGEST_REQUEST
 
 
-def _still_for(attempt: Attempt) -> float:
+def _idle_for(attempt: Attempt) -> float:
     """Return the seconds since an effect call of the attempt last started or ended."""
     return (time.monotonic() - attempt.moved_at) / attempt.runtime.patience
 
@@ -141,28 +138,28 @@ def _context_of(task: asyncio.Task[Any]) -> Context:
 
 _NOWHERE = Context()
 
-# --- Delays a control signal until all of the run's active effect calls have finished -----------------------
+# --- Delaying control signals -------------------------------------------------------------------------------
 # A body may run several effects concurrently. An exception makes a task group cancel its other tasks, and
 # makes ``with`` blocks close their clients. Either would interrupt a request and leave its effect in doubt.
 
 
-def wait_blocking(attempt: Attempt) -> None:
+def until_quiet_blocking(attempt: Attempt) -> None:
     """Block this thread until the attempt has no active effect calls.
 
     Return immediately if the thread runs an event loop, because blocking would deadlock the loop's calls.
     """
     if running_loop() is None:
-        for other in _others(attempt):
+        for other in _active_calls(attempt):
             concurrent.futures.wait([other], timeout=1.0)
 
 
-async def wait(attempt: Attempt) -> None:
+async def until_quiet(attempt: Attempt) -> None:
     """Wait for the active effect calls, even if the body's timeout or task group cancels the caller.
 
     The control signal then replaces the cancellation, so ``except TimeoutError`` can't run a fallback.
     """
     cancelled = 0
-    for other in _others(attempt):
+    for other in _active_calls(attempt):
         try:
             await asyncio.wait([asyncio.wrap_future(other)], timeout=1.0)
         except asyncio.CancelledError:
@@ -171,7 +168,7 @@ async def wait(attempt: Attempt) -> None:
                 raise
 
 
-def _others(attempt: Attempt) -> Iterator[Future[None]]:
+def _active_calls(attempt: Attempt) -> Iterator[Future[None]]:
     """Yield the completion future of an active call, until no calls remain or they appear deadlocked.
 
     A request may need a lock that the caller holds. During shutdown, the worker limits the wait instead.
@@ -187,11 +184,11 @@ async def signals_last(operation: Coroutine[object, object, T]) -> T:
     except EffectLogControl:
         here = place.get()
         if not isinstance(here, Request | None):  # An effect's function would wait for itself.
-            await wait(cast("Attempt", here))
+            await until_quiet(cast("Attempt", here))
         raise
 
 
-# --- Protects a request made outside the body's own asyncio task from its caller's cancellation -------------
+# --- Requests outlive their callers -------------------------------------------------------------------------
 # Task groups, timeouts and frameworks may cancel a caller after its request has been sent. The response may
 # be the only evidence of the outcome, so the request runs in a separate task that only the attempt cancels.
 
@@ -215,15 +212,15 @@ async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, An
     on_own_loop = isinstance(attempt.waits.body, int)
     request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
     attempt.own_request(key, request)
-    over = _Over()
-    request.add_done_callback(over.tell)
+    over = _RequestDone()
+    request.add_done_callback(over.request_done)
     try:
         await over
     except asyncio.CancelledError as cancelled:
         if attempt.interrupted:
             request.cancel()
         if not over.in_time_limit:
-            await _wait_for(attempt, key, request)
+            await _until_returned(attempt, key, request)
         if not attempt.interrupted:
             attempt.leave_behind(key)
             raise CallerLeft(request, cancelled) from None
@@ -250,12 +247,12 @@ class _OutlivesMain(asyncio.Task[Any]):
         return True
 
 
-class _Over(asyncio.Future[None]):
+class _RequestDone(asyncio.Future[None]):
     """The future that the caller awaits. It records whether a timeout cancelled it."""
 
     in_time_limit = False
 
-    def tell(self, request: asyncio.Task[Any]) -> None:
+    def request_done(self, request: asyncio.Task[Any]) -> None:
         retrieve_exception(request)  # The caller may have been cancelled.
         if not self.done():
             self.set_result(None)
@@ -285,7 +282,7 @@ def _due_at(attempt: Attempt, key: str) -> float:
     return attempt.due_at(key, time.monotonic() + attempt.runtime.lease)
 
 
-async def _wait_for(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> None:
+async def _until_returned(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> None:
     """Wait until the request returns or reaches its deadline, even if the caller is cancelled again."""
     due_at = _due_at(attempt, key)
     with shielded_from_anyio():

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
 
-# --- Computes how long an owner trusts its lease, and explains why a lease was lost -------------------------
-
 _ON = "; another worker resumes the run"
 
 
@@ -46,10 +44,10 @@ def why_lost(lease: float, *, paused_for: float, in_time: bool, store: str) -> s
     )
 
 
-# --- Measures how long the process was suspended by a signal, a debugger or a paused host -------------------
-# The running code doesn't cause a suspension, so a ``timeout`` excludes that time and a warning explains the
-# gap. The measurement never affects leases. Time spent computing, or with only an event loop blocked, never
-# counts as a suspension.
+# --- Process suspensions ------------------------------------------------------------------------------------
+# A signal, a debugger or a paused host suspends a process, so a ``timeout`` excludes that time and a warning
+# explains the gap. The measurement never affects leases. Time spent computing, or with only an event loop
+# blocked, never counts as a suspension.
 
 INTERVAL = 0.5
 """Maximum seconds between two clock checks."""
@@ -92,23 +90,23 @@ class PauseAwareTimer:
         already: float,
     ) -> None:
         self._callback = callback
-        self._excused = pause_credit
+        self._pause_credit = pause_credit
         self._counted = already
         self._loop = asyncio.get_running_loop()
-        self._asking: asyncio.Task[None] | None = None
+        self._checking: asyncio.Task[None] | None = None
         self._at = self._loop.time() + seconds
         self._timer = self._loop.call_at(self._at, self._due)
 
     def cancel(self) -> None:
         self._timer.cancel()
-        if self._asking is not None:
-            self._asking.cancel()
+        if self._checking is not None:
+            self._checking.cancel()
 
     def _due(self) -> None:
-        self._asking = self._loop.create_task(self._ask())
+        self._checking = self._loop.create_task(self._check())
 
-    async def _ask(self) -> None:
-        pause_credit = await self._excused()
+    async def _check(self) -> None:
+        pause_credit = await self._pause_credit()
         self._at += pause_credit - self._counted
         self._counted = pause_credit
         if self._at > self._loop.time():

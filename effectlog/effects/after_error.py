@@ -6,12 +6,11 @@ proves that nothing happened. Without proof of the outcome, the effect stays in 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.clients.read_errors import retry_delay_of
+from effectlog.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog.codec import convert
 from effectlog.contract import Verdict
 from effectlog.effects import doubt_policy
@@ -49,7 +48,7 @@ async def after_error(
     if verdict is Verdict.APPLIED:
         return _take_existing(state, error)
     if verdict is Verdict.IN_FLIGHT:
-        await _wait_out(state, error)
+        await _after_in_flight(state, error)
         return False, None
     if verdict is Verdict.KEY_MISUSED:
         state.finish(c.RequestOutcome.UNKNOWN, error)
@@ -95,14 +94,14 @@ def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdic
         return False
     from effectlog.destinations.responses import read_answer  # noqa: PLC0415 - large, and few need it
 
-    answer = read_answer(error)
-    if answer.retries:
+    response = read_answer(error)
+    if response.retries:
         return False  # The client retried, so this is not the response to the first request.
     if verdict is Verdict.NOT_APPLIED:  # The contract recognises the response.
-        return bool(answer.status or answer.codes)
-    if answer.status is None:
-        return bool(answer.body)
-    return answer.status // 100 in {2, 4} and answer.status not in _NOT_TAKEN
+        return bool(response.status or response.codes)
+    if response.status is None:
+        return bool(response.body)
+    return response.status // 100 in {2, 4} and response.status not in _NOT_TAKEN
 
 
 def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
@@ -143,7 +142,7 @@ def _fits(state: CallState, value: Any) -> bool:
     return True
 
 
-async def _wait_out(state: CallState, error: BaseException) -> None:
+async def _after_in_flight(state: CallState, error: BaseException) -> None:
     """Wait while the destination executes another request with this key. Uses up no attempt or retry."""
     state.finish(c.RequestOutcome.UNKNOWN, error)
     if state.attempt.is_left_behind(state.call.key):
@@ -154,16 +153,16 @@ async def _wait_out(state: CallState, error: BaseException) -> None:
     state.in_flight += 1
     effect = state.effect
     # Responses to earlier attempts count towards the backoff too, one for each request.
-    answers = max(state.in_flight, 0 if effect is None else effect.requests - 1)
-    grown = doubt_policy.in_flight_again(answers, destination.in_flight_wait.total_seconds())
+    responses = max(state.in_flight, 0 if effect is None else effect.requests - 1)
+    grown = doubt_policy.in_flight_again(responses, destination.in_flight_wait.total_seconds())
     pause = max(grown, _requested_delay(state, error))
     if effect is not None:
         pause = min(pause, doubt_policy.horizon_left(effect, destination, state.attempt.engine.store.clock))
         state.attempt.resting.open(effect.key, time.monotonic() + pause, rests=True, binds=state.binds)
         park_for(state, effect, pause, describe(error))
     now = time.monotonic()
-    state.waiting_since = state.waiting_since or now
-    if now + pause - state.waiting_since > IN_FLIGHT_BUDGET:
+    state.in_flight_since = state.in_flight_since or now
+    if now + pause - state.in_flight_since > IN_FLIGHT_BUDGET:
         reason = f"effect {state.call.key!r} is still in flight at {destination.name}: {error}"
         state.attempt.release_when_quiet(reason, back_in=pause)
         raise state.attempt.signal() from error
@@ -188,8 +187,6 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
     contract = state.spec.destination
     if contract is None or contract.after_5xx == "resend" or state.spec.policy is not Policy.RESEND:
         return False
-    from effectlog.clients.read_errors import may_be_5xx  # noqa: PLC0415 - large, and few need it
-
     return may_be_5xx(error, seen=None if request is None else request.status)
 
 
@@ -199,10 +196,8 @@ async def _before_next_try(state: CallState, error: BaseException, *, slowed: bo
     If the destination ``slowed`` all callers, the retry isn't counted and the rate limit sets the delay.
     """
     retry = state.spec.retry
-    over = retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl)
-    if over or isinstance(error, asyncio.CancelledError):
+    if retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl):
         raise error
-    assert retry is not None  # noqa: S101 - checked above
     if retry.ends_after_error(state.tries - slowed) or isinstance(error, retry.give_up_on):
         raise error
     state.attempt.check_open()  # The task body must not conclude that retries are exhausted.
@@ -211,13 +206,13 @@ async def _before_next_try(state: CallState, error: BaseException, *, slowed: bo
     if slowed:
         state.tries -= 1
         return
-    asked = _requested_delay(state, error)
-    await Sleep(state.attempt, retry.delay_after(state.tries, asked))
+    requested = _requested_delay(state, error)
+    await Sleep(state.attempt, retry.delay_after(state.tries, requested))
 
 
 def _requested_delay(state: CallState, error: BaseException) -> float:
     """Return the retry delay in seconds that the destination requested. It still applies after a release."""
-    asked = retry_delay_of(error)
-    if asked:
-        state.attempt.not_before = max(state.attempt.not_before, time.monotonic() + asked)
-    return asked
+    requested = retry_delay_of(error)
+    if requested:
+        state.attempt.not_before = max(state.attempt.not_before, time.monotonic() + requested)
+    return requested

@@ -9,7 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from effectlog.attempt.attempt import StopReason
+from effectlog.attempt.attempt import stopped_by
 from effectlog.effects.doubt import rest
 from effectlog.effects.doubt_policy import named
 from effectlog.effects.sync_or_async import ShieldedCommit
@@ -72,27 +72,21 @@ def _raise_refused(call: CallState, question: Question, refused: c.Refused) -> N
         raise _rejected(call, mark)
     if mark is not None and refused.reason is c.Refusal.CONFLICT:
         raise _conflict(call, differing(question_of(mark), question))
-    cancelling = refused.reason is c.Refusal.CANCELLING
-    call.attempt.end(StopReason.CANCELLED if cancelling else StopReason.LOST)
-    raise call.attempt.signal()
+    raise stopped_by(call.attempt, refused)
 
 
-def check_unchanged(call: CallState) -> None:
+def check_unchanged(call: CallState, question: Question) -> None:
     """Raise EffectConflict if a mutable argument, such as a list, has changed since the approval."""
-    if call.question is not None:
-        now = _sealed(call, call.question.fingerprints)
-        asked = call.question.fingerprints
-        if now != asked:
-            raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
+    asked = question.fingerprints
+    if (now := _sealed(call, asked)) != asked:
+        raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
 
 
 def _question(call: CallState) -> Question | None:
     """Return the call's approval question, or None if no approval is required or was ever requested."""
     spec, arguments = call.spec, call.call.arguments
     marks = call.attempt.waits.marks
-    asked = (
-        newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key) if marks else None
-    )
+    asked = newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
     approval = spec.approval
     if asked is None and not call.unapproved and (approval is None or not approval.is_needed(arguments)):
         return None

@@ -7,12 +7,11 @@ the caller receives it. An effect in doubt is resent only if its declared policy
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.attempt.attempt import StopReason
+from effectlog.attempt.attempt import StopReason, stopped_by
 from effectlog.attempt.calls import running_loop
 from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
@@ -26,15 +25,15 @@ from effectlog.effects.doubt import (
     recall,
     reread_effect,
     rest,
+    stay_in_doubt,
     take_back_unfit,
-    wait,
 )
-from effectlog.effects.journal import Answer, CallState, NeedsDecision, answer, replay
+from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, replay
 from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_slot
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog.error_info import declared_failure, describe
-from effectlog.errors import EffectLogError, StoreError, StoreTrouble
+from effectlog.errors import StoreError, StoreTrouble
 from effectlog.keys import OtherSecretError, operation_id
 from effectlog.model import ErrorInfo, Policy
 from effectlog.store import commands as c
@@ -48,44 +47,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Warns, once per effect, when a sync effect in an async task delays the worker's other runs -------------
 
-WARN_AFTER = 0.1
+_WARN_AFTER = 0.1
 """Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
 _warned: set[str] = set()
-
-
-def warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float) -> None:
-    """Warn if a sync effect call blocked the event loop. Retry delays and look-ups count as blocking."""
-    took = time.monotonic() - began
-    # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
-    if (
-        WARN_AFTER <= took < attempt.runtime.lease / 3
-        and effect not in _warned
-        and running_loop() is not None
-    ):
-        _warn(attempt, effect, took, credit)
-
-
-def _warn(attempt: Attempt, effect: str, took: float, credit: float) -> None:
-    others = attempt.others()
-    if attempt.notice_pause is not None:
-        with contextlib.suppress(EffectLogError):
-            attempt.engine.call(attempt.notice_pause()).result()
-    took -= attempt.pause_credit - credit  # Don't blame user code while the process was suspended.
-    if not others or took < WARN_AFTER:
-        return
-    _warned.add(effect)
-    warn(
-        f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
-        f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "
-        "wait: make the effect 'async def' with an async client, or call it by 'await "
-        "asyncio.to_thread(...)', or make the task a plain 'def', which gets a thread of its own",
-        **attempt.extra,
-    )
-
-
-# --- Runs one effect call, from reading the journal to returning the result ---------------------------------
 
 
 def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
@@ -98,7 +63,7 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
         try:
             return run_blocking(attempt, steps())
         finally:
-            warn_if_blocking(attempt, call.spec.name, began, credit)
+            _warn_if_blocking(attempt, call.spec.name, began, credit)
     coroutine = run_async(attempt, steps)
     attempt.unawaited[id(call)] = (call.spec.name, coroutine)  # Removed when the coroutine is awaited.
     return coroutine
@@ -149,26 +114,26 @@ class Call(CallState):
 
     async def _result(self) -> Any:
         while True:
-            if self.attempt.stop_reason is StopReason.HELD and self._answer(self.effect) is Answer.SEND:
+            if self.attempt.stop_reason is StopReason.HELD and self._next_step(self.effect) is NextStep.SEND:
                 await ask_first(self)  # Concurrent calls all ask for approval in one attempt.
             self.attempt.check_open(self.spec.name if self.in_time else None)
             effect, again = self.effect, False
             if effect is not None and not effect.unsettled:
                 self.attempt.resting.close(effect.key)
-            match self._answer(effect):
-                case Answer.REPLAY if effect is not None:
+            match NextStep.SEND if effect is None else self._next_step(effect):
+                case NextStep.REPLAY if effect is not None:
                     if effect.resolved_by is not None and await take_back_unfit(self, effect):
                         continue
                     self.attempt.warn_repeated(self.call)
                     self.attempt.observer.replayed(effect)
                     return replay(self.attempt, self.call, effect)
-                case Answer.RERAISE if effect is not None:
+                case NextStep.RERAISE if effect is not None:
                     error = effect.error or ErrorInfo("", "it failed permanently")
                     self.attempt.observer.replayed(effect)
                     raise declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key)
-                case Answer.DOUBT if effect is not None:
+                case NextStep.DOUBT if effect is not None:
                     self.attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
-                    if not await self._answer_doubt(effect):
+                    if not await self._handle_doubt(effect):
                         if self.effect is not None and self.effect.unsettled:
                             await reread_effect(self, effect)
                         continue
@@ -178,13 +143,14 @@ class Call(CallState):
             if self.spec.transactional:
                 check_fits(self.spec, self.attempt.engine.store)
             self.attempt.check_way(self.call.key)
-            await ask_first(self)
+            if self.spec.approval is not None or self.unapproved or self.attempt.waits.asked:
+                await ask_first(self)
             if self.spec.timeout is not None:
                 await self._fit_lease(self.spec.timeout)
-            asked_at = time.monotonic()
+            reserved_at = time.monotonic()
             if not await self._start():
                 continue
-            if is_stale(self, asked_at):
+            if self.spec.destination is not None and is_stale(self, reserved_at):
                 self._take_back("this process was suspended, and others have used its rate limit slot")
                 continue
             if again and effect is not None:
@@ -193,15 +159,15 @@ class Call(CallState):
             if done:
                 return value
 
-    def _answer(self, effect: EffectRow | None) -> Answer:
+    def _next_step(self, effect: EffectRow | None) -> NextStep:
         try:
-            return answer(effect, self.call, self.attempt.runtime.seals)
+            return next_step(effect, self.call, self.attempt.runtime.seals)
         except OtherSecretError as error:
             # Another process may have the secret, so release the run without using up an attempt.
             self.attempt.refuse(f"effect {self.call.key!r} can't be compared with its record: {error}")
             raise self.attempt.signal() from error
 
-    async def _answer_doubt(self, effect: EffectRow) -> bool:
+    async def _handle_doubt(self, effect: EffectRow) -> bool:
         """Handle an earlier request that has no outcome. Return True if it may be resent now."""
         if self.spec.policy is not Policy.LOOK_UP and look_ups_requested(self.attempt, effect):
             self.hold("an operator wants it looked up, but this release of the code declares no look-up")
@@ -211,8 +177,8 @@ class Call(CallState):
         match doubt_policy.decide(effect, self.spec, self.attempt.engine.store.clock, settle_left=left):
             case doubt_policy.Resend():
                 return True
-            case doubt_policy.Wait(seconds):
-                await wait(self, effect, seconds)
+            case doubt_policy.DecideLater(seconds):
+                await stay_in_doubt(self, effect, seconds)
             case doubt_policy.Hold(reason):
                 self.hold(reason)
             case doubt_policy.LookUp():
@@ -240,7 +206,7 @@ class Call(CallState):
         seen = attempt.lease_until
         while attempt.lease_until - time.monotonic() < needed and attempt.lease_until == seen:
             attempt.check_open()
-            attempt.want_renewal()
+            attempt.owner.beat()
             await Sleep(attempt, 0.02)
 
     async def _start(self) -> bool:
@@ -271,9 +237,7 @@ class Call(CallState):
             if outcome.reason is c.Refusal.UNAPPROVED:
                 self.unapproved = True
                 return False
-            cancelling = outcome.reason is c.Refusal.CANCELLING
-            self.attempt.end(StopReason.CANCELLED if cancelling else StopReason.LOST)
-        raise self.attempt.signal()
+        raise stopped_by(self.attempt, outcome)
 
     def _shut_out(self, error: StoreError) -> StoreError:
         """End the attempt, because an open transaction in this process blocks the *started* record."""
@@ -310,7 +274,7 @@ class Call(CallState):
             clock=RequestClock(clock.wall(), clock.boot(), clock.identity),
             destination=self.spec.destination_json,
             question=self.question,
-            limit=limit_of(self),
+            limit=None if self.spec.destination is None else limit_of(self, self.spec.destination),
         )
 
     async def _request(self) -> tuple[bool, Any]:
@@ -349,7 +313,8 @@ class Call(CallState):
     def _check_still_allowed(self, effect: EffectRow) -> None:
         """Recheck just before sending: the process may have been suspended since the *started* record."""
         self.attempt.check_open(self.spec.name if self.in_time else None)
-        check_unchanged(self)
+        if self.question is not None:
+            check_unchanged(self, self.question)
         resending = effect.open_requests > 1
         if resending and doubt_policy.past_horizon(
             effect, doubt_policy.contract_of(effect, self.spec), self.attempt.engine.store.clock
@@ -368,3 +333,23 @@ class Call(CallState):
             attempt.post(command, lambda *_: None)
         except Exception:
             logger.debug("effectlog: the engine is closed; nothing was called", exc_info=True)
+
+
+def _warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float) -> None:
+    """Warn once if a sync effect blocked other runs' event loop. Retry delays and look-ups count too."""
+    took = time.monotonic() - began
+    # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
+    if not _WARN_AFTER <= took < attempt.runtime.lease / 3 or effect in _warned or running_loop() is None:
+        return
+    others = attempt.others()
+    took -= attempt.pause_credit_blocking() - credit  # Don't blame user code for a suspended process.
+    if not others or took < _WARN_AFTER:
+        return
+    _warned.add(effect)
+    warn(
+        f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
+        f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "
+        "wait: make the effect 'async def' with an async client, or call it by 'await "
+        "asyncio.to_thread(...)', or make the task a plain 'def', which gets a thread of its own",
+        **attempt.extra,
+    )

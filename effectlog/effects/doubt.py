@@ -16,13 +16,12 @@ from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import Parking, others_progressing
 from effectlog.clients.read_errors import retry_delay_of
 from effectlog.codec import convert
-from effectlog.effects import doubt_policy
 from effectlog.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
 from effectlog.effects.journal import as_answered
 from effectlog.effects.parking import park
 from effectlog.effects.rate_limits import count_look_up, note_slow_down
 from effectlog.effects.sync_or_async import (
-    Ask,
+    CallLookUp,
     Commit,
     FindDead,
     ReadRun,
@@ -52,17 +51,17 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Waits between checks of an effect in doubt, and tracks the elapsed time across attempts ----------------
+# --- Between checks -----------------------------------------------------------------------------------------
 # The run is parked only if it has no other active work. The wait ends early if the doubt is resolved
 # elsewhere. On the same machine, elapsed time is measured with the boot clock, which can't be adjusted.
 
 LONGEST_OUTAGE = 86_400.0
 """Seconds to keep retrying a look-up that raises every time."""
-_LOOK = 5.0
+_DOUBT_POLL = 5.0
 """Seconds between checks for an outside decision while a call waits in the worker."""
 
 
-_KEPT = {"sent": "sent_since", "asked": "asked_since", "answered": "unknown_since", "dead": "dead_since"}
+_KEPT = {"sent": "sent_since", "asked": "looking_since", "answered": "unknown_since", "dead": "dead_since"}
 """Maps mark names to the ``CallState`` timestamps that are carried from one attempt to the next."""
 
 
@@ -78,14 +77,16 @@ _moment = msgspec.json.Decoder(_Moment).decode
 _encode = msgspec.json.Encoder().encode
 
 
-async def wait(state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None) -> None:
+async def stay_in_doubt(
+    state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None
+) -> None:
     """Wait for ``seconds``, or until the effect's row changes. ``park_for`` may park the run meanwhile."""
     attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
     parking = Parking(attempt, own_calls=1)
     attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
     while left > 0 and attempt.stop_reason is None:
         park_for(state, effect, left, why, parking)
-        await Sleep(attempt, min(left, _LOOK))
+        await Sleep(attempt, min(left, _DOUBT_POLL))
         left = end - time.monotonic()
         if left > 0 and await reread_effect(state, effect):
             return
@@ -121,7 +122,7 @@ async def reread_effect(state: CallState, effect: EffectRow) -> bool:
     return state.effect is None or state.effect.version != effect.version
 
 
-# --- from one attempt to the next --------------------------------------------------------------
+# --- Times kept across attempts -----------------------------------------------------------------------------
 
 
 def remember(state: CallState, effect: EffectRow) -> None:
@@ -131,16 +132,17 @@ def remember(state: CallState, effect: EffectRow) -> None:
     left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
     state.sent_since = time.monotonic() + left - settle
     for name, attribute in _KEPT.items():
-        key, moment = _key(attempt, effect, name), getattr(state, attribute)
+        key, moment = _mark_key(attempt, effect, name), getattr(state, attribute)
         if moment is not None and (MarkKind.DOUBT, key) not in attempt.waits.marks:
-            value = _encode(_at(attempt, moment))
+            ago, clock = time.monotonic() - moment, attempt.engine.store.clock
+            value = _encode(_Moment(store_now(attempt) - ago, clock.boot() - ago, clock.identity))
             post_mark(attempt, c.Mark(attempt.run_id, MarkKind.DOUBT, key, value=value, fence=attempt.fence))
 
 
 def recall(state: CallState, effect: EffectRow) -> None:
     """Load the timestamps that earlier attempts recorded for the same doubt."""
     for name, attribute in _KEPT.items():
-        mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _key(state.attempt, effect, name)))
+        mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(state.attempt, effect, name)))
         if mark is not None and getattr(state, attribute) is None:
             moment = _moment(mark.value or b"")
             setattr(state, attribute, time.monotonic() - _ago(state.attempt, moment))
@@ -154,7 +156,7 @@ def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
     )
 
 
-def _key(attempt: Attempt, effect: EffectRow, name: str) -> str:
+def _mark_key(attempt: Attempt, effect: EffectRow, name: str) -> str:
     """Return the mark key for a doubt's timestamp. Each new request or requested look-up changes the key.
 
     The request count alone isn't unique, because it drops when a request turns out not to have been made. The
@@ -166,24 +168,19 @@ def _key(attempt: Attempt, effect: EffectRow, name: str) -> str:
     return f"{name}:{doubt}:{effect.key}"
 
 
-def _at(attempt: Attempt, moment: float) -> _Moment:
-    ago, clock = time.monotonic() - moment, attempt.engine.store.clock
-    return _Moment(store_now(attempt) - ago, clock.boot() - ago, clock.identity)
-
-
 def _ago(attempt: Attempt, moment: _Moment) -> float:
     clock = attempt.engine.store.clock
     same = moment.boot_id == clock.identity
     return max(0.0, clock.boot() - moment.boot if same else store_now(attempt) - moment.wall)
 
 
-# --- Looks up an effect in doubt at its destination and records the result ----------------------------------
+# --- Look-ups -----------------------------------------------------------------------------------------------
 
-_SHORTEST_ANSWER, _LONGEST_ANSWER = 1.0, 60.0
+_SHORTEST_LOOK_UP, _LONGEST_LOOK_UP = 1.0, 60.0
 """Bounds, in seconds, on the timeout of one look-up. Between them, the timeout is the look-up budget."""
 
 
-class Proof(Struct, frozen=True):
+class _Proof(Struct, frozen=True):
     """The conditions for trusting a "not found" look-up: requests have settled, earlier owners are dead."""
 
     left: float
@@ -197,26 +194,26 @@ async def look_up(state: CallState, effect: EffectRow) -> None:
         return
     # Check this before the look-up, because a request may arrive while the look-up runs.
     proof = await _miss_conditions(state, effect)
-    asked_at = time.monotonic()
-    answer = await _ask(state, effect)
-    state.asked += 1
-    state.attempt.observer.looked_up(effect, answer)
-    if state.exists and isinstance(answer, NotApplied):
-        answer = Unknown()  # The destination reported that the operation exists, so its index is lagging.
-    match answer:
+    began = time.monotonic()
+    found = await _call_look_up(state, effect)
+    state.look_ups += 1
+    state.attempt.observer.looked_up(effect, found)
+    if state.exists and isinstance(found, NotApplied):
+        found = Unknown()  # The destination reported that the operation exists, so its index is lagging.
+    match found:
         case Applied(value):
             await _settle_applied(state, effect, value)
         case NotApplied(new_operation):
             state.unknown_since = None
             await _settle_not_applied(state, effect, proof, new_operation=new_operation)
         case Unknown(retry_after):
-            left = _patience_left(state, asked_at)
-            asked_for = _pause(retry_after, state.spec.look_up)
-            pause = doubt_policy.look_up_again(state.asked, asked_for, since=_since(state.asked_since))
-            await wait(state, effect, min(pause, max(0.05, left)), state.look_up_error)
+            left = _patience_left(state, began)
+            requested = _requested_delay(retry_after, state.spec.look_up)
+            pause = look_up_again(state.look_ups, requested, since=_since(state.looking_since))
+            await stay_in_doubt(state, effect, min(pause, max(0.05, left)), state.look_up_error)
 
 
-def _patience_left(state: CallState, asked_at: float) -> float:
+def _patience_left(state: CallState, began: float) -> float:
     """Return the seconds left for further look-ups. Hold the effect if no time is left.
 
     The budget starts at the first ``Unknown`` result. A look-up that raises doesn't count as a result,
@@ -224,13 +221,13 @@ def _patience_left(state: CallState, asked_at: float) -> float:
     longer. A budget of 0 allows exactly one look-up, whatever its outcome.
     """
     error, budget = state.look_up_error, state.spec.lookup_budget
-    state.asked_since = state.asked_since or asked_at
+    state.looking_since = state.looking_since or began
     if error is None:
-        state.unknown_since = state.unknown_since or asked_at
+        state.unknown_since = state.unknown_since or began
         waited, why = _since(state.unknown_since), ""
     else:
         budget = max(budget, LONGEST_OUTAGE) if budget else 0.0
-        waited, why = _since(state.asked_since), f"; it failed with {error.type}: {error.message}"
+        waited, why = _since(state.looking_since), f"; it failed with {error.type}: {error.message}"
     if waited >= budget:
         state.hold(f"its look-up could not tell for {waited:.0f} s{why}")
     return budget - waited
@@ -240,7 +237,7 @@ def _since(moment: float | None) -> float:
     return 0.0 if moment is None else time.monotonic() - moment
 
 
-def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None:
+def _requested_delay(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None:
     """Return the delay in seconds that a look-up requested, or None if it is missing or invalid."""
     try:
         return None if retry_after is None else seconds(retry_after, "Unknown(retry_after")
@@ -249,33 +246,33 @@ def _pause(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None
         return None
 
 
-async def _miss_conditions(state: CallState, effect: EffectRow) -> Proof:
+async def _miss_conditions(state: CallState, effect: EffectRow) -> _Proof:
     attempt = state.attempt
-    settle = state.settle(effect, otherwise=doubt_policy.DEFAULT_SETTLE)
+    settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
     left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
     others = frozenset(
         earlier.owner for earlier in attempt.run.attempts if earlier.number in effect.executing
     )
     if not others:
-        return Proof(left, owner_dead=True)
+        return _Proof(left, owner_dead=True)
     if state.dead_since is None and others == await FindDead(attempt, others):
         state.dead_since = time.monotonic()
     if state.dead_since is None:
-        return Proof(left, owner_dead=False)
+        return _Proof(left, owner_dead=False)
     # A suspended owner may have resumed and sent its request just before it died.
-    return Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
+    return _Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
 
 
-async def _ask(state: CallState, effect: EffectRow) -> Applied | NotApplied | Unknown:
+async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApplied | Unknown:
     assert state.spec.look_up is not None  # noqa: S101 - the look-up policy requires it
     assert state.spec.look_up_arguments is not None  # noqa: S101 - as above
     request, call = state.request_scope(effect), state.call
     request.sends_once = False
-    timeout = min(max(_SHORTEST_ANSWER, state.spec.lookup_budget), _LONGEST_ANSWER)
+    timeout = min(max(_SHORTEST_LOOK_UP, state.spec.lookup_budget), _LONGEST_LOOK_UP)
     state.look_up_error = None
     try:
         args, kwargs = state.spec.look_up_arguments.arguments(call.instance, call.args, call.kwargs)
-        answer = returned(await Ask(request, state.spec.look_up, args, kwargs, timeout))
+        found = returned(await CallLookUp(request, state.spec.look_up, args, kwargs, timeout))
     except Exception as error:
         note_slow_down(state, error)
         state.look_up_error = problem = describe(error)
@@ -288,14 +285,14 @@ async def _ask(state: CallState, effect: EffectRow) -> Applied | NotApplied | Un
             extra=state.extra,
         )
         return Unknown(retry_delay_of(error) or None)
-    if not isinstance(answer, Applied | NotApplied | Unknown):
+    if not isinstance(found, Applied | NotApplied | Unknown):
         state.attempt.warn(
             f"look-up {state.spec.name}",
-            f"the look-up of effect {state.spec.name} returned {type(answer).__qualname__}; return "
+            f"the look-up of effect {state.spec.name} returned {type(found).__qualname__}; return "
             "Applied(value), NotApplied() or Unknown(). It counts as Unknown",
         )
         return Unknown()
-    return answer
+    return found
 
 
 async def _settle_applied(state: CallState, effect: EffectRow, value: object) -> None:
@@ -303,24 +300,24 @@ async def _settle_applied(state: CallState, effect: EffectRow, value: object) ->
         data, *_ = state.stored_form(convert(value, state.spec.returns.value))
     except (EncodingError, DecodingError) as error:
         state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
-    await _commit(state, effect, applied=True, result=data)
+    await _settle(state, effect, applied=True, result=data)
 
 
 async def _settle_not_applied(
-    state: CallState, effect: EffectRow, proof: Proof, *, new_operation: bool
+    state: CallState, effect: EffectRow, proof: _Proof, *, new_operation: bool
 ) -> None:
     if proof.left > 0:
         # The destination's index may be lagging, or the first request may still be in transit.
-        state.asked_since = state.asked_since or time.monotonic()
-        pause = doubt_policy.look_up_again(state.asked, since=_since(state.asked_since))
-        await wait(state, effect, min(proof.left, pause))
+        state.looking_since = state.looking_since or time.monotonic()
+        pause = look_up_again(state.look_ups, since=_since(state.looking_since))
+        await stay_in_doubt(state, effect, min(proof.left, pause))
     elif not proof.owner_dead:
         state.hold("its look-up found nothing, but an earlier owner may still be alive and sending")
     else:
-        await _commit(state, effect, applied=False, new_operation=new_operation)
+        await _settle(state, effect, applied=False, new_operation=new_operation)
 
 
-async def _commit(
+async def _settle(
     state: CallState,
     effect: EffectRow,
     *,
@@ -351,7 +348,7 @@ async def _commit(
         raise state.attempt.lose()
 
 
-# --- Lets a call wait in the worker for a person while the attempt's other work makes progress --------------
+# --- Resting for a person -----------------------------------------------------------------------------------
 # This avoids cancelling concurrent work, and the answer may arrive meanwhile. Only the answer or the end of
 # the attempt ends such a call. The call never raises an exception that would let the body run a fallback.
 
@@ -400,17 +397,17 @@ def leave(state: CallState) -> NoReturn:
     """
     attempt, effect, now = state.attempt, state.effect, time.monotonic()
     if effect is not None and effect.unsettled and not attempt.resting.doubts.get(effect.key):
-        state.asked_since = state.asked_since or now
-        waited = now - state.asked_since
+        state.looking_since = state.looking_since or now
+        waited = now - state.looking_since
         if waited > max(state.spec.lookup_budget, LONGEST_OUTAGE):
             attempt.resting.doubts[effect.key] = f"its caller has left it repeatedly for {waited:.0f} s"
             attempt.resting.open(effect.key)
         else:
             remember(state, effect)
             attempt.waits.why = state.look_up_error
-            pause = now + look_up_again(state.asked + 1, since=waited)
-            asked_for = attempt.resting.until(effect.key)
-            attempt.resting.open(effect.key, asked_for if asked_for > now else pause)
+            pause = now + look_up_again(state.look_ups + 1, since=waited)
+            requested = attempt.resting.until(effect.key)
+            attempt.resting.open(effect.key, requested if requested > now else pause)
     if attempt.stop_reason is None:
         attempt.leave_resting(f"the caller of effect {state.call.key!r} was cancelled")
     raise _signal(state, "waits for an answer, and its caller was cancelled")
@@ -424,32 +421,32 @@ def _signal(state: CallState, why: str) -> EffectLogControl:
     return EffectHeld(f"effect {key!r} of run {attempt.run_id} {why}", effect_key=key)
 
 
-# --- Puts an effect back in doubt and holds the run if a person's answer has the wrong type -----------------
+# --- Answers of the wrong type ------------------------------------------------------------------------------
 # An answer is never withdrawn if an earlier version of the task may have acted on it.
 
-_TURN = 0.02
+_START_DELAY = 0.02
 """Seconds to allow for concurrent effect calls to start."""
 
 
-async def take_back_unfit(call: CallState, effect: EffectRow) -> bool:
+async def take_back_unfit(state: CallState, effect: EffectRow) -> bool:
     """Reopen the doubt if the answer doesn't fit the return type. Return False if the answer is kept."""
-    problem = _problem(call, effect) if is_answered(effect) else None
+    problem = _misfit(state, effect) if is_answered(effect) else None
     if problem is None:
         return False
     try:
-        return await _take_back(call, effect, problem)
+        return await _take_back(state, effect, problem)
     except asyncio.CancelledError:
-        if call.attempt.interrupted:
+        if state.attempt.interrupted:
             raise
         # A caller that catches a timeout could run a fallback and, for example, pay twice.
-        call.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
-        raise call.attempt.signal() from None
+        state.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
+        raise state.attempt.signal() from None
 
 
-async def _take_back(call: CallState, effect: EffectRow, problem: str) -> bool:
-    if _followed(call.attempt, effect):
-        await Sleep(call.attempt, _TURN)
-        if _followed(call.attempt, effect):
+async def _take_back(state: CallState, effect: EffectRow, problem: str) -> bool:
+    if _followed(state.attempt, effect):
+        await Sleep(state.attempt, _START_DELAY)
+        if _followed(state.attempt, effect):
             return False
     logger.warning(
         # Don't log the reason, because it may contain the value that the person entered.
@@ -457,38 +454,38 @@ async def _take_back(call: CallState, effect: EffectRow, problem: str) -> bool:
         "effect is in doubt again; run 'effectlog show %s%s' for details",
         effect.resolved_by,
         effect.key,
-        call.attempt.run_id,
-        call.spec.name,
-        call.attempt.run_id,
-        store_flag(call.attempt.store_name),
-        extra=call.extra,
+        state.attempt.run_id,
+        state.spec.name,
+        state.attempt.run_id,
+        store_flag(state.attempt.store_name),
+        extra=state.extra,
     )
     error = ErrorInfo(UNFIT_ANSWER, storable(problem[:MESSAGE_LIMIT]))
     outcome = await Commit(
-        call.attempt, c.ReopenEffect(call.attempt.fence, effect.key, effect.version, error)
+        state.attempt, c.ReopenEffect(state.attempt.fence, effect.key, effect.version, error)
     )
     if isinstance(outcome, c.EffectStored):
-        call.attempt.learn(outcome.effect)
+        state.attempt.learn(outcome.effect)
     elif isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CHANGED:
-        call.attempt.relearn(effect.key, outcome.effect)
+        state.attempt.relearn(effect.key, outcome.effect)
     else:
-        raise call.attempt.lose()
+        raise state.attempt.lose()
     return True
 
 
-def _problem(call: CallState, effect: EffectRow) -> str | None:
+def _misfit(state: CallState, effect: EffectRow) -> str | None:
     """Explain why the answer doesn't fit the return type and how to fix it. Return None if it fits."""
-    returns = call.spec.returns.value
+    returns = state.spec.returns.value
     try:
-        value = call.attempt.runtime.codec.decode(effect.result or b"", returns)
+        value = state.attempt.runtime.codec.decode(effect.result or b"", returns)
     except DecodingError:
         return None  # Another process may be able to decode the value.
     try:
         as_answered(value, returns)
     except DecodingError as error:
-        run_id = call.attempt.run_id
+        run_id = state.attempt.run_id
         return (
-            f"{effect.resolved_by} answered with what {call.spec.name} is not declared to return: {error}. Nothing "
+            f"{effect.resolved_by} answered with what {state.spec.name} is not declared to return: {error}. Nothing "
             "is sent; give the right answer with "
             f"'effectlog resolve {run_id} {shell_word(effect.key)} --applied JSON --by YOU'"
         )

@@ -33,7 +33,7 @@ class Resend(Struct, frozen=True):
     """Send another request with the same operation id."""
 
 
-class Wait(Struct, frozen=True):
+class DecideLater(Struct, frozen=True):
     """Decide again after this many seconds."""
 
     seconds: float
@@ -49,7 +49,7 @@ class Hold(Struct, frozen=True):
     reason: str
 
 
-Decision: TypeAlias = Resend | Wait | LookUp | Hold
+Decision: TypeAlias = Resend | DecideLater | LookUp | Hold
 
 
 def age(first: RequestClock, clock: Clock) -> float:
@@ -100,7 +100,7 @@ def decide(effect: EffectRow, spec: EffectSpec, clock: Clock, *, settle_left: fl
     if past_horizon(effect, contract, clock):
         return Hold("the destination may have forgotten the key of the first request (send horizon passed)")
     if settle_left > 0 and contract is not None:
-        return Wait(min(settle_left, horizon_left(effect, contract, clock)))
+        return DecideLater(min(settle_left, horizon_left(effect, contract, clock)))
     return Resend()
 
 
@@ -152,20 +152,20 @@ def stored_contract(effect: EffectRow) -> Destination | None:
         ) from error
 
 
-def look_up_again(asked: int, retry_after: float | None = None, *, since: float = 0.0) -> float:
-    """Return the seconds before the next look-up, after ``asked`` look-ups in this attempt.
+def look_up_again(look_ups: int, retry_after: float | None = None, *, since: float = 0.0) -> float:
+    """Return the seconds before the next look-up, after this many ``look_ups`` in this attempt.
 
     ``since`` is the seconds since the first look-up in any attempt. Unless ``retry_after`` is given, the
     delay is at least half of ``since``, capped at 15 minutes.
     """
     if retry_after is not None:
         return max(_SHORTEST_WAIT, retry_after)
-    return max(_grown(_FIRST_WAIT, asked), min(since / 2, _LONGEST_PAUSE))
+    return max(_grown(_FIRST_WAIT, look_ups), min(since / 2, _LONGEST_PAUSE))
 
 
-def in_flight_again(answers: int, first: float) -> float:
-    """Return the seconds to wait after ``answers`` responses that another request is in flight."""
-    return max(first, _SHORTEST_WAIT, _grown(first, answers))
+def in_flight_again(responses: int, first: float) -> float:
+    """Return the seconds to wait after this many ``responses`` that another request is in flight."""
+    return max(first, _SHORTEST_WAIT, _grown(first, responses))
 
 
 def _grown(first: float, times: int) -> float:

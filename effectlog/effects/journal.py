@@ -1,4 +1,7 @@
-"""Compares an effect call with the journal, replays its result, and records its outcome."""
+"""Compares an effect call with the journal, replays its result, and records its outcome.
+
+The caller receives the same value that a replay would return. Every return of the function is recorded.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +37,10 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, Question
 
 
-# --- Decides an effect call's next step from its journal record, without I/O --------------------------------
-
 _UNKEYED = Seals()
 
 
-class Answer(Enum):
+class NextStep(Enum):
     """The next step for an effect call, according to the journal."""
 
     SEND = "send"
@@ -52,23 +53,23 @@ class Answer(Enum):
     """An earlier request has no outcome."""
 
 
-def answer(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYED) -> Answer:
+def next_step(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYED) -> NextStep:
     """Return the next step for a call, given its journal record.
 
     Raises EffectConflict if the key was used by another effect function or with other arguments. Raises
     OtherSecretError if the secret needed to compare the arguments is missing.
     """
     if effect is None:
-        return Answer.SEND
-    check_same(effect, call, seals)
+        return NextStep.SEND
+    _check_same(effect, call, seals)
     if effect.state is EffectState.COMPLETED:
-        return Answer.REPLAY
+        return NextStep.REPLAY
     if effect.state is EffectState.STARTED:
-        return Answer.DOUBT
-    return Answer.RERAISE if effect.final else Answer.SEND
+        return NextStep.DOUBT
+    return NextStep.RERAISE if effect.final else NextStep.SEND
 
 
-def check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
+def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     """Raise EffectConflict if the record belongs to a different function or different arguments."""
     if not is_same_function(effect.name, call.spec.name):
         raise EffectConflict(
@@ -101,7 +102,7 @@ def check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
         )
 
 
-# --- Returns a completed effect's recorded result, or explains why the result can't be used -----------------
+# --- Replay -------------------------------------------------------------------------------------------------
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
 """Seconds before a run can be claimed again after this process failed to read one of its results."""
@@ -110,13 +111,19 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
 def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
     """Return the effect's recorded result as the declared return type, without sending a request."""
     if effect.result is None:
-        raise unstorable(attempt.run_id, call.key, effect.result_error or "")
+        raise _unstorable(attempt.run_id, call.key, effect.result_error or "")
     try:
         value = attempt.runtime.codec.decode(effect.result, call.spec.returns.value)
     except DecodingError as error:
         if error.damaged:
-            raise _unreadable(attempt, call, error) from error
-        raise _given_back(
+            raise DecodingError(
+                f"the recorded result of effect {call.key!r} of run {attempt.run_id} is damaged in the "
+                f"store, and the effect is not sent again: {error}",
+                path=error.path,
+                type_name=error.type_name,
+                damaged=True,
+            ) from error
+        raise _released(
             attempt,
             f"{error}; the type occurs in the recorded result of effect {call.key!r}, so only a process "
             "that knows it can resume the run",
@@ -124,7 +131,7 @@ def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
     return _as_declared(attempt, call, effect, value)
 
 
-def unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
+def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
     """Return the error for a result that couldn't be stored. The first call and every replay raise it."""
     command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
     return EncodingError(
@@ -136,26 +143,13 @@ def unstorable(run_id: str, key: str, problem: str, cause: Exception | None = No
     )
 
 
-def _given_back(attempt: Attempt, reason: str) -> EffectLogControl:
+def _released(attempt: Attempt, reason: str) -> EffectLogControl:
     """Release the run without using up an attempt: another process may be able to read the result."""
     attempt.unreadable_here = True
-    attempt.refuse(reason, back_in=_pause(attempt))
+    # The delay doubles with each consecutive failed read, since only a deploy can fix it.
+    pause = _FIRST_PAUSE * 2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE)
+    attempt.refuse(reason, back_in=min(pause, _LONGEST_PAUSE))
     return attempt.signal()
-
-
-def _pause(attempt: Attempt) -> float:
-    """Return a delay that doubles with each consecutive failed read, since only a deploy can fix it."""
-    return float(min(_FIRST_PAUSE * 2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), _LONGEST_PAUSE))
-
-
-def _unreadable(attempt: Attempt, call: EffectCall, error: DecodingError) -> DecodingError:
-    return DecodingError(
-        f"the recorded result of effect {call.key!r} of run {attempt.run_id} is damaged in the store, and "
-        f"the effect is not sent again: {error}",
-        path=error.path,
-        type_name=error.type_name,
-        damaged=True,
-    )
 
 
 def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any) -> Any:
@@ -169,7 +163,7 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
         found = None if effect.result_error is not None else misfit(value, returns)
         if found is None:
             return value
-        raise _given_back(
+        raise _released(
             attempt,
             f"the recorded result of effect {call.key!r} is {found}, and {call.spec.name} is now declared "
             f"to return {declared(returns)}; the effect is not sent again. Deploy a declaration that takes "
@@ -180,7 +174,7 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
     try:
         return as_answered(value, returns)
     except DecodingError as error:
-        raise _given_back(
+        raise _released(
             attempt,
             f"effect {call.key!r} was resolved by {effect.resolved_by} with a value that {call.spec.name} "
             f"is not declared to return: {error}. Deploy a declaration that accepts it to resume the run",
@@ -208,8 +202,7 @@ def _number(text: str) -> int | float | None:
         return None
 
 
-# --- Holds the state of one effect call and records its outcome ---------------------------------------------
-# The caller receives the same value that a replay would return. Every return of the function is recorded.
+# --- One call's state ---------------------------------------------------------------------------------------
 
 
 class NeedsDecision(EffectHeld):
@@ -229,12 +222,12 @@ class CallState:
         self.exists = False
         """Whether the destination has reported that it already has the operation."""
         self.in_flight = 0
-        self.waiting_since: float | None = None
-        self.asked = 0
+        self.in_flight_since: float | None = None
+        self.look_ups = 0
         # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
         self.sent_since: float | None = None
         """The time by which all of the effect's requests had been sent."""
-        self.asked_since: float | None = None
+        self.looking_since: float | None = None
         self.unknown_since: float | None = None
         """When the look-up first returned ``Unknown``."""
         self.dead_since: float | None = None
@@ -295,18 +288,21 @@ class CallState:
     def complete(self, value: Any) -> Any:
         """Record the function's result. Return a decoded copy, the same value that a replay would return."""
         if inspect.isawaitable(value):
-            self._refuse_awaitable(value)
+            refusal = awaitable_error(self.spec.name, value)
+            # The coroutine never ran, but the function that made it did.
+            self.finish(c.RequestOutcome.UNKNOWN, refusal)
+            raise refusal
         try:
             data, copy, not_as_declared = self.stored_form(value)
         except BaseException as error:
             # The request has completed. It must not be repeated, even though its result can't be stored.
-            told = describe(error)
-            problem = told.message if isinstance(error, EffectLogError) else f"{told.type}: {told.message}"
-            self._succeed(None, problem)
+            info = describe(error)
+            problem = info.message if isinstance(error, EffectLogError) else f"{info.type}: {info.message}"
+            self.attempt.record(self.completion(None, problem))
             if not isinstance(error, Exception):
                 raise
-            raise unstorable(self.attempt.run_id, self.call.key, problem, error) from error
-        self._succeed(data, not_as_declared)
+            raise _unstorable(self.attempt.run_id, self.call.key, problem, error) from error
+        self.attempt.record(self.completion(data, not_as_declared))
         return copy
 
     def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:
@@ -319,22 +315,10 @@ class CallState:
         copy = runtime.codec.decode(data, returns)
         return data, copy, misfit(copy, returns)
 
-    def _succeed(self, data: bytes | None, problem: str | None) -> None:
-        self.attempt.record(
-            c.FinishEffect(
-                self.attempt.fence,
-                self.call.key,
-                c.RequestOutcome.COMPLETED,
-                result=data,
-                result_error=problem,
-            )
+    def completion(self, data: bytes | None, problem: str | None) -> c.FinishEffect:
+        return c.FinishEffect(
+            self.attempt.fence, self.call.key, c.RequestOutcome.COMPLETED, result=data, result_error=problem
         )
-
-    def _refuse_awaitable(self, value: Any) -> None:
-        error = awaitable_error(self.spec.name, value)
-        # The coroutine never ran, but the function that made it did.
-        self.finish(c.RequestOutcome.UNKNOWN, error)
-        raise error
 
 
 def awaitable_error(name: str, value: Any) -> ConfigurationError:

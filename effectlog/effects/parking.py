@@ -20,7 +20,7 @@ logger = logging.getLogger("effectlog")
 
 LONGEST_BESIDE = 60.0
 """The longest wait, in seconds, that is allowed outside the body's own asyncio task or thread."""
-_SAY_EVERY = 60.0
+_LOG_EVERY = 60.0
 LONG_JOURNAL = 1000
 """Parking a run with at least this many journal records causes a warning."""
 
@@ -44,8 +44,8 @@ def blocked(attempt: Attempt, what: str, parking: Parking) -> bool:
     """Whether other work in the run prevents parking. The reason is logged once a minute."""
     reason = parking.blocked_by()
     now = time.monotonic()
-    if reason and now - parking.said >= _SAY_EVERY:
-        parking.said = now
+    if reason and now - parking.logged_at >= _LOG_EVERY:
+        parking.logged_at = now
         logger.info(
             "effectlog: run %s waits in the worker for %s, because %s",
             attempt.run_id,

@@ -18,6 +18,7 @@ from effectlog.model import MarkKind
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
+    from effectlog.contract import Destination
     from effectlog.effects.journal import CallState
 
 _SINCE = time.time()
@@ -28,11 +29,8 @@ HONOURED_FOR = 86_400.0
 """Slow-down responses use up no attempts for this many seconds after an effect's first request."""
 
 
-def limit_of(state: CallState) -> c.Limit | None:
-    """Return the rate limit that the call's next request counts against, or None without a contract."""
-    contract = state.spec.destination
-    if contract is None:
-        return None
+def limit_of(state: CallState, contract: Destination) -> c.Limit:
+    """Return the rate limit that the call's next request counts against."""
     name, rate = contract.limit_name, contract.rate
     waited = state.attempt.run.row.waited
     if waited is not None and waited.key == name:
@@ -60,10 +58,9 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
 
 async def count_look_up(state: CallState) -> bool:
     """Count a look-up against the rate limit. Return False after a wait: the caller must then start over."""
-    limit = limit_of(state)
-    if limit is None:
+    if state.spec.destination is None:
         return True
-    outcome = await Commit(state.attempt, c.CountLookUp(limit))
+    outcome = await Commit(state.attempt, c.CountLookUp(limit_of(state, state.spec.destination)))
     if isinstance(outcome, c.Refused) and outcome.turn is not None:
         await wait_for_slot(state, outcome.turn)
         return False
@@ -71,13 +68,13 @@ async def count_look_up(state: CallState) -> bool:
     return True
 
 
-def is_stale(state: CallState, asked_at: float) -> bool:
+def is_stale(state: CallState, reserved_at: float) -> bool:
     """Whether this process was suspended for so long that other callers have used its rate limit slot.
 
     The threshold doubles each time it is exceeded, so that a slow machine eventually sends the request.
     """
     rate = None if state.spec.destination is None else state.spec.destination.rate
-    if rate is None or time.monotonic() - asked_at < rate.per.total_seconds() * 2**state.stale:
+    if rate is None or time.monotonic() - reserved_at < rate.per.total_seconds() * 2**state.stale:
         return False
     state.stale += 1
     return True

@@ -21,7 +21,7 @@ from effectlog.attempt.attempt import record_failures
 from effectlog.attempt.calls import InFlight, retrieve_exception, running_loop
 from effectlog.attempt.concurrent_work import CallerLeft, result_of, shielded_from_anyio
 from effectlog.context import Request, place
-from effectlog.errors import EffectConflict, EffectLogControl, EffectLogError
+from effectlog.errors import EffectConflict, EffectLogControl
 from effectlog.store import commands as c
 from effectlog.user_warnings import warn
 
@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Steps: TypeAlias = "Coroutine[Operation[Any], Any, Any]"
+_NOTHING = contextlib.nullcontext()
 
 
 class Operation(Struct, Generic[T]):
@@ -88,7 +89,7 @@ def run_blocking(attempt: Attempt, steps: Steps) -> Any:
     except StopIteration as end:
         return end.value
     except EffectLogControl:
-        concurrent_work.wait_blocking(attempt)
+        concurrent_work.until_quiet_blocking(attempt)
         raise
     except RuntimeError as error:
         raised = _stop_of_users(error)
@@ -124,7 +125,7 @@ async def run_async(attempt: Attempt, start: Callable[[], Steps], begun: Operati
                 else:
                     value = await operation.wait()
             except CallerLeft as left:
-                attempt.go_on(run_async(attempt, lambda: steps, Begun(left.request)))
+                attempt.finish_in_background(run_async(attempt, lambda: steps, Begun(left.request)))
                 raise left.cancelled from None
             except BaseException as error:
                 cancelled = None
@@ -136,7 +137,7 @@ async def run_async(attempt: Attempt, start: Callable[[], Steps], begun: Operati
     except EffectLogControl:
         if (task := asyncio.current_task()) is not None:
             task.add_done_callback(retrieve_exception)  # The body may have stopped awaiting this task.
-        await concurrent_work.wait(attempt)
+        await concurrent_work.until_quiet(attempt)
         raise
 
 
@@ -154,6 +155,9 @@ async def _finish_shielded(
                 if attempt.interrupted:
                     task.cancel()
     return task.result(), cancelled
+
+
+# --- Operations ---------------------------------------------------------------------------------------------
 
 
 class Commit(Operation[c.Outcome]):
@@ -203,7 +207,7 @@ class Join(Operation[None]):
     key: str
 
     def block(self) -> None:
-        if self.other.loop is not None and self.other.loop is running_loop():
+        if self.other.task is not None and self.other.task.get_loop() is running_loop():
             raise EffectConflict(
                 f"effect key {self.key!r} is being requested by an async effect on this very loop, and a "
                 "sync call can't wait for it here; await the first call before making the second",
@@ -214,9 +218,6 @@ class Join(Operation[None]):
     async def wait(self) -> None:
         # Shield the shared future, so that cancelling one waiter doesn't cancel the others.
         await asyncio.shield(asyncio.wrap_future(self.other.over()))
-
-
-_NOTHING = contextlib.nullcontext()
 
 
 class Begun(Operation[Any]):
@@ -260,7 +261,9 @@ class Invoke(UserCode):
         token = place.set(self.request)
         try:
             with self.observed:
-                return await (self._function() if self.timeout is None else self._wait_in_time(self.timeout))
+                return await (
+                    self._function() if self.timeout is None else self._call_with_timeout(self.timeout)
+                )
         finally:
             place.reset(token)
 
@@ -273,8 +276,10 @@ class Invoke(UserCode):
         return _NOTHING if around is None else around(self.request)
 
     def _report_overrun(self, took: float) -> None:
-        if self.timeout is None or took <= self.timeout or self._was_paused(took - self.timeout):
+        if self.timeout is None or took <= self.timeout:
             return
+        if self.attempt.pause_credit_blocking() >= took - self.timeout:
+            return  # The process was suspended.
         warn(
             f"sync effect {self.name} took {took:.3f} s with timeout={self.timeout:g}; sync code can't be "
             f"interrupted, so give its client a timeout of its own",
@@ -282,15 +287,7 @@ class Invoke(UserCode):
             **self.attempt.extra,
         )
 
-    def _was_paused(self, seconds: float) -> bool:
-        """Whether the process was suspended for at least this many seconds during the attempt."""
-        attempt = self.attempt
-        if attempt.notice_pause is not None:
-            with contextlib.suppress(EffectLogError):
-                attempt.engine.call(attempt.notice_pause()).result()
-        return attempt.pause_credit >= seconds
-
-    async def _wait_in_time(self, timeout: float) -> Any:
+    async def _call_with_timeout(self, timeout: float) -> Any:
         began = time.monotonic()
         loop = asyncio.get_running_loop()
         limit = asyncio.timeout(None)
@@ -309,7 +306,7 @@ class Invoke(UserCode):
             timer.cancel()
 
 
-class Ask(UserCode):
+class CallLookUp(UserCode):
     """Call a look-up function and return its result. Any effect can have a sync or an async look-up."""
 
     request: Request
@@ -328,28 +325,28 @@ class Ask(UserCode):
             place.reset(token)
 
     def block(self) -> Any:
-        answer = self._call()
-        if not inspect.isawaitable(answer):
-            return answer
+        result = self._call()
+        if not inspect.isawaitable(result):
+            return result
         # This thread may already be running an event loop, so run the look-up in a new thread and loop.
         outcome: Future[Any] = Future()
-        thread = threading.Thread(target=_run_alone, args=(answer, self.request, outcome), daemon=True)
+        thread = threading.Thread(target=_run_alone, args=(result, self.request, outcome), daemon=True)
         thread.start()
         return outcome.result(self.timeout)
 
     async def wait(self) -> Any:
         async with asyncio.timeout(self.timeout):
-            return await self._answer()
+            return await self._call_async()
 
-    async def _answer(self) -> Any:
+    async def _call_async(self) -> Any:
         if inspect.iscoroutinefunction(self.function):
             token = place.set(self.request)
             try:
                 return await self.function(*self.args, **self.kwargs)
             finally:
                 place.reset(token)
-        answer = await asyncio.to_thread(self._call)
-        return await answer if inspect.isawaitable(answer) else answer
+        result = await asyncio.to_thread(self._call)
+        return await result if inspect.isawaitable(result) else result
 
 
 def _run_alone(awaitable: Any, request: Request, outcome: Future[Any]) -> None:

@@ -103,14 +103,7 @@ class InvokeWithin(UserCode):
         if not opened.is_open:
             raise EndedByItselfError("the function ended its transaction by itself")
         data, result, not_as_declared = state.stored_form(value)
-        command = c.FinishEffect(
-            state.attempt.fence,
-            state.call.key,
-            c.RequestOutcome.COMPLETED,
-            result=data,
-            result_error=not_as_declared,
-        )
-        return command, result
+        return state.completion(data, not_as_declared), result
 
 
 def _stored(outcomes: list[c.Outcome]) -> EffectRow:

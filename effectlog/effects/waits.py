@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 PARK_AFTER = 1.0
 """A wait of up to this many seconds stays in the worker. A longer wait parks the run."""
-_LOOK = 0.1
+_POLL = 0.1
 """Seconds between polls of the store while the run waits in the worker."""
 
 
@@ -68,9 +68,6 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             return await wait_for_ends(attempt, call)
 
 
-# --- facts -------------------------------------------------------------------------------------
-
-
 def _fact(attempt: Attempt, call: FactCall) -> Any:
     mark = attempt.waits.claim_once(MarkKind.FACT, call.key, call.what)
     if mark is None:
@@ -89,7 +86,26 @@ def _fact(attempt: Attempt, call: FactCall) -> Any:
     return attempt.runtime.codec.decode(data)
 
 
-# --- sleep -------------------------------------------------------------------------------------
+def _learn(attempt: Attempt, outcome: c.Outcome) -> MarkRow:
+    """Return the mark that the store has after a commit. An existing mark with the same key is kept."""
+    if isinstance(outcome, c.MarkStored):
+        attempt.waits.learn(outcome.mark)
+        attempt.waits.recorded = True
+        return outcome.mark
+    raise stopped_by(attempt, outcome)
+
+
+def store_now(attempt: Attempt) -> float:
+    """Return the time by the store's clock, which ends timers and may be adjusted during the attempt."""
+    return attempt.engine.store.clock.wall()
+
+
+def _timer(attempt: Attempt, key: str, delay: float | None, until: float | None) -> c.Mark:
+    value = None if until is None else repr(until).encode()
+    return c.Mark(attempt.run_id, MarkKind.TIMER, key, value=value, delay=delay, fence=attempt.fence)
+
+
+# --- Durable sleeps -----------------------------------------------------------------------------------------
 
 
 async def _sleep(attempt: Attempt, call: SleepCall) -> None:
@@ -119,11 +135,6 @@ def _length(attempt: Attempt, call: SleepCall) -> float:
     return call.delay if call.delay is not None else (call.until or 0.0) - store_now(attempt)
 
 
-def _timer(attempt: Attempt, key: str, delay: float | None, until: float | None) -> c.Mark:
-    value = None if until is None else repr(until).encode()
-    return c.Mark(attempt.run_id, MarkKind.TIMER, key, value=value, delay=delay, fence=attempt.fence)
-
-
 def _report_changed(attempt: Attempt, call: SleepCall, timer: MarkRow) -> None:
     """Warn that a newly deployed duration does not apply to a sleep that has already started."""
     stored = timer.end - timer.at
@@ -135,7 +146,7 @@ def _report_changed(attempt: Attempt, call: SleepCall, timer: MarkRow) -> None:
         )
 
 
-# --- signals -----------------------------------------------------------------------------------
+# --- Waits for signals --------------------------------------------------------------------------------------
 
 
 class _SignalWait:
@@ -162,7 +173,7 @@ class _SignalWait:
             if looked and left > PARK_AFTER and not blocked(self._attempt, call.what, parking):
                 park(self._attempt, c.Wait(MarkKind.SIGNAL, call.key, call.deadline), parking, self._end)
             if looked:
-                await Sleep(self._attempt, max(0.01, min(left, _LOOK)))
+                await Sleep(self._attempt, max(0.01, min(left, _POLL)))
             # Read before parking: the signal may already have arrived during a long effect.
             for mark in await ReadMarks(self._attempt):
                 self._waits.learn(mark)
@@ -181,30 +192,26 @@ class _SignalWait:
         deadline = self._call.deadline
         signal = self._waits.marks.get((MarkKind.SIGNAL, self._call.key))
         if deadline is None:
-            return (False, None) if signal is None else (True, self._answer(signal))
+            return (False, None) if signal is None else (True, self._value(signal))
         if (MarkKind.OVER, deadline) in self._waits.marks:
             return True, None
         if signal is not None and signal.at <= self._end:
-            return True, self._answer(signal)
+            return True, self._value(signal)
         if signal is None and store_now(self._attempt) < self._end:
             return False, None
         over = c.Mark(
-            self._attempt.run_id,
-            MarkKind.OVER,
-            deadline,
-            signal=self._call.key,
-            fence=self._attempt.fence,
+            self._attempt.run_id, MarkKind.OVER, deadline, signal=self._call.key, fence=self._attempt.fence
         )
         outcome = await Commit(self._attempt, over)
         if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.EARLY:
             return False, None  # The deadline has passed by the local clock, but not by the store's.
         if isinstance(outcome, c.Refused) and outcome.mark is not None:
             self._waits.learn(outcome.mark)
-            return True, self._answer(outcome.mark)
+            return True, self._value(outcome.mark)
         _learn(self._attempt, outcome)
         return True, None
 
-    def _answer(self, mark: MarkRow) -> Any:
+    def _value(self, mark: MarkRow) -> Any:
         self._attempt.observer.received(mark)
         try:
             value = self._attempt.runtime.codec.decode(mark.value or b"")
@@ -221,7 +228,7 @@ class _SignalWait:
         later = self._waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
         stays = bool(later) or not attempt.journal.keys() <= attempt.called
         send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
-        told = DecodingError(
+        unfit = DecodingError(
             f"{name_of_signal(key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
             f"{self._call.name} is not declared to return: {error}; {'' if stays else send}change the "
             f"declaration, then 'effectlog retry {attempt.run_id}'",
@@ -229,22 +236,5 @@ class _SignalWait:
             type_name=error.type_name,
         )
         if not stays:
-            self._waits.unfit = told
-        return told
-
-
-# --- recording ---------------------------------------------------------------------
-
-
-def _learn(attempt: Attempt, outcome: c.Outcome) -> MarkRow:
-    """Return the mark that the store has after a commit. An existing mark with the same key is kept."""
-    if isinstance(outcome, c.MarkStored):
-        attempt.waits.learn(outcome.mark)
-        attempt.waits.recorded = True
-        return outcome.mark
-    raise stopped_by(attempt, outcome)
-
-
-def store_now(attempt: Attempt) -> float:
-    """Return the time by the store's clock, which ends timers and may be adjusted during the attempt."""
-    return attempt.engine.store.clock.wall()
+            self._waits.unfit = unfit
+        return unfit

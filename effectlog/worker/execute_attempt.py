@@ -51,12 +51,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-# --- Executes one attempt on the caller's loop, enforces its timeout and records how it ended ---------------
 
 OVERRUN_GRACE = 0.5
 """Seconds that interrupted code may take to stop before it is reported."""
 LINGERS_AFTER = 5.0
 """Seconds that a body may keep running after its run is parked or held, before a warning is logged."""
+STOP_GRACE = 0.7
+"""Seconds that interrupted code gets to stop before the worker stops waiting for it."""
+_MARK_WITHIN = 2.0
+"""Maximum seconds that a release waits for an unresponsive store."""
+_NAMED = 5
 
 
 class AttemptExecutor:
@@ -89,7 +93,7 @@ class AttemptExecutor:
             here.running_attempts -= 1
             publish_task_status()
             self.attempt.observer.over()
-            self.attempt.let_go()
+            self.attempt.free_state()
             self._error = None
 
     async def _run(self) -> c.Outcome | None:
@@ -99,37 +103,38 @@ class AttemptExecutor:
             # A custom codec or effectlog itself failed. End the attempt now rather than at lease expiry.
             self._error = error
             command = broken(self.attempt, error)
-        self._discard_unawaited()
+        for _, coroutine in self.attempt.unawaited.values():
+            coroutine.close()
+        self.attempt.unawaited.clear()
         if command is None:
             self._log_lost()
             return None
         return await self._record(command)
 
     async def _attempted(self) -> c.EndAttempt | None:
-        if self.attempt.run.damage is not None:
-            return damaged(self.attempt, self.attempt.run.damage)
+        attempt = self.attempt
+        if attempt.run.damage is not None:
+            return damaged(attempt, attempt.run.damage)
         try:
-            args, kwargs = call_arguments(
-                self.attempt.task, self.attempt.run.args, self.attempt.runtime.codec
-            )
+            args, kwargs = call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
         except (DecodingError, TypeError) as error:
-            return unreadable_arguments(self.attempt, error)
-        if has_crashed_too_often(self.attempt.task.retry, self.attempt.run):
-            return crashed_too_often(self.attempt)
+            return unreadable_arguments(attempt, error)
+        if has_crashed_too_often(attempt.task.retry, attempt.run):
+            return crashed_too_often(attempt)
         began = time.monotonic()
         body = await self._execute(args, kwargs)
         self._error = body.error
         await self._report_overrun(time.monotonic() - began)
-        if body.error is None and self.attempt.resting.others_bind(None):
-            self.attempt.leave_resting("its body ended while a call was still waiting for a decision")
-        self.attempt.end(StopReason.OVER)
+        if body.error is None and attempt.resting.others_bind(None):
+            attempt.leave_resting("its body ended while a call was still waiting for a decision")
+        attempt.end(StopReason.OVER)
         await self._until_quiet()
-        if body.error is None and self.attempt.stop_reason is StopReason.OVER:
-            report_left_behind(self.attempt)
-            report_unclaimed(self.attempt)
-            report_unused_marks(self.attempt)
-            report_unused_signals(self.attempt)
-        return end_of(self.attempt, body)
+        if body.error is None and attempt.stop_reason is StopReason.OVER:
+            report_left_behind(attempt)
+            report_unclaimed(attempt)
+            report_unused_marks(attempt)
+            report_unused_signals(attempt)
+        return end_of(attempt, body)
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> BodyResult:
         if self.attempt.stop_reason is not None:
@@ -218,7 +223,10 @@ class AttemptExecutor:
             disturbed = self._disturbed or self.attempt.refused or is_control(error)
             return BodyResult(error=error, disturbed=disturbed)
         if inspect.isawaitable(value):
-            return BodyResult(error=_awaitable_result(self.attempt.task.name, value))
+            if inspect.iscoroutine(value):
+                value.close()
+            problem = "is a sync function and returned an awaitable; declare it with 'async def'"
+            return BodyResult(error=ConfigurationError(f"task {self.attempt.task.name} {problem}"))
         return BodyResult(value=value, disturbed=self._disturbed or self.attempt.refused)
 
     def _interrupt_soon(self, stop_reason: StopReason) -> None:
@@ -292,20 +300,15 @@ class AttemptExecutor:
         with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
             self._loop.call_soon_threadsafe(_set_done, quiet)
 
-    def _discard_unawaited(self) -> None:
-        for _, coroutine in self.attempt.unawaited.values():
-            coroutine.close()
-        self.attempt.unawaited.clear()
-
     async def _record(self, command: c.EndAttempt) -> c.Outcome | None:
         try:
             (outcome,) = await self.attempt.engine.commit(
                 command, until=self.attempt.lease_until, insist=True, chain=self.attempt.chain
             )
         except EffectLogError as error:
-            told = is_unavailable(error) and self.attempt.engine.outage.count_lost_run(error)
+            counted = is_unavailable(error) and self.attempt.engine.outage.count_lost_run(error)
             logger.log(
-                logging.DEBUG if told else logging.ERROR,
+                logging.DEBUG if counted else logging.ERROR,
                 "effectlog: the end of run %s, attempt %s could not be recorded; it is taken over when its "
                 "lease ends: %s",
                 self.attempt.run_id,
@@ -331,26 +334,9 @@ class AttemptExecutor:
         logger.log(level, "effectlog: %s", self.attempt.signal(), extra=self.attempt.extra)
 
 
-def _awaitable_result(task: str, value: Any) -> ConfigurationError:
-    if inspect.iscoroutine(value):
-        value.close()
-    return ConfigurationError(
-        f"task {task} is a sync function and returned an awaitable; declare it with 'async def'"
-    )
-
-
 def _set_done(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
-
-
-# --- Starts and tracks the attempts of one owner, for workers and for ``log.run`` ---------------------------
-
-STOP_GRACE = 0.7
-"""Seconds that interrupted code gets to stop before the worker stops waiting for it."""
-_MARK_WITHIN = 2.0
-"""Maximum seconds that a release waits for an unresponsive store."""
-_NAMED = 5
 
 
 class RunningAttempts:
@@ -395,12 +381,11 @@ class RunningAttempts:
             self._runtime,
             run,
             task,
-            owner=self.owner.id,
-            worker=self.owner.name,
+            owner=self.owner,
+            others=lambda: len(self._executions) - 1,
             lease_until=trusted_until(sent, self._runtime.lease),
             call_effect=call.make,
         )
-        attempt.others = lambda: len(self._executions) - 1
         execution = AttemptExecutor(attempt)
         self.owner.add(attempt)
         self.loop = asyncio.get_running_loop()

@@ -94,8 +94,8 @@ class Owner:
         self._loop: asyncio.AbstractEventLoop | None = None
         self.pause_credit = 0.0
         """The total seconds of process suspension that timers have counted since this owner started."""
-        self._pulse = PauseDetector()
-        self._still = self._still_until = 0.0
+        self._pauses = PauseDetector()
+        self._suspension = self._suspension_until = 0.0
         self._looked_at = time.monotonic()
         self._renewal_sent_at: float | None = None
         """When the renewal that is still in flight was sent."""
@@ -111,7 +111,7 @@ class Owner:
         if self._starting is None:
             self._loop = asyncio.get_running_loop()
             self._beat_now = asyncio.Event()
-            self._pulse = PauseDetector()
+            self._pauses = PauseDetector()
             self._starting = self._loop.create_task(self._engine.store.liveness.hold(self.id))
             self._task = self._loop.create_task(self._keep())
         await asyncio.shield(self._starting)
@@ -130,9 +130,6 @@ class Owner:
 
     def add(self, attempt: Attempt) -> None:
         """Start renewing this attempt's lease."""
-        attempt.want_renewal = self.beat
-        attempt.notice_pause = self.notice_pause
-        attempt.store_trouble = self.store_trouble
         self._attempts[attempt.run_id] = attempt
 
     def remove(self, attempt: Attempt) -> None:
@@ -151,7 +148,7 @@ class Owner:
     @property
     def paused_for(self) -> float:
         """The length in seconds of the last process suspension, or 0 if none ended within a lease period."""
-        return self._still if time.monotonic() < self._still_until else 0.0
+        return self._suspension if time.monotonic() < self._suspension_until else 0.0
 
     def store_trouble(self) -> str:
         """Return why the store isn't renewing leases, or "" if it is or if this process caused the delay."""
@@ -178,11 +175,11 @@ class Owner:
 
     async def notice_pause(self) -> None:
         """Detect a process suspension and credit it to every attempt. Runs on the engine's loop."""
-        pause_credit, seconds = self._pulse.look()
+        pause_credit, seconds = self._pauses.look()
         if not seconds:
             return
         self.pause_credit += pause_credit
-        self._still, self._still_until = seconds, time.monotonic() + self.lease
+        self._suspension, self._suspension_until = seconds, time.monotonic() + self.lease
         attempts = list(self._attempts.values())
         for attempt in attempts:
             attempt.pause_credit += pause_credit
@@ -242,7 +239,9 @@ class Owner:
             self._beat_soon()
         for run_id, attempt in attempts.items():
             if run_id in outcome.lost:
-                self._end_as_lost(attempt)
+                # An attempt that ended while the renewal was in flight has not lost its run.
+                if self._attempts.get(run_id) is attempt and attempt.stop_reason is not StopReason.OVER:
+                    attempt.end(StopReason.LOST)
                 continue
             if run_id in outcome.blocked:
                 continue  # Another transaction has locked the run, so it is neither renewed nor lost.
@@ -253,8 +252,3 @@ class Owner:
     def _beat_soon(self) -> None:
         if self._loop is not None and self._beat_now is not None:
             self._loop.call_later(self._heartbeat / 4, self._beat_now.set)
-
-    def _end_as_lost(self, attempt: Attempt) -> None:
-        # An attempt that ended while the renewal was in flight has not lost its run.
-        if self._attempts.get(attempt.run_id) is attempt and attempt.stop_reason is not StopReason.OVER:
-            attempt.end(StopReason.LOST)

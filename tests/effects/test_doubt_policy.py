@@ -13,11 +13,11 @@ import pytest
 from effectlog import Destination, effect
 from effectlog.decorators.registry import declared_effect
 from effectlog.effects.doubt_policy import (
+    DecideLater,
     Decision,
     Hold,
     LookUp,
     Resend,
-    Wait,
     age,
     decide,
     in_flight_again,
@@ -89,11 +89,11 @@ BEFORE, AFTER = 22.9 * HOUR, 23.1 * HOUR
         # A contract: its horizon, its settle time.
         (RESEND, RESEND, CONTRACT, CONTRACT, BEFORE, 0.0, Resend),
         (RESEND, RESEND, CONTRACT, CONTRACT, AFTER, 0.0, Hold),
-        (RESEND, RESEND, CONTRACT, CONTRACT, BEFORE, 1.5, Wait),
+        (RESEND, RESEND, CONTRACT, CONTRACT, BEFORE, 1.5, DecideLater),
         (RESEND, RESEND, CONTRACT, CONTRACT, AFTER, 1.5, Hold),
         # The contract of the first request binds where none is declared any more.
         (RESEND, RESEND, None, CONTRACT, AFTER, 0.0, Hold),
-        (RESEND, RESEND, None, CONTRACT, BEFORE, 1.5, Wait),
+        (RESEND, RESEND, None, CONTRACT, BEFORE, 1.5, DecideLater),
         # Another account knows neither the key nor the operation.
         (RESEND, RESEND, OTHER_ACCOUNT, CONTRACT, 0.0, 0.0, Hold),
         (LOOK_UP, LOOK_UP, OTHER_ACCOUNT, CONTRACT, 0.0, 0.0, Hold),
@@ -121,7 +121,7 @@ def test_each_doubt_has_one_answer(
         row(stored, sent_under), spec_of(declared, contract), FixedClock(since), settle_left=settle_left
     )
     assert type(decision) is expected
-    if isinstance(decision, Wait):
+    if isinstance(decision, DecideLater):
         assert decision.seconds == settle_left
 
 

@@ -9,7 +9,7 @@ import pytest
 from effectlog import EffectConflict, effect
 from effectlog.decorators.registry import declared_effect
 from effectlog.decorators.spec import EffectCall
-from effectlog.effects.journal import Answer, answer
+from effectlog.effects.journal import NextStep, next_step
 from effectlog.model import EffectState, Policy
 from effectlog.store.rows import EffectRow
 
@@ -37,15 +37,15 @@ def row(state: EffectState, *, final: bool = False, **changes: Any) -> EffectRow
 @pytest.mark.parametrize(
     ("effect_row", "expected"),
     [
-        (None, Answer.SEND),
-        (row(COMPLETED), Answer.REPLAY),
-        (row(STARTED), Answer.DOUBT),
-        (row(FAILED, final=True), Answer.RERAISE),
-        (row(FAILED), Answer.SEND),
+        (None, NextStep.SEND),
+        (row(COMPLETED), NextStep.REPLAY),
+        (row(STARTED), NextStep.DOUBT),
+        (row(FAILED, final=True), NextStep.RERAISE),
+        (row(FAILED), NextStep.SEND),
     ],
 )
-def test_each_state_has_one_answer(effect_row: EffectRow | None, expected: Answer) -> None:
-    assert answer(effect_row, call({"order": "o", "cents": "c"})) is expected
+def test_each_state_has_one_answer(effect_row: EffectRow | None, expected: NextStep) -> None:
+    assert next_step(effect_row, call({"order": "o", "cents": "c"})) is expected
 
 
 @pytest.mark.parametrize("state", [STARTED, COMPLETED, FAILED])
@@ -71,10 +71,10 @@ def test_other_arguments_are_another_operation(
     differs: list[str],
 ) -> None:
     if not differs:
-        answer(row(state, fingerprints=stored), call(given, defaults))
+        next_step(row(state, fingerprints=stored), call(given, defaults))
         return
     with pytest.raises(EffectConflict) as caught:
-        answer(row(state, fingerprints=stored), call(given, defaults))
+        next_step(row(state, fingerprints=stored), call(given, defaults))
     assert sorted(caught.value.parameters) == differs
     assert "for new runs alone" in str(caught.value)
     assert caught.value.effect_key == "charge:7"
@@ -83,4 +83,4 @@ def test_other_arguments_are_another_operation(
 @pytest.mark.parametrize("state", [STARTED, COMPLETED, FAILED])
 def test_another_effect_function_is_another_operation(state: EffectState) -> None:
     with pytest.raises(EffectConflict, match="leave the other's as it is: this run would send a refund"):
-        answer(row(state, name="a refund"), call({"order": "o", "cents": "c"}))
+        next_step(row(state, name="a refund"), call({"order": "o", "cents": "c"}))

@@ -9,10 +9,8 @@ from effectlog.attempt import concurrent_work as beside_module
 from effectlog.attempt.attempt import Attempt
 from effectlog.effects import approvals as ask_module
 from effectlog.effects import call as call_module
-from effectlog.effects import doubt as doubt_waits_module
-from effectlog.effects import doubt as look_up_module
-from effectlog.effects import doubt as rest_module
-from effectlog.effects import doubt_policy as doubt_module
+from effectlog.effects import doubt as doubt_module
+from effectlog.effects import doubt_policy as policy_module
 from effectlog.effects import journal as journal_module
 from effectlog.effects import parking as parking_module
 from effectlog.effects import rate_limits as rate_limits_module
@@ -86,26 +84,26 @@ MUTABLE: list[Any] = [
     question_rules.differing,
     limit_rules.count,
     limit_rules.free_at,
-    journal_module.answer,
-    doubt_module.decide,
-    doubt_module.past_horizon,
-    doubt_waits_module.wait,
-    doubt_waits_module.park_for,
-    doubt_waits_module.reread_effect,
-    doubt_waits_module.remember,
-    doubt_waits_module.recall,
-    doubt_waits_module._key,
-    look_up_module._miss_conditions,
-    look_up_module._settle_not_applied,
-    look_up_module._commit,
-    call_module.Call._answer_doubt,
+    journal_module.next_step,
+    policy_module.decide,
+    policy_module.past_horizon,
+    doubt_module.stay_in_doubt,
+    doubt_module.park_for,
+    doubt_module.reread_effect,
+    doubt_module.remember,
+    doubt_module.recall,
+    doubt_module._mark_key,
+    doubt_module._miss_conditions,
+    doubt_module._settle_not_applied,
+    doubt_module._settle,
+    call_module.Call._handle_doubt,
     call_module.Call._start,
     call_module.Call._take_back,
     call_module.Call._check_still_allowed,
     call_module.Call._not_called,
-    rest_module.rest,
-    rest_module._is_answered_in_place,
-    rest_module.leave,
+    doubt_module.rest,
+    doubt_module._is_answered_in_place,
+    doubt_module.leave,
     beside_module.others_progressing,
     ask_module.ask_first,
     ask_module._is_over,

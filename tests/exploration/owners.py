@@ -61,7 +61,6 @@ from effectlog.destinations import responses as _responses  # noqa: F401 - else 
 from effectlog.effects import after_error as after_error_module
 from effectlog.effects import approvals as approvals_module
 from effectlog.effects import call as call_module
-from effectlog.effects import doubt as look_up_module
 from effectlog.effects import doubt as waits_in_doubt_module
 from effectlog.effects import doubt_policy as doubt_module
 from effectlog.effects import rate_limits as rate_limits_module
@@ -148,7 +147,6 @@ _TIMED = (
     attempt_module,
     call_module,
     waits_in_doubt_module,
-    look_up_module,
     outcome_module,
     after_error_module,
     concurrent_work_module,
@@ -218,6 +216,13 @@ class FakeEngine:
 
     def owns_error(self, error: Exception) -> bool:
         return isinstance(error, StoreError)
+
+
+class FakeOwner:
+    name = "worker"
+
+    def store_trouble(self) -> str:
+        return ""
 
 
 class Choice(Operation[str]):
@@ -369,7 +374,7 @@ class OwnerState(NamedTuple):
     snapshot: Any
     history: tuple[Any, ...]
     waits_for: str
-    """What the owner awaits: ``commit invoke sleep reread ask finddead choice``, or ``over``."""
+    """What the owner awaits: ``commit invoke sleep reread calllookup finddead choice``, or ``over``."""
     stop_reason: StopReason | None
     trusts: bool
     asked: frozenset[str]
@@ -490,8 +495,8 @@ class _Driven:
             runtime,
             rows.whole(),
             owners.task,
-            owner=attempts[-1][1],
-            worker="worker",
+            owner=FakeOwner(),
+            others=lambda: 0,
             lease_until=float("inf"),
             call_effect=lambda *_: None,
         )
@@ -782,6 +787,6 @@ def _plain(name: str, value: Any) -> Any:
         return (name, value.left > 0, value.owner_dead)
     if hasattr(value, "dead_since"):
         times = (_since(value.dead_since), _since(value.unknown_since), bool(value.look_up_error))
-        kept = (_since(value.sent_since), _since(value.asked_since), value.lane, value.unapproved)
-        return (name, times, min(value.asked, 2), value.tries, value.exists, value.in_flight, *kept)
+        kept = (_since(value.sent_since), _since(value.looking_since), value.lane, value.unapproved)
+        return (name, times, min(value.look_ups, 2), value.tries, value.exists, value.in_flight, *kept)
     return name

@@ -336,7 +336,7 @@ class Probes:
             case "finddead":
                 dead = state.asked & frozenset(map(owner_name, world.dead))
                 return game.step(world, number, ("dead", dead))
-            case "ask":
+            case "calllookup":
                 found = sum(world.accepted) > 0
                 return game.step(
                     world, number, ("answer", "applied", "v0") if found else ("answer", "not applied")

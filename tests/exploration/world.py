@@ -481,7 +481,7 @@ class Game:
             case "finddead":
                 dead = state.asked & frozenset(map(owner_name, world.dead))
                 yield Move(f"{who} asks who is dead", self.step(world, number, ("dead", dead)))
-            case "ask":
+            case "calllookup":
                 yield from self.looks_up(world, number, state)
             case "choice":
                 for choice in ("raise", "swallow"):

@@ -35,72 +35,13 @@ if TYPE_CHECKING:
     from effectlog.store.rules.working_set import WorkingSet
 
 
-# --- Revokes an operator's resolution if the effect's code can't use the supplied value ---------------------
-# The effect is then in doubt again. If its function had returned, it stays completed and only lacks a value.
-
 BY_LOOK_UP = "look-up"
 """The ``resolved_by`` value of an effect that a look-up settled."""
 _VALUE_WAS_MISSING = "completed, but its result could not be stored: "
-
-
-def value_was_missing(problem: str | None) -> str:
-    """Return the evidence line for an effect that completed but whose value an operator had to supply."""
-    return _VALUE_WAS_MISSING + " ".join((problem or "").split())
-
-
-def is_decided(effect: EffectRow) -> bool:
-    """Whether an operator or a program settled the effect, rather than a look-up or its own function."""
-    by = effect.resolved_by
-    return by is not None and by != BY_LOOK_UP and not is_late_outcome(by)
-
-
-def is_answered(effect: EffectRow) -> bool:
-    """Whether an operator or a program supplied the effect's result."""
-    return is_decided(effect) and effect.state is EffectState.COMPLETED and effect.result is not None
-
-
-def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
-    """Put a resolved effect back in doubt, with the ordinary hold policy that older builds also honour.
-
-    The revoked value is kept as evidence. The refusals are ``NOT_OWNER`` (the fence is stale) and ``CHANGED``
-    (the caller read an outdated row, or no operator or program supplied the result).
-    """
-    run = working_set.runs.get(command.fence.run_id)
-    effect = working_set.effects.get((command.fence.run_id, command.key))
-    if run is None or effect is None or not working_set.owns(command.fence):
-        return c.Refused(c.Refusal.NOT_OWNER, run.state if run else None)
-    if effect.version != command.seen or not is_answered(effect):
-        return c.Refused(c.Refusal.CHANGED, run.state, copy(effect))
-    answer = shortened((effect.result or b"").decode(errors="replace"))
-    missing = _missing_before(effect)
-    add_evidence(effect, f"the answer of {effect.resolved_by} was taken back: {answer}")
-    effect.result = effect.resolved_by = None
-    if missing is not None:
-        effect.result_error = missing
-    else:
-        effect.state = EffectState.STARTED
-        effect.policy = Policy.HOLD
-        effect.open_requests = 1
-        effect.finished_at = None
-        effect.error = command.error
-    working_set.change_effect(effect)
-    return c.EffectStored(copy(effect))
-
-
-def _missing_before(effect: EffectRow) -> str | None:
-    """Return why the effect's own result couldn't be stored, or None if the effect had been in doubt."""
-    lines = (effect.evidence or "").splitlines()
-    found = next((line for line in lines if line.startswith(_VALUE_WAS_MISSING)), None)
-    return None if found is None else found.removeprefix(_VALUE_WAS_MISSING)
-
-
-# --- Starts an effect's requests, records their outcomes and resolves effects in doubt ----------------------
-
+"""Begins the evidence line of a completed effect whose value an operator had to supply."""
 _GIVEN_AWAY = frozenset(
     {AttemptOutcome.RELEASED, AttemptOutcome.CANCELLED, AttemptOutcome.HELD, AttemptOutcome.WAITED}
 )
-
-
 LOOK_AGAIN_PREFIX = "again:"
 """The key prefix of a mark that requests a new look-up. The effect's row version and key follow it."""
 
@@ -206,8 +147,8 @@ def _already_recorded(effect: EffectRow, command: c.FinishEffect) -> bool:
         return False
     match command.outcome:
         case c.RequestOutcome.COMPLETED:
-            told = (command.result, command.result_error)
-            return effect.state is EffectState.COMPLETED and (effect.result, effect.result_error) == told
+            reported = (command.result, command.result_error)
+            return effect.state is EffectState.COMPLETED and (effect.result, effect.result_error) == reported
         case c.RequestOutcome.FINAL:
             return effect.final
         case _:
@@ -273,6 +214,9 @@ def _fail(working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *
         effect.generation += 1
 
 
+# --- Resolving effects in doubt -----------------------------------------------------------------------------
+
+
 def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
     """Resolve an effect in doubt as applied or not applied, based on an operator's decision or a look-up.
 
@@ -287,7 +231,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
         return c.Refused(refusal, run.state, copy(effect))
     credit(effect, command.by)
     if effect.value_missing:
-        add_evidence(effect, value_was_missing(effect.result_error))
+        add_evidence(effect, _VALUE_WAS_MISSING + " ".join((effect.result_error or "").split()))
     if command.applied:
         succeed(working_set, effect, command.result, None)
     else:
@@ -299,36 +243,6 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
     working_set.change_effect(effect)
     working_set.note_decider(run, "resolved", command.key, command.trace)
     resume_if_decided(working_set, run)
-    return c.EffectStored(copy(effect))
-
-
-def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
-    """Make the run due so that it looks up an effect in doubt again, without using up an attempt.
-
-    The effect's hold is lifted, and a mark starts a new look-up budget. The refusals are ``NOT_FOUND``,
-    ``NOT_IN_DOUBT`` (the effect is settled or has a late outcome), ``CHANGED`` (the caller read an outdated
-    row) and ``WRONG_STATE`` (the effect is being executed or the run has ended).
-    """
-    run = working_set.runs.get(command.run_id)
-    effect = working_set.effects.get((command.run_id, command.key))
-    if run is None or effect is None:
-        return c.Refused(c.Refusal.NOT_FOUND, run.state if run else None)
-    refusal = None
-    if not effect.unsettled or effect.late_attempt is not None:
-        refusal = c.Refusal.NOT_IN_DOUBT
-    elif effect.version != command.seen:
-        refusal = c.Refusal.CHANGED
-    elif run.state.ended or executing_now(run, effect):
-        refusal = c.Refusal.WRONG_STATE
-    if refusal is not None:
-        return c.Refused(refusal, run.state, copy(effect))
-    effect.policy = Policy.LOOK_UP
-    working_set.change_effect(effect)
-    asked = f"{LOOK_AGAIN_PREFIX}{command.seen}:{effect.key}"  # The row version makes this key unique.
-    working_set.add_mark(MarkRow(run.id, MarkKind.DOUBT, asked, None, working_set.now))
-    if run.state is RunState.HELD or run.waits_for_doubt:
-        run.crashes = 0
-        resume(working_set, run)
     return c.EffectStored(copy(effect))
 
 
@@ -356,3 +270,80 @@ def _settle_refusal(
     if effect.unsettled or (effect.value_missing and command.applied):
         return c.Refusal.BEING_EXECUTED if owned and command.beside else None
     return c.Refusal.NOT_IN_DOUBT
+
+
+def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
+    """Make the run due so that it looks up an effect in doubt again, without using up an attempt.
+
+    The effect's hold is lifted, and a mark starts a new look-up budget. The refusals are ``NOT_FOUND``,
+    ``NOT_IN_DOUBT`` (the effect is settled or has a late outcome), ``CHANGED`` (the caller read an outdated
+    row) and ``WRONG_STATE`` (the effect is being executed or the run has ended).
+    """
+    run = working_set.runs.get(command.run_id)
+    effect = working_set.effects.get((command.run_id, command.key))
+    if run is None or effect is None:
+        return c.Refused(c.Refusal.NOT_FOUND, run.state if run else None)
+    refusal = None
+    if not effect.unsettled or effect.late_attempt is not None:
+        refusal = c.Refusal.NOT_IN_DOUBT
+    elif effect.version != command.seen:
+        refusal = c.Refusal.CHANGED
+    elif run.state.ended or executing_now(run, effect):
+        refusal = c.Refusal.WRONG_STATE
+    if refusal is not None:
+        return c.Refused(refusal, run.state, copy(effect))
+    effect.policy = Policy.LOOK_UP
+    working_set.change_effect(effect)
+    key = f"{LOOK_AGAIN_PREFIX}{command.seen}:{effect.key}"  # The row version makes this key unique.
+    working_set.add_mark(MarkRow(run.id, MarkKind.DOUBT, key, None, working_set.now))
+    if run.state is RunState.HELD or run.waits_for_doubt:
+        run.crashes = 0
+        resume(working_set, run)
+    return c.EffectStored(copy(effect))
+
+
+def is_decided(effect: EffectRow) -> bool:
+    """Whether an operator or a program settled the effect, rather than a look-up or its own function."""
+    by = effect.resolved_by
+    return by is not None and by != BY_LOOK_UP and not is_late_outcome(by)
+
+
+def is_answered(effect: EffectRow) -> bool:
+    """Whether an operator or a program supplied the effect's result."""
+    return is_decided(effect) and effect.state is EffectState.COMPLETED and effect.result is not None
+
+
+def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
+    """Put a resolved effect back in doubt, with the ordinary hold policy that older builds also honour.
+
+    The effect's code can't use the supplied value. If its function had returned, it only lacks a value again.
+    The revoked value is kept as evidence. The refusals are ``NOT_OWNER`` (the fence is stale) and ``CHANGED``
+    (the caller read an outdated row, or no operator or program supplied the result).
+    """
+    run = working_set.runs.get(command.fence.run_id)
+    effect = working_set.effects.get((command.fence.run_id, command.key))
+    if run is None or effect is None or not working_set.owns(command.fence):
+        return c.Refused(c.Refusal.NOT_OWNER, run.state if run else None)
+    if effect.version != command.seen or not is_answered(effect):
+        return c.Refused(c.Refusal.CHANGED, run.state, copy(effect))
+    answer = shortened((effect.result or b"").decode(errors="replace"))
+    missing = _missing_before(effect)
+    add_evidence(effect, f"the answer of {effect.resolved_by} was taken back: {answer}")
+    effect.result = effect.resolved_by = None
+    if missing is not None:
+        effect.result_error = missing
+    else:
+        effect.state = EffectState.STARTED
+        effect.policy = Policy.HOLD
+        effect.open_requests = 1
+        effect.finished_at = None
+        effect.error = command.error
+    working_set.change_effect(effect)
+    return c.EffectStored(copy(effect))
+
+
+def _missing_before(effect: EffectRow) -> str | None:
+    """Return why the effect's own result couldn't be stored, or None if the effect had been in doubt."""
+    lines = (effect.evidence or "").splitlines()
+    found = next((line for line in lines if line.startswith(_VALUE_WAS_MISSING)), None)
+    return None if found is None else found.removeprefix(_VALUE_WAS_MISSING)
