@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Any
 from effectlog.clock import utc
 from effectlog.model import UNREADABLE_HERE, MarkKind, RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
+from effectlog.runs.questions import open_questions
 from effectlog.runs.records import run_summary
 from effectlog.runs.tree import aftermath_among
 from effectlog.store.commands import SUSPECT_CRASHES
-from effectlog.store.protocol import CountsDeadLetters, ListsDoubts, RunFilter, SumsUpRuns
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rings import ring_of
 from effectlog.store.rules.cron import is_ahead
 from effectlog.worker.maintenance import SILENT_AFTER
@@ -169,10 +170,10 @@ async def examine(log: RunService, since: timedelta) -> Health:
         stuck=tuple(run.id for run in lapsed),
         held=tuple(run.row.id for run in await log.find(RunFilter(RunState.HELD))),
         oldest_doubt_at=None if doubt is None else utc(doubt),
-        dead_letters=(dead_letters := await _read_dead_letters(log, failed_after)),
+        dead_letters=(dead_letters := await log.engine.read(log.engine.reads.dead_letters(failed_after))),
         dead_in_doubt=len(dead),
         doubts=len(left),
-        questions=len(await log.open_questions()),
+        questions=len(await open_questions(log.engine)),
         aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
         if dead_letters
         else None,
@@ -197,18 +198,10 @@ def _since_option(span: timedelta) -> str:
 
 async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
     """Return the doubts, among the oldest ``_DOUBTS``, that no attempt will resolve without an operator."""
-    store = log.engine.store
-    if not isinstance(store, ListsDoubts):
+    if "unsettled" not in log.engine.reads.native:
         return []
-    found = await log.engine.read(store.unsettled(_DOUBTS))
+    found = await log.engine.read(log.engine.reads.unsettled(_DOUBTS))
     return [doubt for doubt in found if doubt.run.state.settled]
-
-
-async def _read_dead_letters(log: RunService, since: float) -> dict[str, int]:
-    store = log.engine.store
-    if not isinstance(store, CountsDeadLetters):
-        return {}
-    return await log.engine.read(store.dead_letters(since))
 
 
 async def _read_ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
@@ -326,7 +319,15 @@ async def slot_usage(
     able = {task: [one for one in working if task in one.tasks] for task in wanted}
     shared = {task: {other for one in able[task] for other in one.tasks} for task in wanted}
     names = sorted(set(wanted).union(*shared.values()))
-    running = dict(zip(names, await asyncio.gather(*(_running(log, name) for name in names)), strict=True))
+    running = dict(
+        zip(
+            names,
+            await asyncio.gather(
+                *(log.count(RunFilter(RunState.RUNNING, name, limit=_MOST_RUNNING)) for name in names)
+            ),
+            strict=True,
+        )
+    )
     usage = {}
     for task in wanted:
         newest = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
@@ -339,13 +340,6 @@ async def slot_usage(
             free=max(0, slots - sum(running[name] for name in shared[task])),
         )
     return usage
-
-
-async def _running(log: RunService, task: str) -> int:
-    query, store = RunFilter(RunState.RUNNING, task, limit=_MOST_RUNNING), log.engine.store
-    if isinstance(store, SumsUpRuns):
-        return await log.engine.read(store.count(query))
-    return len(await log.find(query))
 
 
 # --- Finding the problems -----------------------------------------------------------------------------------

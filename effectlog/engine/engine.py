@@ -22,7 +22,7 @@ import warnings
 import weakref
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog import telemetry
@@ -40,6 +40,7 @@ from effectlog.engine.batches import (
 from effectlog.engine.run_ends import Changes, EndWatch, woken
 from effectlog.engine.store_outage import OwnTransactions
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
+from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.protocol import Concurrent, threaded
 from effectlog.user_warnings import guard_logger, users_line
 from effectlog.validation import checked_size
@@ -102,6 +103,11 @@ class Engine:
     def commits(self) -> int:
         """The number of transactions committed so far, for benchmarks."""
         return self._batches.commits
+
+    @cached_property
+    def reads(self) -> OptionalReads:
+        """The optional reads. Looked up at first use, because a wrapper may gain them in ``open``."""
+        return OptionalReads(self.store)
 
     def note(self, error: StoreError) -> None:
         """Register an error that this engine's store raised in a call that bypassed the engine."""

@@ -23,7 +23,7 @@ from effectlog.runs.find import moment_of
 from effectlog.runs.records import effect_record, is_in_doubt
 from effectlog.runs.resolve import effect_of
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsDoubts, RunFilter
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.effects import is_answered
 from effectlog.validation import encode_cursor
@@ -105,12 +105,7 @@ async def doubts(
 
     Reads ``page`` rows at a time. Raises ConfigurationError if the store can't list doubts.
     """
-    store = log.engine.store
-    if not isinstance(store, ListsDoubts):
-        raise ConfigurationError(
-            f"{store.name} can't list its doubts; 'effectlog runs' shows the doubts of each run"
-        )
-    while found := await log.engine.read(store.unsettled(page, after=after)):
+    while found := await log.engine.read(log.engine.reads.unsettled(page, after=after)):
         gone = await log.gone(doubt.run for doubt in found)
         for doubt in found:
             in_doubt = is_in_doubt(doubt.run, doubt.effect, owner_gone=doubt.run.id in gone)
@@ -368,7 +363,7 @@ async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
         found = await log.find_whole(RunFilter(state, task, limit=_SAMPLED_RUNS), _SAMPLED_BYTES)
         runs = [run for run in found if isinstance(run, StoredRun)]
         if len(runs) < len(found):
-            runs = await log.engine.read(log.get_many([run.row.id for run in found[:_FEW]]))
+            runs = await log.engine.read(log.engine.reads.get_many([run.row.id for run in found[:_FEW]]))
         if results := [result for run in runs for result in _returned(log, run.effects, effect)]:
             return results
     return []

@@ -20,7 +20,7 @@ from effectlog.model import MarkKind, RunRecord, RunState, RunSummary, error_pat
 from effectlog.printable import shell_word, shown
 from effectlog.runs.records import run_record, run_summary
 from effectlog.runs.send import not_found
-from effectlog.store.protocol import ListsKeys, ListsNames, RunFilter
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
 from effectlog.validation import LONGEST_NAME, is_storable
 
@@ -53,7 +53,7 @@ async def run_id_of(log: RunService, typed: str) -> str:
     part = read_id(typed)
     if RUN_ID.fullmatch(part):
         return part
-    if not part or not is_storable(typed) or not isinstance(log.engine.store, ListsNames):
+    if not part or not is_storable(typed) or "ids_with" not in log.engine.reads.native:
         return typed  # The caller will look up this id and report that it is missing.
     found = await ids_like(log, typed)
     if typed in found:
@@ -79,11 +79,11 @@ def may_name_a_run(typed: str) -> bool:
 
 async def ids_like(log: RunService, typed: str) -> list[str]:
     """Return the run ids that start or end with ``typed``, in which ``…`` acts as a wildcard."""
-    store = log.engine.store
+    reads = log.engine.reads
     start, gap, end = read_id(typed).partition("…")
-    if not isinstance(store, ListsNames) or not (start or end):
+    if not (start or end):
         return []
-    found = await log.engine.read(store.ids_with(end or start, _CANDIDATES if gap else _SHOWN + 1))
+    found = await log.engine.read(reads.ids_with(end or start, _CANDIDATES if gap else _SHOWN + 1))
     if not gap or len(found) == _CANDIDATES:  # Filtering a truncated list could hide an ambiguity.
         return found
     return [run_id for run_id in found if run_id.startswith(start) and run_id.endswith(end)]
@@ -122,12 +122,11 @@ async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[Store
 
 
 async def _keys_like(log: RunService, typed: str) -> list[str]:
-    store, key = log.engine.store, visible(typed)
+    key = visible(typed)
     found = [typed, key, unicodedata.normalize("NFD", key), plain_dashes(key.strip(QUOTES))]
-    if 0 < len(key) <= LONGEST_NAME and isinstance(store, ListsKeys):
-        found += [
-            other for other in await log.engine.read(store.keys_like(key, BLANKS)) if visible(other) == key
-        ]
+    if 0 < len(key) <= LONGEST_NAME:
+        similar = await log.engine.read(log.engine.reads.keys_like(key, BLANKS))
+        found += [other for other in similar if visible(other) == key]
     return list(dict.fromkeys(found))
 
 
@@ -185,8 +184,7 @@ async def unknown_task(log: RunService, name: str) -> str | None:
     known |= set(registered())
     if name in known:
         return None
-    if isinstance(store, ListsNames):
-        known |= set(await log.engine.read(store.task_names()))
+    known |= set(await log.engine.read(log.engine.reads.task_names()))
     near = _near(name, known)
     advice = f"did you mean {_some(near)}?" if near else f"known tasks: {_some(sorted(known)) or 'none'}"
     return f"no run and no worker knows a task {name!r}; {advice}"
@@ -404,5 +402,5 @@ class _Portions:
         return kept[run_id]()
 
     async def _read(self, run_ids: list[str]) -> tuple[list[StoredRun], frozenset[str]]:
-        runs = await self._service.get_many(run_ids)
+        runs = await self._service.engine.reads.get_many(run_ids)
         return runs, await self._service.gone(run.row for run in runs)

@@ -15,7 +15,6 @@ from effectlog.printable import moment, quoted
 from effectlog.runs.resolve import refuse_inside
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rules.questions import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
 from effectlog.store.rules.working_set import mark_id
 from effectlog.validation import encode_cursor, is_storable
@@ -34,12 +33,9 @@ KINDS = frozenset({MarkKind.QUESTION, MarkKind.ANSWER, MarkKind.VOID})
 
 async def open_questions(engine: Engine, *, after: Place | None = None) -> list[QuestionRecord]:
     """Return the open approval questions across all runs, oldest first."""
-    store = engine.store
-    if not isinstance(store, ListsQuestions):
-        return []
-    marks = await engine.read(store.questions())
+    marks = await engine.read(engine.reads.questions())
     later = [mark for mark in marks if after is None or (mark.at, mark.run_id, mark.key) > after]
-    asked = question_records(later, now=store.clock.wall())
+    asked = question_records(later, now=engine.store.clock.wall())
     return [question for question in asked if question.open]
 
 

@@ -12,13 +12,12 @@ from effectlog.decorators.registry import effects_named
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
 from effectlog.model import Applied, MarkKind, NotApplied
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsDoubts
 from effectlog.store.rules.questions import effect_key_of
 from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
     from effectlog.engine.engine import Runtime
-    from effectlog.store.protocol import Store
+    from effectlog.store.optional_reads import OptionalReads
     from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun
 
 
@@ -51,7 +50,7 @@ def refuse_inside(action: str) -> None:
 
 
 async def named_effect(
-    store: Store, read: Any, run_id: str | None, effect_key: str | None, operation_id: str | None
+    reads: OptionalReads, read: Any, run_id: str | None, effect_key: str | None, operation_id: str | None
 ) -> tuple[str, str]:
     """Return the run id and effect key, either as given or looked up by operation id.
 
@@ -61,10 +60,8 @@ async def named_effect(
         return run_id, effect_key
     if operation_id is None or run_id is not None or effect_key is not None:
         raise ConfigurationError("resolve needs a run's id and an effect's key, or operation_id= alone")
-    if not isinstance(store, ListsDoubts):
-        raise ConfigurationError(f"{store.name} can't find an effect by its operation id; name run and key")
     if isinstance(operation_id, str) and is_storable(operation_id):
-        found: list[StoredDoubt] = await read(store.unsettled(1, operation_id=operation_id))
+        found: list[StoredDoubt] = await read(reads.unsettled(1, operation_id=operation_id))
         if found:
             return found[0].run.id, found[0].effect.key
     raise NotInDoubt(

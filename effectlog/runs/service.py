@@ -12,12 +12,10 @@ from effectlog import telemetry
 from effectlog.attempt.attempt import StopReason
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.model import RunRecord, RunState
-from effectlog.runs.questions import open_questions
 from effectlog.runs.records import folded, longest_word, run_record
 from effectlog.runs.resolve import check_settled, effect_of, named_effect, settle_command
 from effectlog.runs.send import not_found, signal_command, state_after
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsWholeRuns
 from effectlog.validation import is_storable
 from effectlog.worker import lease_renewal
 from effectlog.worker.maintenance import purge
@@ -28,7 +26,6 @@ if TYPE_CHECKING:
     from datetime import timedelta
 
     from effectlog.engine.engine import Runtime
-    from effectlog.model import QuestionRecord
     from effectlog.runs.resolve import Decision
     from effectlog.store.protocol import RunFilter
     from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
@@ -75,26 +72,17 @@ class RunService:
         now = self.engine.store.clock.wall()
         return run_record(run, self.codec, owner_gone=run.row.id in gone, now=now)
 
-    async def open_questions(self) -> list[QuestionRecord]:
-        return await open_questions(self.engine)
-
     async def find(self, query: RunFilter) -> list[StoredSummary]:
         """Return summaries of the matching runs without loading their values."""
         return await self._matching(query, self.engine.store.find)
 
     async def find_whole(self, query: RunFilter, most: int) -> Sequence[StoredRun | StoredSummary]:
         """Like ``find``, but include the runs' values if a page of runs totals at most ``most`` bytes."""
-        store = self.engine.store
-        if not isinstance(store, ListsWholeRuns):
-            return await self.find(query)
-        return await self._matching(query, partial(store.find_whole, most=most))
+        return await self._matching(query, partial(self.engine.reads.find_whole, most=most))
 
-    async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
-        """Return these runs with their values, skipping unknown ids. Call this on the engine's loop."""
-        store = self.engine.store
-        if isinstance(store, ListsWholeRuns):
-            return await store.get_many(run_ids)
-        return [run for run_id in run_ids if (run := await store.get(run_id)) is not None]
+    async def count(self, query: RunFilter) -> int:
+        """Count the matching runs, up to the filter's limit."""
+        return await self.engine.read(self.engine.reads.count(query))
 
     async def _matching(
         self, query: RunFilter, find: Callable[[RunFilter], Awaitable[Sequence[F]]]
@@ -226,8 +214,8 @@ class RunService:
 
         The ``look`` callback receives the run and the effect first. If it raises, nothing is stored.
         """
-        store, read = self.engine.store, self.engine.read
-        run_id, key = await named_effect(store, read, run_id, effect_key, operation_id)
+        reads, read = self.engine.reads, self.engine.read
+        run_id, key = await named_effect(reads, read, run_id, effect_key, operation_id)
         stored = await self.stored(run_id)
         if look is not None:
             await look(stored, effect_of(stored, key))

@@ -132,7 +132,7 @@ async def aftermath(log: RunService, run_id: str) -> list[Aftermath]:
 async def _done_by(log: RunService, failed: str, handler: StoredSummary) -> Aftermath:
     runs = [handler, *(run for _, run in await below(log, handler.row.id, _MADE))]
     ids = [run.row.id for run in runs if run.requests]
-    stored = await log.engine.read(log.get_many(ids)) if ids else []
+    stored = await log.engine.read(log.engine.reads.get_many(ids)) if ids else []
     done = [effect for run in stored for effect in run.effects if effect.state is not EffectState.FAILED]
     return Aftermath(
         failed, handler.row.id, handler.row.task, handler.row.state, tuple(effect.key for effect in done)

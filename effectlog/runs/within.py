@@ -99,7 +99,7 @@ class Within:
         """
         decided = decision(answer, by, evidence, if_requests)
         store = self._engine.store
-        run_id, key = await named_effect(store, self.read, run_id, effect_key, operation_id)
+        run_id, key = await named_effect(self._engine.reads, self.read, run_id, effect_key, operation_id)
         stored = await self.read(store.get(run_id)) if is_storable(run_id) else None
         if stored is None:
             raise not_found(run_id)

@@ -13,13 +13,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from effectlog.errors import EffectLogError
-from effectlog.store.protocol import Backlog, CountsDeadLetters, ListsQuestions, TellsBacklog
+from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.rules.questions import is_open
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from effectlog.store.protocol import Store
+    from effectlog.store.protocol import Backlog, Store
     from effectlog.store.rows import MarkRow
 
 T = TypeVar("T")
@@ -68,9 +68,10 @@ class OpenStore:
     def __init__(self, store: Store, call: Call) -> None:
         self.store = store
         self.name = store.name
-        self._backlog = SharedRead(lambda: call(_backlog(store)))
-        self._parked = SharedRead(lambda: call(_parked(store)))
-        self._questions = SharedRead(lambda: call(_questions(store)))
+        reads = OptionalReads(store)
+        self._backlog = SharedRead(lambda: call(_backlog(reads)))
+        self._parked = SharedRead(lambda: call(reads.parked()))
+        self._questions = SharedRead(lambda: call(_questions(reads)))
 
     def backlog(self, fresh: float) -> Backlog | None:
         """Return counts and ages, cached for at least ``fresh`` seconds, or None if the read fails."""
@@ -97,9 +98,9 @@ def _kept_for(read: SharedRead[Any], fresh: float) -> float:
     return max(fresh, min(_MAX_CACHE_AGE, read.took / SHARE))
 
 
-async def _backlog(store: Store) -> Backlog:
+async def _backlog(reads: OptionalReads) -> Backlog:
     """Return the store's backlog, including overdue schedule ticks for which no worker has created a run."""
-    found = await (store.backlog() if isinstance(store, TellsBacklog) else _from_health(store))
+    store, found = reads.store, await reads.backlog()
     now, due = store.clock.wall(), dict(found.due)
     for schedule in await store.schedules():
         if not schedule.paused:
@@ -107,27 +108,11 @@ async def _backlog(store: Store) -> Backlog:
     return replace(found, due=due)
 
 
-async def _from_health(store: Store) -> Backlog:
-    health: dict[str, Any] = await store.health()
-    now, doubt = store.clock.wall(), health.get("oldest_doubt_at")
-    due = {row["task"]: max(0.0, now - row["due_at"]) for row in health.get("pending", ())}
-    dead_letters = await store.dead_letters(0.0) if isinstance(store, CountsDeadLetters) else {}
-    oldest = 0.0 if doubt is None else max(0.0, now - doubt)
-    return Backlog(health.get("states", {}), due, dead_letters, doubts=None, oldest_doubt=oldest)
-
-
-async def _parked(store: Store) -> dict[str, int]:
-    if isinstance(store, TellsBacklog):
-        return await store.parked()
-    health: dict[str, Any] = await store.health()
-    return dict(health.get("waiting", {}))
-
-
-async def _questions(store: Store) -> Questions | None:
-    if not isinstance(store, ListsQuestions):
+async def _questions(reads: OptionalReads) -> Questions | None:
+    if "questions" not in reads.native:
         return None
-    now = store.clock.wall()
-    asked = [mark.at for mark in await store.questions() if _can_be_answered(mark, now)]
+    now = reads.store.clock.wall()
+    asked = [mark.at for mark in await reads.questions() if _can_be_answered(mark, now)]
     return Questions(len(asked), max(0.0, now - min(asked, default=now)))
 
 

@@ -28,7 +28,7 @@ from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.questions import effect_key_of, question_of, verdict_of
-from effectlog.store.rules.runs import doubts_that_hold
+from effectlog.store.rules.waiting import doubts_that_hold
 from effectlog.store.rules.working_set import DECIDED
 from effectlog.telemetry import attributes
 from effectlog.telemetry.meters import meters, processed

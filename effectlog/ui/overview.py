@@ -10,9 +10,9 @@ from starlette.exceptions import HTTPException
 
 from effectlog.clock import utc
 from effectlog.doctor.examination import about_unreadable, known_tasks, unreadable, workers_of
-from effectlog.model import ErrorInfo, RunState, error_path
+from effectlog.model import RunState, error_path
 from effectlog.runs.records import folded
-from effectlog.store.protocol import FailureRow, ListsNames, RunFilter, SumsUpRuns
+from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest
 from effectlog.ui.render import page, redirect
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from effectlog.log import EffectLog
     from effectlog.runs.service import RunService
-    from effectlog.store.rows import StoredSummary
 
 
 _DOUBTS = 50
@@ -112,10 +111,7 @@ MOST = 10_000
 
 async def count(log: RunService, query: RunFilter) -> int:
     """Count the runs that match the filter. A result of ``MOST + 1`` means "more than ``MOST``"."""
-    store, up_to = log.engine.store, replace(query, limit=MOST + 1)
-    if isinstance(store, SumsUpRuns):
-        return await log.engine.read(store.count(up_to))
-    return len(await log.find(up_to))
+    return await log.count(replace(query, limit=MOST + 1))
 
 
 async def _states(log: RunService) -> dict[RunState, int]:
@@ -131,8 +127,7 @@ async def _unserved_warnings(log: RunService) -> list[str]:
 
 async def _unknown_tasks(log: RunService) -> list[str]:
     known = known_tasks(await workers_of(log))
-    store = log.engine.store
-    names = await log.engine.read(store.task_names()) if isinstance(store, ListsNames) else []
+    names = await log.engine.read(log.engine.reads.task_names())
     unknown = [name for name in names if name not in known]
     waiting = [name for name in unknown if await log.find(RunFilter(RunState.PENDING, task=name, limit=1))]
     if not waiting:
@@ -172,20 +167,7 @@ class Cause(NamedTuple):
 async def _causes(log: RunService) -> list[Cause]:
     """Return the causes of the newest dead letters, most frequent first."""
     # Use a thread: grouping 10,000 long messages takes seconds and would block the application's event loop.
-    return await asyncio.to_thread(_by_cause, await _failures(log))
-
-
-async def _failures(log: RunService) -> list[FailureRow]:
-    """Return the newest dead letters."""
-    store = log.engine.store
-    if isinstance(store, SumsUpRuns):
-        return await log.engine.read(store.failures(MOST))
-    return [_failure(run) for run in await log.find(RunFilter(RunState.FAILED, limit=MOST))]
-
-
-def _failure(run: StoredSummary) -> FailureRow:
-    row, error = run.row, run.row.error or ErrorInfo("", "")
-    return FailureRow(row.id, row.task, error.type, error.message, run.created_at, row.finished_at or 0.0)
+    return await asyncio.to_thread(_by_cause, await log.engine.read(log.engine.reads.failures(MOST)))
 
 
 def _by_cause(failures: Iterable[FailureRow]) -> list[Cause]:

@@ -20,7 +20,7 @@ from effectlog.runs.records import folded, run_summary
 from effectlog.runs.resolve import named_effect
 from effectlog.runs.service import side_by_side
 from effectlog.runs.tree import aftermath_of
-from effectlog.store.protocol import ListsDoubts, RunFilter
+from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
 from effectlog.ui.overview import MOST, cause_of, count
 from effectlog.ui.render import page, redirect
@@ -74,10 +74,10 @@ async def _search(service: RunService, wanted: str) -> list[StoredSummary]:
     """Find runs by idempotency key, correlation id, operation id, or a prefix or suffix of the run id."""
     found = await runs_keyed_like(service, wanted, _PAGE)
     found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
-    store = service.engine.store
-    if not found and isinstance(store, ListsDoubts):
+    reads = service.engine.reads
+    if not found and "unsettled" in reads.native:
         with suppress(NotInDoubt):
-            run_id, _ = await named_effect(store, service.engine.read, None, None, read_id(wanted))
+            run_id, _ = await named_effect(reads, service.engine.read, None, None, read_id(wanted))
             return [await service.summary(run_id)]
     listed = {run.row.id for run in found}
     ids = await ids_like(service, wanted) if may_name_a_run(wanted) else []

@@ -17,7 +17,6 @@ from effectlog.engine.run_ends import woken
 from effectlog.engine.store_outage import log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.protocol import TellsNextExpiry
 from effectlog.worker.execute_attempt import task_limits
 from effectlog.worker.parents import wake_parents
 from effectlog.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
@@ -204,8 +203,7 @@ class ClaimLoop:
 
     async def _next_lapse(self) -> float:
         """Return the monotonic time of the next lease expiry, or infinity if the store doesn't know it."""
-        store = self._engine.store
-        seconds = await store.next_lapse() if isinstance(store, TellsNextExpiry) else None
+        seconds = await self._engine.reads.next_lapse()
         return math.inf if seconds is None else time.monotonic() + seconds
 
     # --- due runs ------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ from effectlog import (
 )
 from effectlog.runs import find
 from effectlog.runs.records import dumps, jsonable
+from effectlog.store.optional_reads import OptionalReads
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -81,6 +82,7 @@ def reads(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     for name in ("find", "find_whole", "get_many", "get"):
         if hasattr(store, name):
             monkeypatch.setattr(store, name, noting(name, getattr(store, name)))
+    monkeypatch.setattr(log.run_service.engine, "reads", OptionalReads(store))
     return noted
 
 

@@ -21,7 +21,6 @@ from effectlog.runs.reconcile.columns import Columns, Payment
 from effectlog.runs.reconcile.export import Export
 from effectlog.runs.reconcile.plan import Case, Known, Plan, Window, plan
 from effectlog.store import commands as c
-from effectlog.store.protocol import ListsOutcomes
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
@@ -225,14 +224,9 @@ def _earlier_ids(effect: EffectRow) -> tuple[str, ...]:
 
 
 async def _outcomes(log: RunService, which: DoubtFilter, window: Window) -> AsyncIterator[EffectRow]:
-    store = log.engine.store
-    if not isinstance(store, ListsOutcomes):
-        raise ConfigurationError(
-            f"{store.name} can't list the outcomes of its effects, so nothing can be compared with the "
-            "file; list the doubts with 'effectlog doubts', and decide each with 'effectlog resolve'"
-        )
+    reads = log.engine.reads
     after = ("", "")
-    while page := await log.engine.read(store.outcomes(_PAGE, window.since, window.until, after=after)):
+    while page := await log.engine.read(reads.outcomes(_PAGE, window.since, window.until, after=after)):
         for effect in filter(which.takes, page):
             yield effect
         after = page[-1].run_id, page[-1].key

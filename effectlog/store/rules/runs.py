@@ -15,7 +15,6 @@ from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
 from effectlog.store.rules.questions import make_void
-from effectlog.store.rules.waiting import doubts_that_hold as doubts_that_hold  # noqa: PLC0414
 from effectlog.store.rules.waiting import rest, resume
 from effectlog.store.rules.working_set import KeyRow, move_run
 

@@ -1,0 +1,108 @@
+"""Gives every store the optional reads, so that callers need not check which ones it has."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from effectlog.errors import ConfigurationError
+from effectlog.model import ErrorInfo, RunState
+from effectlog.store.protocol import Backlog, FailureRow, RunFilter
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from effectlog.store.protocol import Store
+    from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
+
+_CAPABILITIES = (
+    ("backlog", "parked"),
+    ("count", "failures"),
+    ("dead_letters",),
+    ("find_whole", "get_many"),
+    ("ids_with", "task_names"),
+    ("keys_like",),
+    ("next_lapse",),
+    ("outcomes",),
+    ("questions",),
+    ("unsettled",),
+)
+"""The methods of each optional protocol. A store that has only some of them does not have the capability."""
+
+
+class OptionalReads:
+    """A store's optional reads, as ``effectlog.store.protocol`` describes them.
+
+    The methods below are the fallbacks. The store's own methods replace them, and are listed in ``native``.
+    """
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.native: set[str] = set()
+        for names in _CAPABILITIES:
+            own = {name: getattr(store, name, None) for name in names}
+            if None not in own.values():
+                vars(self).update(own)
+                self.native.update(names)
+
+    async def backlog(self) -> Backlog:
+        health: dict[str, Any] = await self.store.health()
+        now, doubt = self.store.clock.wall(), health.get("oldest_doubt_at")
+        due = {row["task"]: max(0.0, now - row["due_at"]) for row in health.get("pending", ())}
+        dead_letters = await self.dead_letters(0.0)
+        oldest = 0.0 if doubt is None else max(0.0, now - doubt)
+        return Backlog(health.get("states", {}), due, dead_letters, doubts=None, oldest_doubt=oldest)
+
+    async def parked(self) -> dict[str, int]:
+        health: dict[str, Any] = await self.store.health()
+        return dict(health.get("waiting", {}))
+
+    async def count(self, query: RunFilter) -> int:
+        return len(await self.store.find(query))
+
+    async def failures(self, limit: int) -> list[FailureRow]:
+        return [_failure(run) for run in await self.store.find(RunFilter(RunState.FAILED, limit=limit))]
+
+    async def dead_letters(self, since: float) -> dict[str, int]:
+        return {}
+
+    async def find_whole(self, query: RunFilter, most: int) -> Sequence[StoredRun | StoredSummary]:
+        return await self.store.find(query)
+
+    async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
+        return [run for run_id in run_ids if (run := await self.store.get(run_id)) is not None]
+
+    async def ids_with(self, part: str, limit: int) -> list[str]:
+        return []
+
+    async def task_names(self) -> list[str]:
+        return []
+
+    async def keys_like(self, key: str, blanks: str) -> list[str]:
+        return []
+
+    async def next_lapse(self) -> float | None:
+        return None
+
+    async def outcomes(
+        self, limit: int, since: float, until: float, *, after: tuple[str, str] = ("", "")
+    ) -> list[EffectRow]:
+        raise ConfigurationError(
+            f"{self.store.name} can't list the outcomes of its effects, so nothing can be compared with the "
+            "file; list the doubts with 'effectlog doubts', and decide each with 'effectlog resolve'"
+        )
+
+    async def questions(self) -> list[MarkRow]:
+        return []
+
+    async def unsettled(
+        self, limit: int, *, after: Place | None = None, operation_id: str | None = None
+    ) -> list[StoredDoubt]:
+        name = self.store.name
+        if operation_id is not None:
+            raise ConfigurationError(f"{name} can't find an effect by its operation id; name run and key")
+        raise ConfigurationError(f"{name} can't list its doubts; 'effectlog runs' shows each run's doubts")
+
+
+def _failure(run: StoredSummary) -> FailureRow:
+    row, error = run.row, run.row.error or ErrorInfo("", "")
+    return FailureRow(row.id, row.task, error.type, error.message, run.created_at, row.finished_at or 0.0)

@@ -1,0 +1,56 @@
+"""Danger: a store without an optional read gives other numbers, or an empty list of doubts."""
+
+from __future__ import annotations
+
+import pytest
+
+from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, RunState, durable_task
+from effectlog.store.optional_reads import OptionalReads
+from effectlog.store.protocol import RunFilter, Store
+
+
+class Minimal:
+    """Offers the required methods of a store, and the named ones."""
+
+    def __init__(self, store, *extra):
+        required = [name for name in vars(Store) if not name.startswith("_")]
+        vars(self).update({name: getattr(store, name) for name in (*required, *extra)})
+
+
+@durable_task(name="optional_reads.fails", retry=Retry(max_attempts=1))
+async def fails() -> None:
+    raise ValueError("no")
+
+
+@pytest.fixture
+async def log(tmp_path):
+    async with EffectLog(tmp_path / "runs.db") as log:
+        yield log
+
+
+async def test_a_built_in_store_uses_no_fallback(log):
+    fallbacks = {name for name in vars(OptionalReads) if not name.startswith("_")}
+    assert log.run_service.engine.reads.native == fallbacks
+
+
+async def test_fallbacks_return_what_the_stores_own_reads_do(log):
+    with pytest.raises(RunFailed):
+        await log.run(fails)
+    run, engine = await log.enqueue(fails), log.run_service.engine
+
+    async def read(reads):
+        failed = await reads.count(RunFilter(RunState.FAILED))
+        return failed, await reads.failures(5), await reads.get_many([run.id, "unknown"])
+
+    own = await engine.read(read(engine.reads))
+    assert all(own)
+    assert await engine.read(read(OptionalReads(Minimal(engine.store)))) == own
+
+
+async def test_half_a_capability_is_not_used(log):
+    assert OptionalReads(Minimal(log.run_service.engine.store, "count", "keys_like")).native == {"keys_like"}
+
+
+async def test_a_store_that_cannot_list_doubts_does_not_claim_to_have_none(log):
+    with pytest.raises(ConfigurationError, match="can't list its doubts"):
+        await OptionalReads(Minimal(log.run_service.engine.store)).unsettled(1)
