@@ -25,6 +25,8 @@ TODAY = {
     "effectlog.store.declarations": "effectlog.store.commands",
     "effectlog.store.outcomes": "effectlog.store.commands",
     "effectlog.store.rate_limits": "effectlog.store.commands",
+    "effectlog.store.rules.rate_limits": "effectlog.features.limits.rules",
+    "effectlog.store.rules.working_set": "effectlog.store.rules.execute effectlog.store.working_set",
     "effectlog.tasks": "effectlog.decorators.task",
     "effectlog.testing.conformance.check": "effectlog.testing.conformance",
     "effectlog.testing.conformance.report": "effectlog.testing.conformance",

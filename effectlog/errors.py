@@ -330,3 +330,7 @@ class SlowDown(EffectLogError):
 
 class EffectLogWarning(UserWarning):
     """The category of every warning that effectlog issues."""
+
+
+NEVER_RETRIED = (EffectFailed, EffectRejected, RunFailed, RunCancelled)
+"""The errors that end a run at once, because another attempt would raise them again."""

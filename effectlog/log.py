@@ -18,20 +18,20 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.engine.engine import Engine, Runtime, Unclosed
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
+from effectlog.features.approvals.answers import answer_command, commit_answer, open_questions
+from effectlog.features.children.tree import aftermath_among
+from effectlog.features.limits.upkeep import list_limits
+from effectlog.features.schedules.ticker import list_schedules, set_paused
 from effectlog.keys import seals_of
 from effectlog.model import RunState
 from effectlog.runs.doubts import compared, doubt_filter, doubt_record, doubts
 from effectlog.runs.enqueue import Enqueuer, subscriptions_of
 from effectlog.runs.find import bulk_filter, known_state, listed_runs, run_filter, run_id_by_key, unknown_task
-from effectlog.runs.questions import answer_command, commit_answer, open_questions
-from effectlog.runs.rate_limits import list_limits
 from effectlog.runs.records import run_summary
 from effectlog.runs.resolve import decision
 from effectlog.runs.run import Run
 from effectlog.runs.run_here import RunHere
-from effectlog.runs.schedules import list_schedules, set_paused
 from effectlog.runs.service import RunService
-from effectlog.runs.tree import aftermath_among
 from effectlog.runs.within import Within
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
@@ -616,25 +616,25 @@ class EffectLog:
 
     async def list_limits(self) -> list[LimitRecord]:
         """Return the rate limits, sorted by name, of destinations that have a rate or requested a pause."""
-        return await list_limits(self._service)
+        return await list_limits(self._engine)
 
     async def list_schedules(self) -> list[ScheduleRecord]:
         """Return every schedule that workers have declared with ``every=``, sorted by task."""
-        return await list_schedules(self._service)
+        return await list_schedules(self._engine)
 
     async def pause(self, task: Task[..., Any, Any] | str) -> None:
         """Pause a task's schedule until it is resumed, even across deployments; durable on return.
 
         ``task`` is a task or its stored name. Raises ConfigurationError if the store has no schedule for it.
         """
-        await set_paused(self._service, task, paused=True)
+        await set_paused(self._engine, task, paused=True)
 
     async def resume(self, task: Task[..., Any, Any] | str) -> None:
         """Resume a task's schedule, skipping the ticks missed during the pause; durable on return.
 
         Raises the same errors as ``pause``.
         """
-        await set_paused(self._service, task, paused=False)
+        await set_paused(self._engine, task, paused=False)
 
 
 class SyncLog:

@@ -82,6 +82,12 @@ class MarkKind(StrEnum):
     """A wait for a destination's rate limit. No mark of this kind is ever stored."""
 
 
+WAIT_KINDS = (MarkKind.TIMER, MarkKind.SIGNAL, MarkKind.RESULT, MarkKind.RATE, MarkKind.DOUBT)
+"""The kinds of wait for which a run can be parked."""
+BODY_MARKS = (MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+"""The marks that a task's body records as it proceeds. They show how far an earlier attempt got."""
+
+
 class EffectState(StrEnum):
     """The state of an effect in the journal."""
 

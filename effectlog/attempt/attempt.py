@@ -29,7 +29,7 @@ from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, Leas
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import note_outcome
-from effectlog.store.rules.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 from effectlog.telemetry import SILENT
 
 if TYPE_CHECKING:

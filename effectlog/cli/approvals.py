@@ -1,4 +1,4 @@
-"""The commands ``questions``, ``approve`` and ``reject``, and how ``show`` prints approvals."""
+"""The commands ``questions``, ``approve`` and ``reject``."""
 
 from __future__ import annotations
 
@@ -8,18 +8,17 @@ import click
 
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.options import after_option, id_value, limit_option
-from effectlog.cli.output import Column, echo
-from effectlog.error_info import type_name
-from effectlog.errors import EffectRejected
-from effectlog.printable import ago, effect_command, moment, one_line, printable, shell_word
+from effectlog.cli.output import echo
+from effectlog.features.approvals.answers import question_lines
+from effectlog.printable import one_line, shell_word
 from effectlog.runs.find import run_id_of
 from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from effectlog.log import EffectLog
-    from effectlog.model import QuestionRecord, RunRecord, RunState
+    from effectlog.model import RunState
 
 
 @command
@@ -85,42 +84,3 @@ def reject(cli: Invocation, **given: Any) -> None:
 
 
 # --- Questions as text --------------------------------------------------------------------------------------
-
-
-def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
-    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
-    yield f"TO APPROVE  {one_line(question.effect_key)}"
-    if with_run:
-        yield f"  run            {question.run_id}"
-    for line in printable(question.text).splitlines():
-        yield f"  {line}"
-    if question.not_shown:
-        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
-    yield f"  effect         {one_line(question.effect)}"
-    if question.destination is not None:
-        yield f"  contract       {one_line(question.destination)}"
-    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
-    if question.expires_at is not None:
-        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
-    for verb, reason in (("approve", ""), ("reject", " --reason WHY")):
-        options = f"--question {question.id}{reason} --by YOU{store}"
-        yield f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
-
-
-QUESTION_COLUMNS = (
-    Column("APPROVAL", flexible=True),
-    Column("ANSWER"),
-    Column("AT"),
-    Column("BY", flexible=True),
-    Column("QUESTION AND REASON", flexible=True),
-)
-
-
-def question_row(question: QuestionRecord) -> tuple[object, ...]:
-    """Return the table row for a closed question. The JSON output has the question's full text."""
-    text = question.text if question.reason is None else f"{question.text} {question.reason}"
-    return question.effect_key, question.answer or "void", moment(question.answered_at), question.by, text
-
-
-def ended_by_rejection(run: RunRecord) -> bool:
-    return run.error is not None and run.error.type == type_name(EffectRejected)

@@ -18,21 +18,21 @@ from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
+from effectlog.features.reconcile.columns import VALUE_TYPES
+from effectlog.features.reconcile.export import cell_text
+from effectlog.features.reconcile.plan import Answer, Match, Wanted, Window
+from effectlog.features.reconcile.reconcile import make_plan, read_journal, record
 from effectlog.inputs import DATE_ORDERS, DECIMAL_MARKS, read_time_with_offset, visible
 from effectlog.printable import counted, moment, one_line, shown
 from effectlog.runs.doubts import doubt_filter
-from effectlog.runs.reconcile.columns import VALUE_TYPES
-from effectlog.runs.reconcile.export import cell_text
-from effectlog.runs.reconcile.plan import Answer, Match, Wanted, Window
-from effectlog.runs.reconcile.reconcile import make_plan, read_journal, record
 from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from effectlog.features.reconcile.plan import Note, Plan
+    from effectlog.features.reconcile.reconcile import Journal, Recorded
     from effectlog.log import EffectLog
-    from effectlog.runs.reconcile.plan import Note, Plan
-    from effectlog.runs.reconcile.reconcile import Journal, Recorded
 
 
 class _Files(StringParamType):

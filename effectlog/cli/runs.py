@@ -17,12 +17,12 @@ from effectlog.cli.options import limit_option, print_parsed_times, time_option,
 from effectlog.cli.output import Column, Failure, confirm, echo, short_id, table
 from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
+from effectlog.features.children.tree import aftermath_among, aftermath_of, cancel_tree
+from effectlog.features.schedules.ticker import list_schedules
 from effectlog.model import RunState
 from effectlog.printable import ago, counted, one_line, shell_word, span
 from effectlog.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
 from effectlog.runs.records import dumps, dumps_each, run_summary
-from effectlog.runs.schedules import list_schedules
-from effectlog.runs.tree import aftermath_among, aftermath_of, cancel_tree
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -297,7 +297,7 @@ async def _explain_no_runs(log: RunService, chosen: RunFilter) -> None:
     """Explain an empty result on standard error: an unknown task, or a schedule that is paused or not due."""
     if chosen.task is None:
         return
-    schedules = [schedule for schedule in await list_schedules(log) if schedule.task == chosen.task]
+    schedules = [schedule for schedule in await list_schedules(log.engine) if schedule.task == chosen.task]
     if not schedules and (unknown := await unknown_task(log, chosen.task)) is not None:
         echo(f"effectlog: {one_line(unknown)}", err=True)
     for schedule in schedules if chosen.state in (None, RunState.PENDING) else ():

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from msgspec import Struct
 
-from effectlog.cli.approvals import QUESTION_COLUMNS, ended_by_rejection, question_lines, question_row
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
 from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.doctor.run_notes import notes_about
+from effectlog.features.approvals.answers import ended_by_rejection, question_lines
+from effectlog.features.children.tree import aftermath_of, below
+from effectlog.features.children.wait import has_acted_on, ring_of
 from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.printable import (
     ago,
@@ -36,8 +38,6 @@ from effectlog.runs.doubts import doubt_record
 from effectlog.runs.find import run_id_of
 from effectlog.runs.records import dumps, jsonable, run_summary
 from effectlog.runs.run import failed_runs
-from effectlog.runs.tree import aftermath_of, below
-from effectlog.store.rings import ring_of
 from effectlog.store.rows import StoredDoubt
 from effectlog.telemetry import trace_id_of
 
@@ -167,9 +167,7 @@ def _described(
 def _another_round(record: RunRecord, store: str) -> str:
     """Return retry instructions. Failed awaited runs come first, or this run would see them fail again."""
     ended_with = failed_runs(record.error)
-    if any(
-        (mark.kind, mark.key) == (MarkKind.RESULT, run_id) for mark in record.marks for run_id in ended_with
-    ):
+    if has_acted_on(record, ended_with):
         return (
             f"this run has acted on the failure of run {ended_with[0]}, so every attempt of it sees that "
             "failure again;\nmake a new run, with another key, for what is left to do"
@@ -281,6 +279,13 @@ _EFFECTS = (
     Column("FIRST REQUEST"),
     Column("RESULT OR ERROR", flexible=True),
 )
+_APPROVALS = (
+    Column("APPROVAL", flexible=True),
+    Column("ANSWER"),
+    Column("AT"),
+    Column("BY", flexible=True),
+    Column("QUESTION AND REASON", flexible=True),
+)
 _MARKS = (
     Column("MARK", flexible=True),
     Column("KIND"),
@@ -307,11 +312,21 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     effects = recent(record.effects, lambda effect: effect.state is EffectState.STARTED)
     closed = [question for question in record.questions if not question.open]
     answers = (question.answer or "void" for question in closed)
+    approvals = (
+        (
+            q.effect_key,
+            q.answer or "void",
+            moment(q.answered_at),
+            q.by,
+            q.text if q.reason is None else f"{q.text} {q.reason}",
+        )
+        for q in recent(closed)
+    )
     for noun, columns, rows, shown, states in (
         ("attempt", _ATTEMPTS, attempts, map(_attempt, recent(attempts)), map(_outcome, record.attempts)),
         ("effect", _EFFECTS, record.effects, map(_effect, effects), map(_state, record.effects)),
         ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
-        ("approval", QUESTION_COLUMNS, closed, map(question_row, recent(closed)), answers),
+        ("approval", _APPROVALS, closed, approvals, answers),
     ):
         cells = list(shown)
         if len(cells) < len(rows):

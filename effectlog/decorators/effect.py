@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from effectlog import context
 from effectlog.codec import return_annotation
 from effectlog.context import Request, SentByValue, place, started_by
-from effectlog.decorators.approval import approval_of, needs_attempt
 from effectlog.decorators.functions import (
     FunctionWrapper,
     annotated,
@@ -26,6 +25,7 @@ from effectlog.decorators.functions import (
 from effectlog.decorators.registry import Definition, declare
 from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, LookUpArguments, check_effect
 from effectlog.errors import ConfigurationError, EffectLogWarning
+from effectlog.features.approvals.declared import approval_of, needs_attempt
 from effectlog.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
 from effectlog.model import Policy
 from effectlog.retry import Retry

@@ -25,7 +25,7 @@ from effectlog.user_warnings import users_frame
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from effectlog.contract import Destination, Rate
+    from effectlog.contract import Destination
     from effectlog.decorators.spec import EffectSpec, TaskSpec
 
 
@@ -121,10 +121,10 @@ def _check_rate(effect: DeclaredEffect) -> None:
 
 def _other_rates(
     effect: DeclaredEffect, contract: Destination
-) -> list[tuple[str, Rate, weakref.ref[Definition]]]:
+) -> list[tuple[str, str, weakref.ref[Definition]]]:
     """Return the effects that declare a different rate for this rate limit, without keeping them alive."""
     return [
-        (other.spec.name, known.rate, weakref.ref(other.definition))
+        (other.spec.name, str(known.rate), weakref.ref(other.definition))
         for other in _effects.values()
         if (known := other.spec.destination) is not None
         and known.rate not in (None, contract.rate)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from effectlog.contract import Destination
-    from effectlog.decorators.approval import Approval
+    from effectlog.features.approvals.declared import Approval
     from effectlog.keys import Binder, KeyTemplate
     from effectlog.retry import Retry
     from effectlog.store.commands import Schedule

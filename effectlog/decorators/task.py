@@ -162,7 +162,7 @@ def _declare(
         key = KeyTemplate(concurrency_key, inner, signature.parameters, what=what)
     ticks = None
     if schedule:
-        from effectlog.decorators.schedule import schedule_of  # noqa: PLC0415 - most tasks have none
+        from effectlog.features.schedules.declared import schedule_of  # noqa: PLC0415 - most tasks have none
 
         ticks = schedule_of(stored, signature, texts(aliases, f"task {stored}: aliases="), on, **schedule)
         if ticks is not None and ticks.overlap == "queue" and concurrency_key is None:

@@ -7,15 +7,15 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from effectlog.clock import utc
-from effectlog.model import UNREADABLE_HERE, MarkKind, RunState
+from effectlog.features.approvals.answers import open_questions
+from effectlog.features.children.tree import aftermath_among
+from effectlog.features.children.wait import any_ring
+from effectlog.features.schedules.rules import is_ahead
+from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
-from effectlog.runs.questions import open_questions
 from effectlog.runs.records import run_summary
-from effectlog.runs.tree import aftermath_among
 from effectlog.store.commands import SUSPECT_CRASHES
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rings import ring_of
-from effectlog.store.rules.cron import is_ahead
 from effectlog.worker.maintenance import SILENT_AFTER
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ async def examine(log: RunService, since: timedelta) -> Health:
         if dead_letters
         else None,
         unreadable=await unreadable(log),
-        ring=await _read_ring(log, health),
+        ring=await any_ring(log.engine, health, _NEWEST),
         unserved_waits={
             task: count for task, count in health.get("waiting_tasks", {}).items() if task not in known
         },
@@ -202,21 +202,6 @@ async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
         return []
     found = await log.engine.read(log.engine.reads.unsettled(_DOUBTS))
     return [doubt for doubt in found if doubt.run.state.settled]
-
-
-async def _read_ring(log: RunService, health: dict[str, Any]) -> tuple[str, ...]:
-    """Return a cycle of runs that wait for each other, searching only the newest waiting runs."""
-    if not health.get("waiting", {}).get(MarkKind.RESULT):
-        return ()
-    found = await log.find(RunFilter(RunState.WAITING, limit=_NEWEST))
-    left = {run.row.id: run.awaited for run in found if run.awaited}
-    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
-        for run_id in ends:
-            del left[run_id]
-    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
-        if ring := await log.engine.read(ring_of(log.engine.store, run_id, awaited)):
-            return (run_id, *ring)
-    return ()
 
 
 async def unreadable(log: RunService) -> tuple[RunSummary, ...]:

@@ -15,10 +15,10 @@ from effectlog.codec import convert
 from effectlog.contract import Verdict
 from effectlog.effects import doubt_policy
 from effectlog.effects.doubt import park_for
-from effectlog.effects.rate_limits import note_slow_down
 from effectlog.effects.sync_or_async import Sleep
 from effectlog.error_info import declared_failure, describe
 from effectlog.errors import DecodingError, EffectLogControl
+from effectlog.features.limits.slots import note_slow_down
 from effectlog.keys import shown
 from effectlog.model import Policy
 from effectlog.store import commands as c

@@ -17,7 +17,6 @@ from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
 from effectlog.effects import doubt_policy, waits
 from effectlog.effects.after_error import after_error
-from effectlog.effects.approvals import ask_first, check_unchanged
 from effectlog.effects.doubt import (
     leave,
     look_up,
@@ -29,11 +28,12 @@ from effectlog.effects.doubt import (
     take_back_unfit,
 )
 from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, replay
-from effectlog.effects.rate_limits import is_stale, limit_of, wait_for_slot
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog.error_info import declared_failure, describe
 from effectlog.errors import StoreError, StoreTrouble
+from effectlog.features.approvals.ask import ask_first, check_unchanged
+from effectlog.features.limits.slots import is_stale, limit_of, wait_for_slot
 from effectlog.keys import OtherSecretError, operation_id
 from effectlog.model import ErrorInfo, Policy
 from effectlog.store import commands as c

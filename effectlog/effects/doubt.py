@@ -19,7 +19,6 @@ from effectlog.codec import convert
 from effectlog.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
 from effectlog.effects.journal import as_answered
 from effectlog.effects.parking import park
-from effectlog.effects.rate_limits import count_look_up, note_slow_down
 from effectlog.effects.sync_or_async import (
     CallLookUp,
     Commit,
@@ -33,7 +32,8 @@ from effectlog.effects.sync_or_async import (
 from effectlog.effects.waits import PARK_AFTER, store_now
 from effectlog.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
-from effectlog.model import UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
+from effectlog.features.limits.slots import count_look_up, note_slow_down
+from effectlog.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
 from effectlog.printable import shell_word
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
@@ -496,7 +496,7 @@ def _followed(attempt: Attempt, effect: EffectRow) -> bool:
     """Whether the journal has records newer than the answer that this attempt has not reached yet."""
     answered = effect.finished_at or 0.0
     effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.called]
-    marks = attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+    marks = attempt.waits.not_reached(*BODY_MARKS)
     return any(other.started_at >= answered for other in effects) or any(
         mark.at >= answered for mark in marks
     )

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, NoReturn
 from effectlog.attempt.attempt import StopReason, record_failures
 from effectlog.effects.doubt_policy import horizon_left, stored_contract
 from effectlog.errors import ConfigurationError, RunWaiting
-from effectlog.model import MarkKind, Policy
+from effectlog.model import Policy
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
@@ -62,7 +62,7 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
     ``until`` is the latest end of the wait, by the store's clock. Waits inside an effect call omit it.
     """
     attempt.check_open()
-    if wait.kind is not MarkKind.RESULT:
+    if not wait.runs:
         record_failures(attempt)
     if (records := len(attempt.journal) + len(attempt.waits.marks)) >= LONG_JOURNAL:
         attempt.warn(

@@ -13,11 +13,11 @@ from effectlog.attempt.attempt import post_mark, stopped_by
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.codec import convert
 from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
-from effectlog.effects.children import wait_for_ends
 from effectlog.effects.parking import blocked, park, refuse_beside
 from effectlog.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog.errors import ConfigurationError, DecodingError
-from effectlog.model import MarkKind
+from effectlog.features.children.wait import wait_for_ends
+from effectlog.model import BODY_MARKS, MarkKind
 from effectlog.printable import shell_word
 from effectlog.store import commands as c
 from effectlog.store.rules.waiting import FOREVER, name_of_signal
@@ -225,7 +225,7 @@ class _SignalWait:
         If the journal has records that this attempt hasn't reached, earlier code may have used the signal.
         """
         attempt, key = self._attempt, self._call.key
-        later = self._waits.not_reached(MarkKind.TIMER, MarkKind.FACT, MarkKind.RESULT)
+        later = self._waits.not_reached(*BODY_MARKS)
         stays = bool(later) or not attempt.journal.keys() <= attempt.called
         send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
         unfit = DecodingError(

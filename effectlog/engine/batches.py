@@ -20,7 +20,7 @@ from effectlog import telemetry
 from effectlog.engine.store_outage import Outage
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.rules.working_set import needs
+from effectlog.store.rules.execute import needs
 
 if TYPE_CHECKING:
     import asyncio

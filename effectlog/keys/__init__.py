@@ -20,17 +20,14 @@ from effectlog.keys.identity import (
     shown,
     signature_of,
 )
-from effectlog.keys.question_text import Asked, QuestionText
 from effectlog.keys.template import MAX_KEY_LENGTH, KeyTemplate
 from effectlog.validation import check_name
 
 __all__ = [
     "MAX_KEY_LENGTH",
-    "Asked",
     "Binder",
     "KeyTemplate",
     "OtherSecretError",
-    "QuestionText",
     "Seals",
     "check_name",
     "differing",

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog.clock import utc
 from effectlog.errors import DecodingError
+from effectlog.features.approvals.answers import KINDS as QUESTION_KINDS
+from effectlog.features.approvals.answers import question_records
 from effectlog.model import (
     DAMAGED,
     AttemptRecord,
@@ -27,8 +29,6 @@ from effectlog.model import (
     RunSummary,
     Waiting,
 )
-from effectlog.runs.questions import KINDS as QUESTION_KINDS
-from effectlog.runs.questions import question_records
 from effectlog.store.rules.late_outcomes import executing_now
 
 if TYPE_CHECKING:

@@ -23,11 +23,11 @@ from effectlog.errors import (
     RunFailed,
     RunHeld,
 )
+from effectlog.features.children.tree import aftermath_of, cancel_tree
 from effectlog.model import RunRecord, RunState
 from effectlog.printable import effect_command
 from effectlog.runs.find import RUN_ID
 from effectlog.runs.send import not_found
-from effectlog.runs.tree import aftermath_of, cancel_tree
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.waiting import doubts_that_hold
 from effectlog.user_warnings import users_line, warn, warn_caller

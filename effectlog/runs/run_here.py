@@ -16,11 +16,11 @@ from effectlog import telemetry
 from effectlog.context import attempt_or_none
 from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError, EffectLogError
+from effectlog.features.children.wait import wake_parents
 from effectlog.model import UNREADABLE_HERE, AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.user_warnings import warn
 from effectlog.worker.execute_attempt import STOP_GRACE, RunningAttempts, task_limits
-from effectlog.worker.parents import wake_parents
 from effectlog.worker.shutdown import finish_alone
 from effectlog.worker.takeover import dead_owners, end_abandoned, expire
 

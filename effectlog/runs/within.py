@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 from effectlog import telemetry
 from effectlog.context import attempt_or_none, place
 from effectlog.errors import ConfigurationError
+from effectlog.features.approvals.answers import answer_command, answer_within
 from effectlog.runs.enqueue import before_children
-from effectlog.runs.questions import answer_command, state_after_answer
 from effectlog.runs.resolve import check_settled, decision, named_effect, settle_command
 from effectlog.runs.send import not_found, signal_command, state_after
 from effectlog.store import commands as c
@@ -110,20 +110,17 @@ class Within:
 
     async def approve(self, run_id: str, key: str, *, by: str, question: str | None = None) -> RunState:
         """Like ``EffectLog.approve``, but the approval takes effect only once the caller commits."""
-        return await self._answer(answer_command(run_id, key, approved=True, by=by, question=question))
+        return await answer_within(
+            self.apply, answer_command(run_id, key, approved=True, by=by, question=question)
+        )
 
     async def reject(
         self, run_id: str, key: str, *, by: str, reason: str | None = None, question: str | None = None
     ) -> RunState:
         """Like ``EffectLog.reject``, but the rejection takes effect only once the caller commits."""
-        return await self._answer(
-            answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
+        return await answer_within(
+            self.apply, answer_command(run_id, key, approved=False, by=by, question=question, reason=reason)
         )
-
-    async def _answer(self, command: c.AnswerQuestion) -> RunState:
-        with telemetry.deciding(command):
-            (outcome,) = await self.apply(command, attempt=None)
-            return state_after_answer(command, outcome)
 
     def blocking(self) -> BlockingWithin:
         """Return the equivalent object for a blocking database driver."""
@@ -131,7 +128,7 @@ class Within:
 
     async def apply(
         self,
-        *commands: c.CreateRuns | c.Mark | c.SettleEffect | c.AnswerQuestion,
+        *commands: c.CreateRuns | c.Decision,
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
         """Apply the commands in the caller's transaction, as a ``Target`` for ``enqueue`` and ``emit``."""
@@ -162,7 +159,7 @@ class BlockingWithin(Within):
 
     async def apply(
         self,
-        *commands: c.CreateRuns | c.Mark | c.SettleEffect | c.AnswerQuestion,
+        *commands: c.CreateRuns | c.Decision,
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
         await self._wait_for_earlier_records(attempt)

@@ -1,4 +1,4 @@
-"""Defines the commands that a store applies, as immutable values.
+"""Defines the commands that a store applies and the outcomes that it returns, as immutable values.
 
 A store applies a batch of commands in one transaction. If a command's precondition fails, the store returns
 ``Refused`` for that command and changes nothing for it. Other runs in the batch are unaffected.
@@ -16,244 +16,7 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, StoredRun
 
 
-# --- Defines the commands and values for a destination's rate limit -----------------------------------------
-
-
-class Limit(Struct, frozen=True):
-    """The rate limit that a request counts against, as declared by the sending process.
-
-    If no rate is set, ``interval`` is 0 and the request waits only if the destination requested a pause.
-    ``since`` is when the process opened the store: if rates conflict, the newer process's rate wins. ``lane``
-    is the queue lane of the caller's slot, and is set once the slot's time has arrived.
-    """
-
-    name: str
-    interval: float = 0.0
-    burst: int = 1
-    since: float = 0.0
-    lane: int | None = None
-
-
-class Turn(Struct, frozen=True):
-    """A slot in a rate limit's queue. The caller should retry after ``delay`` seconds."""
-
-    delay: float
-    lane: int
-
-
-class CountLookUp(Struct, frozen=True):
-    """Count an upcoming look-up against the rate limit. Look-ups have priority over new requests."""
-
-    limit: Limit
-
-
-class SlowDownAll(Struct, frozen=True):
-    """Pause all requests under this rate limit, in every process, for ``seconds``."""
-
-    name: str
-    seconds: float
-
-
-class DealPlaces(Struct, frozen=True):
-    """Reassign the slots of parked runs if the rate limit is idle while they wait."""
-
-    name: str
-
-
-class ForgetLimit(Struct, frozen=True):
-    """Delete a rate limit that has had no requests and no waiting callers for ``unused_for`` seconds."""
-
-    name: str
-    unused_for: float
-
-
-# --- Defines the outcomes that a store returns for commands, as immutable values ----------------------------
-
-
-class Refusal(StrEnum):
-    """Why a command was refused."""
-
-    NOT_OWNER = "not owner"
-    NOT_FOUND = "not found"
-    CHANGED = "changed"
-    NOT_IN_DOUBT = "not in doubt"
-    BEING_EXECUTED = "being executed"
-    OWNER_ALIVE = "owner alive"
-    WRONG_STATE = "wrong state"
-    CANCELLING = "cancelling"
-    CONFLICT = "conflict"
-    """A different value is already stored, and is returned in ``mark``."""
-    EARLY = "early"
-    """The deadline has not passed yet."""
-    UNAPPROVED = "unapproved"
-    """The request needs an approval, and no person has approved this exact request."""
-    REJECTED = "rejected"
-    """A person rejected the request, or the question expired. The answer is returned in ``mark``."""
-    NOT_ASKED = "not asked"
-    """The question doesn't exist or is no longer valid."""
-    LATE = "late"
-    """The question has expired."""
-    LATER = "later"
-    """The destination's rate limit allows no request now. ``turn`` gives the retry delay."""
-    BUSY = "busy"
-    """Another open transaction holds a lock. Nothing changed, and a retry may succeed."""
-
-
-class Refused(Struct, frozen=True):
-    """The command's precondition failed. ``effect`` and ``state`` are the currently stored values."""
-
-    reason: Refusal
-    state: RunState | None = None
-    effect: EffectRow | None = None
-    mark: MarkRow | None = None
-    turn: Turn | None = None
-
-
-class Done(Struct, frozen=True):
-    """The command was applied and returns no data."""
-
-
-class Created(Struct, frozen=True):
-    """The runs that now have the idempotency key, and the argument fingerprints stored with the key."""
-
-    run_ids: tuple[str, ...]
-    created: bool
-    fingerprints: str
-
-
-class Claimed(Struct, frozen=True):
-    """The newly claimed runs, with payloads and journals. ``now`` is the store's wall-clock time."""
-
-    runs: tuple[StoredRun, ...]
-    now: float
-
-
-class Renewed(Struct, frozen=True):
-    """The ids of runs that the owner has lost, and of runs whose cancellation was requested.
-
-    Runs in ``blocked`` were neither renewed nor lost, because another open transaction has locked them.
-    """
-
-    lost: frozenset[str]
-    cancelling: frozenset[str]
-    blocked: frozenset[str] = frozenset()
-
-
-class EffectStored(Struct, frozen=True):
-    """The effect as it is stored now. ``late`` says that the outcome was kept as evidence only."""
-
-    effect: EffectRow
-    late: bool = False
-
-
-class MarkStored(Struct, frozen=True):
-    """The stored mark, the current state of its run, and the store's wall-clock time."""
-
-    mark: MarkRow
-    state: RunState
-    now: float
-
-
-class RunMoved(Struct, frozen=True):
-    """The run's current state. ``changed`` is false if the run was left as it was, e.g. already ended."""
-
-    state: RunState
-    changed: bool = True
-
-
-class Ticked(Struct, frozen=True):
-    """The runs that a tick created. If it was skipped, ``skipped_for`` is the unfinished earlier run."""
-
-    run_ids: tuple[str, ...]
-    skipped_for: str | None = None
-
-
-class Purged(Struct, frozen=True):
-    """The number of runs deleted. A count below the limit means that no eligible run is left."""
-
-    count: int
-
-
-Outcome: TypeAlias = (
-    Refused | Done | Created | Claimed | Renewed | EffectStored | MarkStored | RunMoved | Ticked | Purged
-)
-
-# --- Defines the commands that register workers, subscriptions and schedules --------------------------------
-
-
-class Subscription(Struct, frozen=True):
-    """Subscribes a task to an event, with the details that an emitter needs to create the task's run."""
-
-    event: str
-    task: str
-    parameter: str
-    concurrency_key: str | None = None
-    aliases: tuple[str, ...] = ()
-    """The task's former names.
-
-    Older code may still subscribe under a former name, but an emit creates no run for that subscription.
-    """
-
-
-class Subscribe(Struct, frozen=True):
-    """Replace the subscriptions of these tasks, under current and former names. Other tasks keep theirs.
-
-    Former names are included so that a renamed task doesn't run twice for each event.
-    """
-
-    tasks: tuple[str, ...]
-    subscriptions: tuple[Subscription, ...]
-
-
-class Schedule(Struct, frozen=True):
-    """A task's schedule. ``expression`` is a five-field cron expression or ``every N s``."""
-
-    task: str
-    expression: str
-    timezone: str = "UTC"
-    missed: str = "last"
-    """Which missed ticks get a run: only the ``last``, ``all`` or ``none``."""
-    overlap: str = "queue"
-    """Whether to ``queue`` or ``skip`` a tick while an earlier tick's run has not ended."""
-    aliases: tuple[str, ...] = ()
-
-
-class PutSchedules(Struct, frozen=True):
-    """Replace the schedules of these tasks, under current and former names. Other tasks keep theirs.
-
-    A changed schedule continues from the current time or from its last tick, whichever is later.
-    """
-
-    tasks: tuple[str, ...]
-    schedules: tuple[Schedule, ...]
-
-
-class PauseSchedule(Struct, frozen=True):
-    """Pause a task's schedule, or resume it from the current time. ``task`` may be a former name."""
-
-    task: str
-    paused: bool
-
-
-class ReportWorker(Struct, frozen=True):
-    """Record that a worker is alive, which tasks it can execute, and when it last tried to claim."""
-
-    owner: str
-    worker: str
-    host: str
-    pid: int
-    concurrency: int
-    claimed_at: float | None
-    tasks: tuple[str, ...] = ()
-
-
-class RemoveWorker(Struct, frozen=True):
-    """Remove the record of a worker that has stopped."""
-
-    owner: str
-
-
-# --- Defines the commands that a store applies, as immutable values -----------------------------------------
+# --- Runs and effects ---------------------------------------------------------------------------------------
 
 
 class Fence(Struct, frozen=True):
@@ -261,9 +24,6 @@ class Fence(Struct, frozen=True):
 
     run_id: str
     attempt: int
-
-
-# --- commands ----------------------------------------------------------------------------------
 
 
 class Chain(Struct, eq=False):
@@ -566,6 +326,132 @@ class Purge(Struct, frozen=True):
     run_ids: tuple[str, ...] | None = None
 
 
+# --- Subscriptions, schedules and workers -------------------------------------------------------------------
+
+
+class Subscription(Struct, frozen=True):
+    """Subscribes a task to an event, with the details that an emitter needs to create the task's run."""
+
+    event: str
+    task: str
+    parameter: str
+    concurrency_key: str | None = None
+    aliases: tuple[str, ...] = ()
+    """The task's former names.
+
+    Older code may still subscribe under a former name, but an emit creates no run for that subscription.
+    """
+
+
+class Subscribe(Struct, frozen=True):
+    """Replace the subscriptions of these tasks, under current and former names. Other tasks keep theirs.
+
+    Former names are included so that a renamed task doesn't run twice for each event.
+    """
+
+    tasks: tuple[str, ...]
+    subscriptions: tuple[Subscription, ...]
+
+
+class Schedule(Struct, frozen=True):
+    """A task's schedule. ``expression`` is a five-field cron expression or ``every N s``."""
+
+    task: str
+    expression: str
+    timezone: str = "UTC"
+    missed: str = "last"
+    """Which missed ticks get a run: only the ``last``, ``all`` or ``none``."""
+    overlap: str = "queue"
+    """Whether to ``queue`` or ``skip`` a tick while an earlier tick's run has not ended."""
+    aliases: tuple[str, ...] = ()
+
+
+class PutSchedules(Struct, frozen=True):
+    """Replace the schedules of these tasks, under current and former names. Other tasks keep theirs.
+
+    A changed schedule continues from the current time or from its last tick, whichever is later.
+    """
+
+    tasks: tuple[str, ...]
+    schedules: tuple[Schedule, ...]
+
+
+class PauseSchedule(Struct, frozen=True):
+    """Pause a task's schedule, or resume it from the current time. ``task`` may be a former name."""
+
+    task: str
+    paused: bool
+
+
+class ReportWorker(Struct, frozen=True):
+    """Record that a worker is alive, which tasks it can execute, and when it last tried to claim."""
+
+    owner: str
+    worker: str
+    host: str
+    pid: int
+    concurrency: int
+    claimed_at: float | None
+    tasks: tuple[str, ...] = ()
+
+
+class RemoveWorker(Struct, frozen=True):
+    """Remove the record of a worker that has stopped."""
+
+    owner: str
+
+
+# --- Rate limits --------------------------------------------------------------------------------------------
+
+
+class Limit(Struct, frozen=True):
+    """The rate limit that a request counts against, as declared by the sending process.
+
+    If no rate is set, ``interval`` is 0 and the request waits only if the destination requested a pause.
+    ``since`` is when the process opened the store: if rates conflict, the newer process's rate wins. ``lane``
+    is the queue lane of the caller's slot, and is set once the slot's time has arrived.
+    """
+
+    name: str
+    interval: float = 0.0
+    burst: int = 1
+    since: float = 0.0
+    lane: int | None = None
+
+
+class Turn(Struct, frozen=True):
+    """A slot in a rate limit's queue. The caller should retry after ``delay`` seconds."""
+
+    delay: float
+    lane: int
+
+
+class CountLookUp(Struct, frozen=True):
+    """Count an upcoming look-up against the rate limit. Look-ups have priority over new requests."""
+
+    limit: Limit
+
+
+class SlowDownAll(Struct, frozen=True):
+    """Pause all requests under this rate limit, in every process, for ``seconds``."""
+
+    name: str
+    seconds: float
+
+
+class DealPlaces(Struct, frozen=True):
+    """Reassign the slots of parked runs if the rate limit is idle while they wait."""
+
+    name: str
+
+
+class ForgetLimit(Struct, frozen=True):
+    """Delete a rate limit that has had no requests and no waiting callers for ``unused_for`` seconds."""
+
+    name: str
+    unused_for: float
+
+
 Command: TypeAlias = (
     CreateRuns
     | Claim
@@ -595,4 +481,119 @@ Command: TypeAlias = (
     | ReportWorker
     | RemoveWorker
     | Purge
+)
+
+
+Decision: TypeAlias = SettleEffect | AnswerQuestion | Mark
+"""The commands with which a person or program resolves an effect, answers a question or sends a signal."""
+
+# --- Outcomes -----------------------------------------------------------------------------------------------
+
+
+class Refusal(StrEnum):
+    """Why a command was refused."""
+
+    NOT_OWNER = "not owner"
+    NOT_FOUND = "not found"
+    CHANGED = "changed"
+    NOT_IN_DOUBT = "not in doubt"
+    BEING_EXECUTED = "being executed"
+    OWNER_ALIVE = "owner alive"
+    WRONG_STATE = "wrong state"
+    CANCELLING = "cancelling"
+    CONFLICT = "conflict"
+    """A different value is already stored, and is returned in ``mark``."""
+    EARLY = "early"
+    """The deadline has not passed yet."""
+    UNAPPROVED = "unapproved"
+    """The request needs an approval, and no person has approved this exact request."""
+    REJECTED = "rejected"
+    """A person rejected the request, or the question expired. The answer is returned in ``mark``."""
+    NOT_ASKED = "not asked"
+    """The question doesn't exist or is no longer valid."""
+    LATE = "late"
+    """The question has expired."""
+    LATER = "later"
+    """The destination's rate limit allows no request now. ``turn`` gives the retry delay."""
+    BUSY = "busy"
+    """Another open transaction holds a lock. Nothing changed, and a retry may succeed."""
+
+
+class Refused(Struct, frozen=True):
+    """The command's precondition failed. ``effect`` and ``state`` are the currently stored values."""
+
+    reason: Refusal
+    state: RunState | None = None
+    effect: EffectRow | None = None
+    mark: MarkRow | None = None
+    turn: Turn | None = None
+
+
+class Done(Struct, frozen=True):
+    """The command was applied and returns no data."""
+
+
+class Created(Struct, frozen=True):
+    """The runs that now have the idempotency key, and the argument fingerprints stored with the key."""
+
+    run_ids: tuple[str, ...]
+    created: bool
+    fingerprints: str
+
+
+class Claimed(Struct, frozen=True):
+    """The newly claimed runs, with payloads and journals. ``now`` is the store's wall-clock time."""
+
+    runs: tuple[StoredRun, ...]
+    now: float
+
+
+class Renewed(Struct, frozen=True):
+    """The ids of runs that the owner has lost, and of runs whose cancellation was requested.
+
+    Runs in ``blocked`` were neither renewed nor lost, because another open transaction has locked them.
+    """
+
+    lost: frozenset[str]
+    cancelling: frozenset[str]
+    blocked: frozenset[str] = frozenset()
+
+
+class EffectStored(Struct, frozen=True):
+    """The effect as it is stored now. ``late`` says that the outcome was kept as evidence only."""
+
+    effect: EffectRow
+    late: bool = False
+
+
+class MarkStored(Struct, frozen=True):
+    """The stored mark, the current state of its run, and the store's wall-clock time."""
+
+    mark: MarkRow
+    state: RunState
+    now: float
+
+
+class RunMoved(Struct, frozen=True):
+    """The run's current state. ``changed`` is false if the run was left as it was, e.g. already ended."""
+
+    state: RunState
+    changed: bool = True
+
+
+class Ticked(Struct, frozen=True):
+    """The runs that a tick created. If it was skipped, ``skipped_for`` is the unfinished earlier run."""
+
+    run_ids: tuple[str, ...]
+    skipped_for: str | None = None
+
+
+class Purged(Struct, frozen=True):
+    """The number of runs deleted. A count below the limit means that no eligible run is left."""
+
+    count: int
+
+
+Outcome: TypeAlias = (
+    Refused | Done | Created | Claimed | Renewed | EffectStored | MarkStored | RunMoved | Ticked | Purged
 )

@@ -103,7 +103,7 @@ def _postgres(url: str) -> Any:
     return PostgresStore(url)
 
 
-# --- Builds the ``--store`` option for CLI commands that messages suggest -----------------------------------
+# --- ``--store`` in messages --------------------------------------------------------------------------------
 
 _SQLITE = "sqlite:///"
 

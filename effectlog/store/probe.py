@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-# --- Applies commands in a transaction that is rolled back, for the store check at open ---------------------
+# --- Dry runs -----------------------------------------------------------------------------------------------
 # No other connection ever sees a dry run's writes, even if the process is killed partway through.
 
 
@@ -78,7 +78,7 @@ class DryRunStore:
         return found[0] if found else None
 
 
-# --- Checks at open, on a scratch run, that a store enforces run ownership ----------------------------------
+# --- The check ----------------------------------------------------------------------------------------------
 
 _MARK = "probe 1"
 _BUILT_IN = ("effectlog.store.sqlite.store", "effectlog.store.postgres.store")

@@ -183,8 +183,9 @@ if TYPE_CHECKING:
 
     from effectlog.context import RunningAttempt
     from effectlog.store import commands as c
+    from effectlog.store.commands import Decision
     from effectlog.store.rows import RunRow, StoredRun
-    from effectlog.telemetry.settings import Decision, ObservedAttempt
+    from effectlog.telemetry.settings import ObservedAttempt
 
 
 __all__ = [

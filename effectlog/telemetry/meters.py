@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 from opentelemetry.metrics import Observation
 
 from effectlog.decorators.registry import declared_effects, registered
-from effectlog.model import AttemptOutcome, MarkKind, RunState
+from effectlog.model import WAIT_KINDS, AttemptOutcome, RunState
 from effectlog.telemetry import attributes as names
 from effectlog.telemetry.open_stores import watched
 from effectlog.telemetry.settings import NAME, SCHEMA, meter_provider, settings, version
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 # Gauges read the open stores on the thread of the collecting metric reader.
 
 _STATES = ("pending", "running", "waiting", "held")
-_WAITS = (MarkKind.TIMER, MarkKind.SIGNAL, MarkKind.RESULT, MarkKind.RATE, MarkKind.DOUBT)
 _FRESH = 1.0
 """Seconds for which a store read is cached, so that the gauges of one collection share the read."""
 
@@ -45,7 +44,7 @@ def _runs_by_state(store: OpenStore, fresh: float) -> Values:
 def _waiting_by_kind(store: OpenStore, fresh: float) -> Values:
     """Yield the number of parked runs for each kind of wait."""
     if (found := store.parked(fresh)) is not None:
-        yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in _WAITS)
+        yield from ((found.get(kind, 0), {"wait.kind": kind.value}) for kind in WAIT_KINDS)
 
 
 def _oldest_due(store: OpenStore, fresh: float) -> Values:

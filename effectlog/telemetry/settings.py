@@ -11,7 +11,7 @@ import re
 import sys
 from dataclasses import dataclass
 from importlib import metadata
-from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 from effectlog import user_warnings
 
@@ -144,10 +144,6 @@ def _loaded(module: str) -> Any:
 # --- No-op interfaces ---------------------------------------------------------------------------------------
 
 NOTHING: AbstractContextManager[None] = contextlib.nullcontext()
-
-
-Decision: TypeAlias = "c.SettleEffect | c.AnswerQuestion | c.Mark"
-"""The commands with which a person or program resolves an effect, answers a question or sends a signal."""
 
 
 class ObservedAttempt(Protocol):

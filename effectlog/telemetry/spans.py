@@ -24,12 +24,12 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from effectlog.error_info import describe
 from effectlog.errors import EffectLogControl
+from effectlog.features.approvals.rules import effect_key_of, question_of, verdict_of
 from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import is_decided
-from effectlog.store.rules.questions import effect_key_of, question_of, verdict_of
 from effectlog.store.rules.waiting import doubts_that_hold
-from effectlog.store.rules.working_set import DECIDED
+from effectlog.store.working_set import DECIDED
 from effectlog.telemetry import attributes
 from effectlog.telemetry.meters import meters, processed
 from effectlog.telemetry.settings import (
@@ -54,9 +54,10 @@ if TYPE_CHECKING:
 
     from effectlog.context import RunningAttempt
     from effectlog.decorators.spec import EffectCall
+    from effectlog.store.commands import Decision
     from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, StoredRun
     from effectlog.telemetry.attributes import Attributes
-    from effectlog.telemetry.settings import Decision, ObservedAttempt
+    from effectlog.telemetry.settings import ObservedAttempt
 
 
 FEW = 10

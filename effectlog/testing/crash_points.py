@@ -19,11 +19,14 @@ from effectlog.errors import StoreClosed
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.protocol import BlockingTransactions
+from effectlog.store.rules.execute import FEATURES
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from effectlog.store.protocol import Store
+
+_OF_FEATURES = {command: name for feature in FEATURES for command, name in feature.crash_points.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +62,6 @@ class Boundaries:
         if self._run_id not in (None, _run_of(command)):
             return None
         match command:
-            case c.Ask():
-                record, key = "asked", command.key
             case c.StartEffect():
                 record, key = "started", command.key
             case c.FinishEffect():
@@ -76,6 +77,8 @@ class Boundaries:
                 record = "wait"
             case c.EndAttempt():
                 record, key = "end", ""
+            case _ if type(command) in _OF_FEATURES:
+                record, key = _OF_FEATURES[type(command)], getattr(command, "key", "")
             case _:
                 return None
         return self._passed(record, key)

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog.doctor.examination import known_tasks, workers_of
 from effectlog.doctor.run_notes import notes_about
+from effectlog.features.children.tree import above, below
 from effectlog.model import MarkKind, RunState
 from effectlog.printable import ago, awaited, totals
-from effectlog.runs.tree import above, below
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.render import page
 

@@ -13,13 +13,13 @@ from starlette.exceptions import HTTPException
 
 from effectlog.doctor.run_notes import notes_about
 from effectlog.errors import ActionRefused, NotInDoubt
+from effectlog.features.children.tree import aftermath_of
 from effectlog.inputs import BLANKS, read_id
 from effectlog.model import RunState
 from effectlog.runs.find import RUN_ID, bulk_filter, ids_like, may_name_a_run, run_filter, runs_keyed_like
 from effectlog.runs.records import folded, run_summary
 from effectlog.runs.resolve import named_effect
 from effectlog.runs.service import side_by_side
-from effectlog.runs.tree import aftermath_of
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
 from effectlog.ui.overview import MOST, cause_of, count

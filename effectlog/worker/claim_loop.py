@@ -16,18 +16,17 @@ from typing import TYPE_CHECKING
 from effectlog.engine.run_ends import woken
 from effectlog.engine.store_outage import log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
+from effectlog.features.children.wait import wake_parents
 from effectlog.store import commands as c
 from effectlog.worker.execute_attempt import task_limits
-from effectlog.worker.parents import wake_parents
 from effectlog.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from effectlog.decorators.spec import TaskSpec
     from effectlog.engine.engine import Runtime
     from effectlog.worker.execute_attempt import RunningAttempts
-    from effectlog.worker.schedule_ticker import Ticker
     from effectlog.worker.takeover import Abandoned
 
 logger = logging.getLogger("effectlog")
@@ -56,7 +55,7 @@ class ClaimLoop:
         executor: RunningAttempts,
         tasks: Callable[[], Mapping[str, TaskSpec]],
         concurrency: int,
-        ticker: Ticker,
+        tick: Callable[[Mapping[str, TaskSpec]], Awaitable[tuple[bool, float]]],
     ) -> None:
         self.looked_at: float | None = None
         """The wall-clock time of the last successful poll for work."""
@@ -69,7 +68,8 @@ class ClaimLoop:
         self._executor = executor
         self._tasks = tasks
         self._concurrency = concurrency
-        self._ticker = ticker
+        self._tick = tick
+        """Creates scheduled runs. Returns whether it created any, and when to call it again."""
         self._loop = asyncio.get_running_loop()
         self._wake = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -150,12 +150,13 @@ class ClaimLoop:
             self._poked = False
             self._claim_at = 0.0  # A claim stays due even if this round fails.
         taken_over = await self._take_over(tasks)
-        if await self._ticker.tick(tasks) or taken_over or time.monotonic() >= self._claim_at:
+        created, tick_at = await self._tick(tasks)
+        if created or taken_over or time.monotonic() >= self._claim_at:
             self._claim_at = 0.0
             next_in = await self._claim(tasks)
             self._claim_at = time.monotonic() + min(IDLE_INTERVAL, next_in)
         next_look = self._owners_at + LIVENESS_INTERVAL if self._watching else self._leases_at
-        return min(next_look, self._leases_at, self._claim_at, self._ticker.next_look) - time.monotonic()
+        return min(next_look, self._leases_at, self._claim_at, tick_at) - time.monotonic()
 
     # --- others' runs --------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from effectlog.decorators.task import call_arguments
 from effectlog.effects import call
 from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
+from effectlog.features.children.wait import break_ring
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.user_warnings import warn
@@ -39,7 +40,6 @@ from effectlog.worker.outcome import (
     report_unused_signals,
     unreadable_arguments,
 )
-from effectlog.worker.parents import break_ring
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping, Sequence

@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING
 from effectlog import telemetry
 from effectlog.engine.store_outage import is_unavailable, log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
+from effectlog.features.limits.upkeep import tidy_limits
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import reported_tasks
-from effectlog.store.rules.rate_limits import is_idle, last_use
 from effectlog.user_warnings import warn
 from effectlog.worker.claim_loop import is_set_within
 from effectlog.worker.takeover import forget_owners
@@ -98,7 +98,7 @@ class Upkeep:
         self._tasks = [
             asyncio.create_task(self._every(min(runtime.heartbeat, BEAT_INTERVAL), self.beat)),
             asyncio.create_task(self._every(min(UPKEEP_INTERVAL, retention or UPKEEP_INTERVAL), self._tidy)),
-            asyncio.create_task(self._every(DEAL_INTERVAL, self._deal)),
+            asyncio.create_task(self._every(DEAL_INTERVAL, lambda: tidy_limits(self._engine))),
         ]
 
     async def stop(self) -> None:
@@ -123,16 +123,6 @@ class Upkeep:
         if self._retention is not None:
             async for _ in purge(self._engine, self._retention):
                 pass
-
-    async def _deal(self) -> None:
-        """Reassign the slots of idle rate limits that have queued runs, and delete unused rate limits."""
-        store = self._engine.store
-        for limit in await self._engine.read(store.limits()):
-            now = store.clock.monotonic() if limit.clock == store.clock.identity else store.clock.wall()
-            if is_idle(limit, now):
-                await self._engine.commit(c.DealPlaces(limit.name))
-            elif last_use(limit) < now - FORGOTTEN_AFTER:
-                await self._engine.commit(c.ForgetLimit(limit.name, FORGOTTEN_AFTER))
 
     async def _gone(self) -> list[str]:
         """Return the dead or long-silent workers that own no runs. Runs on the engine's loop."""

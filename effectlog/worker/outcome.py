@@ -17,21 +17,20 @@ from msgspec import Struct
 
 from effectlog.attempt.attempt import StopReason
 from effectlog.clients.read_errors import retry_delay_of, slow_down_delay_of
+from effectlog.decorators.spec import TaskSpec
 from effectlog.error_info import MESSAGE_LIMIT, describe, storable, without_our_frames
 from effectlog.errors import (
+    NEVER_RETRIED,
     ConfigurationError,
     DecodingError,
-    EffectFailed,
     EffectLogControl,
-    EffectRejected,
     EncodingError,
-    RunCancelled,
-    RunFailed,
     StoreError,
     StoreTrouble,
 )
 from effectlog.keys import new_run_id
 from effectlog.model import (
+    BODY_MARKS,
     DAMAGED,
     SHUT_OUT,
     TRANSACTION_LOST,
@@ -162,8 +161,7 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         # A retry would read the same unusable signal, but an operator can send a new value.
         info = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
-    pointless: ErrorTypes = (EffectFailed, EffectRejected, RunFailed, RunCancelled)
-    pointless += tuple(attempt.task.retry.give_up_on)
+    pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
     give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
     return _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
@@ -351,7 +349,7 @@ def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bo
 # - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
 #   progress, and neither are the marks written for each look-up or question.
 
-_OWN_MARKS = (MarkKind.TIMER, MarkKind.OVER, MarkKind.FACT, MarkKind.RESULT)
+_OWN_MARKS = (*BODY_MARKS, MarkKind.OVER)
 
 
 def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:

@@ -17,6 +17,7 @@ import warnings
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError, EffectLogError
+from effectlog.features.schedules.ticker import Ticker
 from effectlog.store import commands as c
 from effectlog.user_warnings import users_line, warn_if_silenced
 from effectlog.validation import seconds, timeout_seconds
@@ -25,7 +26,6 @@ from effectlog.worker.execute_attempt import RunningAttempts
 from effectlog.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.worker.lease_renewal import Owner
 from effectlog.worker.maintenance import LoopWatch, Upkeep
-from effectlog.worker.schedule_ticker import Ticker
 from effectlog.worker.shutdown import Drain, Signals, on_loop
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from effectlog.clock import Duration
     from effectlog.decorators.spec import TaskSpec
     from effectlog.engine.engine import Runtime
-    from effectlog.worker.schedule_ticker import MakeRun
+    from effectlog.features.schedules.ticker import MakeRun
 
 logger = logging.getLogger("effectlog")
 
@@ -112,7 +112,7 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._blocked.start(self._loop)
         self._claim_loop = ClaimLoop(
-            self._runtime, self._executor, self._tasks, self._concurrency, self._ticker
+            self._runtime, self._executor, self._tasks, self._concurrency, self._ticker.tick
         )
         self._upkeep = Upkeep(
             self._runtime,

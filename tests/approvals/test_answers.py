@@ -24,8 +24,8 @@ from effectlog import (
     effect,
 )
 from effectlog.context import place
+from effectlog.features.approvals.answers import open_questions
 from effectlog.log import current_log
-from effectlog.runs.questions import open_questions
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -6,6 +6,7 @@ Every import counts: those for types only, and those inside functions.
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from functools import cache
@@ -27,6 +28,7 @@ FLOORS: tuple[tuple[str, ...], ...] = (
         "store.commands",
         "store.rows",
         "store.protocol",
+        "store.working_set",
     ),
     ("store.rules",),
     (
@@ -56,16 +58,28 @@ FLOORS: tuple[tuple[str, ...], ...] = (
 """An import goes down, or stays on its floor: the package's rooms from the ground up. ``""`` is the package
 itself."""
 
+FEATURE_FLOORS = {
+    "decorators": r"\w+\.declared",
+    "effects": r"approvals\.ask|children\.wait|limits\.slots",
+    "worker": r"limits\.upkeep|schedules\.ticker",
+    "runs": r"approvals\.answers|children\.tree|reconcile\.\w+",
+}
+"""A feature's module is on the floor of the package that calls it. All others are on that of the rules."""
+
 ONLY_IN = {
     "aiosqlite": "effectlog.store.sqlite",
     "asyncpg": "effectlog.store.postgres",
-    "cronsim": "effectlog.store.rules",
+    "cronsim": "effectlog.features.schedules",
     "wrapt": "effectlog.decorators",
     "opentelemetry": "effectlog.telemetry",
 }
 STRANGERS = (("store.sqlite", "store.postgres"),)
 """Rooms of one floor that never know each other."""
-PURE = ("effectlog.effects.doubt_policy", "effectlog.store.rules")
+PURE = (
+    "effectlog.effects.doubt_policy",
+    "effectlog.store.rules",
+    "effectlog.store.working_set",
+)
 
 
 def name_of(path: Path, package: Path = PACKAGE) -> str:
@@ -102,6 +116,13 @@ def modules_of(texts: Mapping[str, str]) -> dict[str, set[str]]:
 def floor_of(name: str) -> int:
     """The floor of the longest prefix that the law names."""
     inside = name.removeprefix("effectlog").removeprefix(".")
+    if inside.startswith("features"):
+        callers = (
+            room
+            for room, modules in FEATURE_FLOORS.items()
+            if re.fullmatch(modules, inside.removeprefix("features."))
+        )
+        inside = next(callers, "store.rules")
     fits = [
         (len(room), number)
         for number, rooms in enumerate(FLOORS)
@@ -194,7 +215,7 @@ def test_a_library_is_imported_in_its_one_room(texts: dict[str, str], library: s
 
 def test_pure_modules_wait_for_nothing(texts: dict[str, str]) -> None:
     for name, text in texts.items():
-        if name.startswith(PURE):
+        if name.startswith(PURE) or name.endswith(".rules"):
             assert "async def" not in text, name
             assert not set(imported_by(text)) & {"asyncio", "threading", "time"}, name
 

@@ -7,22 +7,21 @@ from typing import Any
 from effectlog.attempt import attempt as marks_module
 from effectlog.attempt import concurrent_work as beside_module
 from effectlog.attempt.attempt import Attempt
-from effectlog.effects import approvals as ask_module
 from effectlog.effects import call as call_module
 from effectlog.effects import doubt as doubt_module
 from effectlog.effects import doubt_policy as policy_module
 from effectlog.effects import journal as journal_module
 from effectlog.effects import parking as parking_module
-from effectlog.effects import rate_limits as rate_limits_module
 from effectlog.effects import waits as waits_module
-from effectlog.store.rules import approvals as approval_rules
+from effectlog.features.approvals import ask as ask_module
+from effectlog.features.approvals import rules as approval_rules
+from effectlog.features.limits import rules as limit_rules
+from effectlog.features.limits import slots as rate_limits_module
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import late_outcomes as evidence_rules
-from effectlog.store.rules import questions as question_rules
-from effectlog.store.rules import rate_limits as limit_rules
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules import waiting as waiting_rules
-from effectlog.store.rules.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet
 from effectlog.worker import outcome as outcome_module
 from effectlog.worker.takeover import expire
 
@@ -76,12 +75,12 @@ MUTABLE: list[Any] = [
     approval_rules._put,
     approval_rules.answer,
     approval_rules._refusal,
-    question_rules.standing,
-    question_rules.open_until,
-    question_rules.is_open,
-    question_rules.make_void,
-    question_rules._expired,
-    question_rules.differing,
+    approval_rules.standing,
+    approval_rules.open_until,
+    approval_rules.is_open,
+    approval_rules.make_void,
+    approval_rules._expired,
+    approval_rules.differing,
     limit_rules.count,
     limit_rules.free_at,
     journal_module.next_step,

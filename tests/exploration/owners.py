@@ -59,16 +59,16 @@ from effectlog.decorators.spec import EffectCall
 from effectlog.decorators.task import spec_of
 from effectlog.destinations import responses as _responses  # noqa: F401 - else it is loaded within a step
 from effectlog.effects import after_error as after_error_module
-from effectlog.effects import approvals as approvals_module
 from effectlog.effects import call as call_module
 from effectlog.effects import doubt as waits_in_doubt_module
 from effectlog.effects import doubt_policy as doubt_module
-from effectlog.effects import rate_limits as rate_limits_module
 from effectlog.effects import waits as waits_module
 from effectlog.effects.call import Call
 from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
 from effectlog.engine.engine import Runtime
 from effectlog.errors import StoreError
+from effectlog.features.approvals import ask as approvals_module
+from effectlog.features.limits import slots as rate_limits_module
 from effectlog.keys import Seals, fingerprints
 from effectlog.model import RunState
 from effectlog.store.rows import EffectRow, RunRow, StoredRun

@@ -7,7 +7,7 @@ once. After reordering a function, check its ordinals: ``pytest -s`` prints what
 from __future__ import annotations
 
 PLANTED = {
-    "approvals._is_over: turn comparison 3": "a question beside an effect",
+    "ask._is_over: turn comparison 3": "a question beside an effect",
     "approvals._refusal: skip if 2": "an approval",
     "approvals.answer: drop call 3": "an approval",
     "approvals.ask: drop call": "an approval that expires",
@@ -34,10 +34,10 @@ PLANTED = {
     "late_outcomes.credit: skip if": "hold",
     "late_outcomes.settle_by_late_outcome: skip if": "hold",
     "late_outcomes.succeed: drop assignment 2": "hold",
-    "questions._expired: drop operand 2": "an approval that expires",
-    "questions.make_void: turn comparison 4": "an approval",
-    "questions.standing: skip if 3": "an approval that expires",
-    "rate_limits.count: drop operand 5": "a limit",
+    "approvals._expired: drop operand 2": "an approval that expires",
+    "approvals.make_void: turn comparison 4": "an approval",
+    "approvals.standing: skip if 3": "an approval that expires",
+    "limits.count: drop operand 5": "a limit",
     "runs._close_attempt: drop call": "look-up",
     "runs._count: skip if 1": "look-up",
     "runs._end_requests: skip if 2": "hold",

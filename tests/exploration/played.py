@@ -26,10 +26,10 @@ from exploration.ledger import (
 )
 from msgspec.structs import astuple, replace
 
+from effectlog.features.approvals.rules import id_of
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
-from effectlog.store.rules.questions import id_of
 from effectlog.store.rules.waiting import FOREVER
 
 if TYPE_CHECKING:

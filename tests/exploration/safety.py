@@ -9,9 +9,9 @@ from exploration.command_promises import done_as_asked
 from exploration.ledger import PAUSES, Due, Lapse, Later, Purged, Rows, UsedUp
 from exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 
+from effectlog.features.approvals.rules import question_of, verdict_of
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rules.questions import question_of, verdict_of
 from effectlog.store.rules.waiting import FOREVER
 
 

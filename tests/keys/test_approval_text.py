@@ -16,7 +16,7 @@ import pydantic
 import pytest
 
 from effectlog.errors import KeyTemplateError
-from effectlog.keys import QuestionText
+from effectlog.features.approvals.declared import QuestionText
 
 
 class Currency(enum.StrEnum):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
     from effectlog.store.postgres.store import PostgresStore
-    from effectlog.store.probe import Stage
+    from effectlog.store.probe import DryRunTarget
     from effectlog.store.rows import StoredRun
 
 
@@ -53,7 +53,7 @@ async def test_a_process_that_dies_in_the_check_leaves_nothing_of_it_to_others(
     store, other = await open_store(), await open_store()
     seen: list[int] = []
 
-    async def look(stage: Stage) -> None:
+    async def look(stage: DryRunTarget) -> None:
         run = new_run()
         await stage.apply([create(run), c.Claim("owner", "probe", 60.0, (c.TaskLimit((run.task,)),), 1)])
         assert await stage.get(run.id) is not None

@@ -16,7 +16,7 @@ import pytest
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durable_task, effect
 from effectlog.doctor.examination import examine
-from effectlog.runs.tree import aftermath
+from effectlog.features.children.tree import aftermath
 from effectlog.ui import asgi
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from effectlog.store.probe import Stage
+    from effectlog.store.probe import DryRunTarget
 
 
 class Counting(SqliteStore):
@@ -66,7 +66,7 @@ async def test_a_process_that_dies_in_the_check_leaves_nothing_of_it_to_others(t
     await other.open()
     seen: list[int] = []
 
-    async def look(stage: Stage) -> None:
+    async def look(stage: DryRunTarget) -> None:
         for command in _check_in_the_middle():
             await stage.apply([command])
             assert await stage.get("scratch") is not None
@@ -85,11 +85,11 @@ async def test_a_check_that_fails_or_is_cancelled_is_rolled_back(tmp_path: Path)
     await store.open()
     under_way = asyncio.Event()
 
-    async def fail(stage: Stage) -> None:
+    async def fail(stage: DryRunTarget) -> None:
         await stage.apply(_check_in_the_middle())
         raise ZeroDivisionError
 
-    async def hang(stage: Stage) -> None:
+    async def hang(stage: DryRunTarget) -> None:
         await stage.apply(_check_in_the_middle())
         under_way.set()
         await asyncio.Event().wait()

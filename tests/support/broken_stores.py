@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from effectlog.store.rows import EffectRow, StoredDoubt, StoredRun, StoredSummary
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 class ForgetsOwners(DictStore):

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from effectlog.clock import SystemClock
 from effectlog.errors import StoreError
+from effectlog.features.limits import rules as limits
 from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, RunFilter, WorkerRow
@@ -33,11 +34,11 @@ from effectlog.store.rows import (
     StoredSummary,
     UnsettledEffect,
 )
-from effectlog.store.rules import claims, rate_limits
+from effectlog.store.rules import claims
 from effectlog.store.rules import runs as run_rules
-from effectlog.store.rules.execute import execute
-from effectlog.store.rules.working_set import KeyRow, WorkingSet, mark_id, needs
+from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sqlite.liveness import NoLiveness
+from effectlog.store.working_set import KeyRow, WorkingSet, mark_id
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -115,14 +116,14 @@ class DictStore:
                     len([db.runs.pop(run_id) for run_id in self.purgeable(db, working_set.now, command)])
                 )
             case c.DealPlaces():
-                if interval := rate_limits.dealt_at(working_set, command):
+                if interval := limits.dealt_at(working_set, command):
                     rows = [run.row for run in db.runs.values() if run.row.waiting is not None]
                     waiting = [row for row in rows if row.waiting.lane is not None]  # type: ignore[union-attr]
                     waiting.sort(key=lambda row: (row.waiting.lane, row.due_at))  # type: ignore[union-attr]
                     for place, row in enumerate(waiting, 1):
                         row.due_at = working_set.now + place * interval
                     last = [(row.waiting.lane, row.due_at) for row in waiting]  # type: ignore[union-attr]
-                    rate_limits.put_last_places(working_set, command, last)
+                    limits.put_last_places(working_set, command, last)
             case c.Subscribe():
                 kept = {key: s for key, s in db.subscriptions.items() if s.task not in command.tasks}
                 db.subscriptions = kept | {(s.event, s.task): s for s in command.subscriptions}

@@ -16,7 +16,7 @@ import matrix_tasks
 from matrix_tasks import LAG, TASKS, Cell
 
 from effectlog import EffectLog, Run, RunFailed, RunHeld
-from effectlog.runs.questions import open_questions
+from effectlog.features.approvals.answers import open_questions
 from effectlog.testing.destinations import CountingDestination
 from support.forked import prepared
 

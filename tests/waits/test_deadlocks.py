@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from effectlog import EffectLog, Retry, RunFailed, RunState, current_log, durable_task
 from effectlog.cli.main import command_line
 from effectlog.doctor.examination import examine
-from effectlog.effects import children
+from effectlog.features.children import wait
 from effectlog.worker import execute_attempt
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ async def test_a_ring_whose_workers_died_before_they_saw_it_is_named(
         return []
 
     with monkeypatch.context() as killed:
-        killed.setattr(children, "ring_of", sees_none)
+        killed.setattr(wait, "ring_of", sees_none)
         killed.setattr(execute_attempt, "break_ring", sees_none)
         async with EffectLog(url) as log, log.worker():
             first, second = await ring(log, "AB")

@@ -12,20 +12,20 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
+from effectlog.features.limits.rules import at_once
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.transaction import LEASE_CLOCK
-from effectlog.store.rules.execute import execute
-from effectlog.store.rules.rate_limits import at_once
-from effectlog.store.rules.working_set import WorkingSet, needs
+from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql.row_mapping import COLUMNS
 from effectlog.store.sql.statements import columns_in
+from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.rules.working_set import RowsNeeded
+    from effectlog.store.working_set import RowsNeeded
 
 LIMIT = 10_000
 """The maximum number of cached runs. Evicting a run only costs extra round trips."""
@@ -182,13 +182,10 @@ def _rate_limit_args(commands: Iterable[c.Command]) -> _RateLimitArgs | None:
     requests = Counter(
         command.limit for command in commands if isinstance(command, c.StartEffect) and command.limit
     )
-    rated = [limit for limit in requests if limit.interval] or [c.Limit("")]
-    if len(rated) > 1:
+    if (counted := at_once(requests)) is None:
         return None
-    (limit,) = rated
     names = [limit.name for limit in requests]
-    counted = (limit.name, limit.interval, limit.burst, *at_once(limit, requests[limit]))
-    return _RateLimitArgs([names, *counted], counts=bool(limit.interval))
+    return _RateLimitArgs([names, *counted], counts=any(limit.interval for limit in requests))
 
 
 def _statement(working_set: WorkingSet, *, counts: bool) -> tuple[str, list[Sequence[Any]]] | None:

@@ -22,17 +22,18 @@ from effectlog.store.postgres.connection import LostRaceError, is_unstorable
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
 from effectlog.store.rules import claims
 from effectlog.store.rules.claims import limited_names
-from effectlog.store.rules.working_set import WorkingSet, needs
+from effectlog.store.rules.execute import needs
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
 from effectlog.store.sql.transaction import SqlBatch, marked_run
+from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from effectlog.store.postgres.connection import Querying
     from effectlog.store.rows import RunRow, StoredRun
-    from effectlog.store.rules.working_set import RowsNeeded
+    from effectlog.store.working_set import RowsNeeded
 
 LEASE_CLOCK = "server"
 """Leases use the server's wall clock, which stays valid after a restart or a standby's promotion."""

@@ -13,7 +13,7 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Mapping, Sequence
 
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 class CountRunning(NamedTuple):

@@ -11,10 +11,11 @@ from __future__ import annotations
 from copy import copy
 from typing import TYPE_CHECKING
 
+from effectlog.features.approvals.rules import is_unapproved
+from effectlog.features.limits.rules import count
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow
-from effectlog.store.rules.approvals import is_unapproved
 from effectlog.store.rules.late_outcomes import (
     add_evidence,
     credit,
@@ -27,12 +28,11 @@ from effectlog.store.rules.late_outcomes import (
     shortened,
     succeed,
 )
-from effectlog.store.rules.rate_limits import count
 from effectlog.store.rules.waiting import resume, resume_if_decided
 
 if TYPE_CHECKING:
     from effectlog.store.rows import RunRow
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 BY_LOOK_UP = "look-up"

@@ -1,22 +1,28 @@
-"""Executes one command against the working set of a transaction."""
+"""Maps each command to the rows that it needs and to the rule that decides it."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from effectlog.features.approvals import rules as approvals
+from effectlog.features.children import rules as children
+from effectlog.features.limits import rules as limits
+from effectlog.features.schedules import rules as schedules
+from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.rules import approvals, children, effects, rate_limits, runs, schedules, waiting
+from effectlog.store.rules import effects, runs, waiting
+from effectlog.store.working_set import MarkId, RowsNeeded
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
+
+FEATURES = (approvals.FEATURE, children.FEATURE, limits.FEATURE, schedules.FEATURE)
 
 _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.StartEffect: effects.start,
     c.FinishEffect: effects.finish,
-    c.Ask: approvals.ask,
-    c.AnswerQuestion: approvals.answer,
     c.Renew: runs.renew,
     c.EndAttempt: runs.end_attempt,
     c.CreateRuns: runs.create,
@@ -26,15 +32,9 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.CancelRun: runs.cancel,
     c.RetryRun: runs.retry,
     c.Mark: waiting.mark,
-    c.Tick: schedules.tick,
-    c.PutSchedules: schedules.put,
-    c.PauseSchedule: schedules.pause,
-    c.Wake: children.wake_parent,
-    c.CountLookUp: rate_limits.count_look_up,
-    c.SlowDownAll: rate_limits.slow_down,
-    c.ForgetLimit: rate_limits.forget,
     c.MarkReleasing: runs.mark_releasing,
     c.NoteTrace: runs.note_trace,
+    **{command: rule for feature in FEATURES for command, rule in feature.rules.items()},
 }
 
 
@@ -44,3 +44,58 @@ def execute(working_set: WorkingSet, command: c.Command) -> c.Outcome:
     if rule is None:
         raise TypeError(f"{type(command).__name__} is not decided by the rules")
     return rule(working_set, command)
+
+
+def needs(commands: Iterable[c.Command]) -> RowsNeeded:
+    """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
+    found = RowsNeeded()
+    for command in commands:
+        match command:
+            case c.StartEffect() | c.FinishEffect() | c.ReopenEffect():
+                found.runs.add(command.fence.run_id)
+                found.effects.add((command.fence.run_id, command.key))
+                if isinstance(command, c.StartEffect) and command.limit is not None:
+                    limits.need(found, command.limit)
+            case c.Renew():
+                found.runs.update(fence.run_id for fence in command.fences)
+            case c.EndAttempt():
+                found.runs.add(command.fence.run_id)
+                found.unsettled_of.add(command.fence.run_id)
+                if command.wait is not None:
+                    found.ends.update(command.wait.runs)
+                    found.marks.update(_awaited_marks(command.fence.run_id, command.wait))
+                if command.on_dead is not None:
+                    found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
+            case c.CreateRuns():
+                runs.need_to_create(found, command)
+            case c.Mark():
+                found.runs.add(command.run_id)
+                found.marks.add((command.run_id, command.kind, command.key))
+                if command.fence is None:
+                    found.woken.add(command.run_id)
+                if command.kind is MarkKind.OVER:
+                    wait = c.Wait(MarkKind.SIGNAL, command.signal or "", deadline=command.key)
+                    found.marks.update(_awaited_marks(command.run_id, wait))
+            case c.MarkReleasing() | c.NoteTrace():
+                found.runs.add(command.fence.run_id)
+            case c.SettleEffect() | c.LookAgain():
+                found.runs.add(command.run_id)
+                found.effects.add((command.run_id, command.key))
+                found.unsettled_of.add(command.run_id)
+            case c.CancelRun() | c.RetryRun():
+                found.runs.add(command.run_id)
+                found.unsettled_of.add(command.run_id)
+            case _:
+                for feature in FEATURES:
+                    feature.needs(found, command)
+    return found
+
+
+def _awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
+    """Return the ids of the marks that determine whether a wait has ended."""
+    if wait.runs:
+        return []  # This wait depends on the awaited runs' states, not on marks.
+    found: list[MarkId] = [(run_id, wait.kind, wait.key)]
+    if wait.deadline is not None:
+        found += [(run_id, MarkKind.TIMER, wait.deadline), (run_id, MarkKind.OVER, wait.deadline)]
+    return found

@@ -8,7 +8,7 @@ from effectlog.model import EffectState, RunState
 
 if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, RunRow, UnsettledEffect
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 def executing_now(run: RunRow, effect: EffectRow | UnsettledEffect) -> bool:

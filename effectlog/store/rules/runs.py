@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from effectlog.features.approvals.rules import make_void, open_until
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
-from effectlog.store.rules.questions import make_void
-from effectlog.store.rules.waiting import rest, resume
-from effectlog.store.rules.working_set import KeyRow, move_run
+from effectlog.store.rules.waiting import FOREVER, rest, resume
+from effectlog.store.working_set import KeyRow, RowsNeeded, move_run
 
 if TYPE_CHECKING:
     from effectlog.model import ErrorInfo
     from effectlog.store.rows import NewRun, RunRow
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 _CLAIMABLE = frozenset({RunState.PENDING, RunState.WAITING, RunState.HELD})
@@ -50,6 +50,14 @@ def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
     run_ids = tuple(run.id for run in command.runs)
     _insert(working_set, command.runs, command.scope, command.idempotency_key, command.fingerprints)
     return c.Created(run_ids, created=True, fingerprints=command.fingerprints)
+
+
+def need_to_create(rows: RowsNeeded, command: c.CreateRuns) -> None:
+    """Add the rows that ``create`` reads: the parent run and the idempotency key."""
+    if command.fence is not None:
+        rows.runs.add(command.fence.run_id)
+    if command.idempotency_key is not None:
+        rows.keys.update((scope, command.idempotency_key) for scope in (command.scope, *command.older_scopes))
 
 
 def _insert(
@@ -166,7 +174,8 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     if outcome is AttemptOutcome.EXPIRED and run.releasing:
         outcome, state = AttemptOutcome.RELEASED, RunState.PENDING
     _end_requests(working_set, run, command.dead_owners)
-    state, outcome, due_at, waiting = rest(working_set, run, command, outcome, state)
+    asked_until = open_until(working_set, run.id, command.asks, FOREVER)
+    state, outcome, due_at, waiting = rest(working_set, run, command, outcome, state, asked_until)
     if run.cancel_requested and state is not RunState.SUCCEEDED:
         state, due_at = RunState.CANCELLED, None
     _close_attempt(working_set, run, outcome, command.error)

@@ -20,14 +20,13 @@ from typing import TYPE_CHECKING
 from effectlog.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, WaitRow
-from effectlog.store.rules.questions import open_until
-from effectlog.store.rules.working_set import move_run
+from effectlog.store.working_set import move_run
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 FOREVER = 253402214400.0
 """The due time of a wait without a deadline: 9999-12-31, the last day that a datetime can represent."""
@@ -37,18 +36,24 @@ TOGETHER = 0.25
 
 
 def rest(
-    working_set: WorkingSet, run: RunRow, command: c.EndAttempt, outcome: AttemptOutcome, state: RunState
+    working_set: WorkingSet,
+    run: RunRow,
+    command: c.EndAttempt,
+    outcome: AttemptOutcome,
+    state: RunState,
+    asked_until: float | None,
 ) -> tuple[RunState, AttemptOutcome, float | None, WaitRow | None]:
     """Return the state and outcome after an attempt, with the due time and wait of a held or parked run.
 
     An effect in doubt can hold the run, whichever ``state`` the attempt requests. The run is pending instead
-    if the decision or event that it would wait for has already arrived.
+    if the decision or event that it would wait for has already arrived. ``asked_until`` is when the first
+    of the attempt's questions expires, or None unless all of them are open.
     """
     for effect in list(working_set.unsettled(run.id)):
         if effect.key in command.holds and effect.policy is not Policy.HOLD:
             effect.policy = Policy.HOLD  # Even if its declared policy is to resend.
             working_set.change_effect(effect)
-    held_until = _held_until(working_set, run, command)
+    held_until = _held_until(working_set, run, command, asked_until)
     must_hold = _must_hold(working_set, run, command, outcome, state)
     if must_hold and not _resumes_soon(working_set, run.id, command.wait):
         state, held_until = RunState.HELD, FOREVER
@@ -96,7 +101,9 @@ def _must_hold(
     return raised and not command.side_by_side and _needs_decision(working_set, run.id)
 
 
-def _held_until(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> float | None:
+def _held_until(
+    working_set: WorkingSet, run: RunRow, command: c.EndAttempt, asked_until: float | None
+) -> float | None:
     """Return when the hold expires (the earliest question expiry), or None if nothing holds the run.
 
     Any single answer resumes the run, because a concurrent call may need only that answer.
@@ -105,7 +112,7 @@ def _held_until(working_set: WorkingSet, run: RunRow, command: c.EndAttempt) -> 
     if not unsettled.issuperset(command.holds):
         return None
     if command.asks:
-        return open_until(working_set, run.id, command.asks, FOREVER)
+        return asked_until
     return FOREVER if _needs_decision(working_set, run.id) else None
 
 

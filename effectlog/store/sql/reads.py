@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
+from effectlog.features.limits.rules import limit_from
+from effectlog.features.schedules.rules import schedule_from
 from effectlog.model import MarkKind, RunState
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
@@ -144,10 +146,10 @@ class SqlReads:
         return [row_mapping.subscription_from(row) for row in await self._rows("load_subscriptions", event)]
 
     async def schedules(self) -> list[ScheduleRow]:
-        return [row_mapping.schedule_from(row) for row in await self._rows("read_schedules")]
+        return [schedule_from(row) for row in await self._rows("read_schedules")]
 
     async def limits(self) -> list[LimitRow]:
-        return [row_mapping.limit_from(row) for row in await self._rows("read_limits")]
+        return [limit_from(row) for row in await self._rows("read_limits")]
 
     async def workers(self) -> list[WorkerRow]:
         rows = await self._rows("load_workers")

@@ -10,32 +10,31 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from effectlog.errors import StoreError
+from effectlog.features.approvals.rules import check_mark
 from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.printable import shown
 from effectlog.store import commands as c
 from effectlog.store.rows import (
     AttemptRow,
     EffectRow,
-    LimitRow,
     MarkRow,
     NewRun,
     RequestClock,
     RunEnd,
     RunRow,
-    ScheduleRow,
     StoredDoubt,
     StoredRun,
     StoredSummary,
     UnsettledEffect,
     WaitRow,
 )
-from effectlog.store.rules.questions import question_of, verdict_of
-from effectlog.store.rules.working_set import KeyRow
+from effectlog.store.rules.execute import FEATURES
+from effectlog.store.working_set import KeyRow
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from effectlog.store.rules.working_set import IdempotencyKey, MarkId
+    from effectlog.store.working_set import IdempotencyKey, MarkId
 
 T = TypeVar("T")
 
@@ -291,10 +290,7 @@ def mark_from(row: Sequence[Any]) -> MarkRow:
     mark = MarkRow(row[0], MarkKind(row[1]), row[2], row[3], row[4], row[5], row[6])
     if mark.kind is MarkKind.TIMER and not math.isfinite(mark.end):
         raise ValueError("the end of its timer is not a valid time")
-    if mark.kind is MarkKind.QUESTION:
-        question_of(mark)
-    if mark.kind is MarkKind.ANSWER:
-        verdict_of(mark)
+    check_mark(mark)
     return mark
 
 
@@ -332,29 +328,6 @@ def subscription_from(row: Sequence[Any]) -> c.Subscription:
     return c.Subscription(event, task, parameter, concurrency_key, names_from(aliases))
 
 
-def _schedule_columns(s: ScheduleRow) -> Columns:
-    how = (s.expression, s.timezone, s.missed, s.overlap)
-    return (s.task, *how, s.next_at, s.last_at, s.last_run, s.skipped, s.paused, _text(s.aliases))
-
-
-def schedule_from(row: Sequence[Any]) -> ScheduleRow:
-    """Decode a schedule. The final column holds the state of the schedule's last run."""
-    *columns, paused, aliases, state = row
-    last_state = RunState(state) if state in _STATES else None
-    values: tuple[Any, ...] = (*columns, bool(paused), names_from(aliases), last_state)
-    return ScheduleRow(*values)
-
-
-def _limit_columns(limit: LimitRow) -> Columns:
-    rate = (limit.name, limit.interval, limit.burst, limit.since)
-    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
-
-
-def limit_from(row: Sequence[Any]) -> LimitRow:
-    name, interval, burst, since, clock, full_at, paused_until, *places = row
-    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
-
-
 def names_from(text: str) -> tuple[str, ...]:
     """Decode the task names that a worker or a subscriber reported.
 
@@ -387,12 +360,8 @@ COLUMNS: Mapping[str, Callable[[Any], Columns]] = {
     "end_attempt": _attempt_end,
     "save_effect": effect_columns,
     "update_run": _run_update,
-    "remove_schedule": lambda task: (task,),
-    "insert_schedule": _schedule_columns,
-    "update_schedule": _schedule_columns,
-    "save_limit": _limit_columns,
-    "remove_limit": lambda name: (name,),
     "use_migration": lambda name: (name,),
+    **{statement: convert for feature in FEATURES for statement, convert in feature.columns.items()},
 }
 """For each statement that ``WorkingSet.pending`` names, the function that converts a row to its columns."""
 

@@ -11,19 +11,22 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError
+from effectlog.features.approvals import rules as approvals
+from effectlog.features.limits import rules as limits
+from effectlog.features.schedules.rules import schedule_from
 from effectlog.store import commands as c
-from effectlog.store.rules import claims, rate_limits
+from effectlog.store.rules import claims
 from effectlog.store.rules import runs as run_rules
-from effectlog.store.rules.execute import execute
-from effectlog.store.rules.working_set import mark_id, needs
+from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql import row_mapping
+from effectlog.store.working_set import mark_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
     from effectlog.store.rows import EffectRow, StoredRun
-    from effectlog.store.rules.working_set import IdempotencyKey, RowsNeeded, WorkingSet
     from effectlog.store.sql.row_mapping import Columns
+    from effectlog.store.working_set import IdempotencyKey, RowsNeeded, WorkingSet
 
 
 class SqlBatch(ABC):
@@ -51,10 +54,10 @@ class SqlBatch(ABC):
             case c.Purge():
                 return await self._purge(command)
             case c.DealPlaces():
-                if interval := rate_limits.dealt_at(self.working_set, command):
+                if interval := limits.dealt_at(self.working_set, command):
                     await self.write("deal_places", name=command.name, now=now, interval=interval)
                     last = await self.fetch("last_places", name=command.name)
-                    rate_limits.put_last_places(self.working_set, command, last)
+                    limits.put_last_places(self.working_set, command, last)
                     self.news = True
             case c.Subscribe():
                 rows = {(s.event, s.task): row_mapping.subscription_insert(s) for s in command.subscriptions}
@@ -94,10 +97,10 @@ class SqlBatch(ABC):
             await self._load_keys(wanted.keys)
         if wanted.schedules or wanted.ticks:
             for row in await self.schedule_rows(wanted):
-                working_set.schedules[row[0]] = row_mapping.schedule_from(row)
+                working_set.schedules[row[0]] = schedule_from(row)
         if wanted.limits:
             for row in await self.limit_rows(wanted.limits):
-                working_set.limits[row[0]] = row_mapping.limit_from(row)
+                working_set.limits[row[0]] = limits.limit_from(row)
 
     def _keep_marks(self, rows: Iterable[Columns]) -> None:
         for mark in map(row_mapping.mark_from, rows):
@@ -260,20 +263,16 @@ class SqlBatch(ABC):
 def marked_run(command: c.Command) -> str | None:
     """Return the id of the run that the command parks or sends a signal, question or answer to."""
     match command:
-        case c.EndAttempt(wait=c.Wait()) | c.Ask():
+        case c.EndAttempt(wait=c.Wait()):
             return command.fence.run_id
-        case c.EndAttempt() if command.asks:
-            return command.fence.run_id
-        case c.Mark(fence=None) | c.AnswerQuestion():
+        case c.Mark(fence=None):
             return command.run_id
         case _:
-            return None
+            return approvals.marked_run(command)
 
 
 def check_commands(commands: Sequence[c.Command]) -> None:
     for command in commands:
-        sent = isinstance(command, c.AnswerQuestion) or (
-            isinstance(command, c.Mark | c.SettleEffect) and command.fence is None
-        )
+        sent = isinstance(command, c.Decision) and getattr(command, "fence", None) is None
         if not sent and not isinstance(command, (c.CreateRuns, c.FinishEffect)):
             raise ConfigurationError(f"{type(command).__name__} can't be part of a caller's transaction")

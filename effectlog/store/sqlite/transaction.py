@@ -21,12 +21,12 @@ from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import RunState
 from effectlog.store.caller_transactions import is_stale, no_transaction
 from effectlog.store.rules import claims
-from effectlog.store.rules.working_set import RowsNeeded, WorkingSet
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
 from effectlog.store.sql.statements import statements
 from effectlog.store.sql.transaction import SqlBatch
 from effectlog.store.sqlite.connection import UNSTORABLE, translated
+from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from effectlog.features.approvals.rules import id_of, verdict_of
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rows import Question
-from effectlog.store.rules.questions import id_of, verdict_of
 from effectlog.testing.conformance.bench import (
     GuaranteeBroken,
     Topic,

@@ -18,16 +18,16 @@ from uuid import UUID
 from msgspec import Struct
 
 from effectlog.errors import ConfigurationError
+from effectlog.features.reconcile.export import cell_text
 from effectlog.inputs import DATE_ORDERS, DECIMAL_MARKS, amounts, currency, dates, visible
 from effectlog.model import Applied
 from effectlog.printable import counted, shown
-from effectlog.runs.reconcile.export import cell_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 
-    from effectlog.runs.reconcile.export import Export, Line
-    from effectlog.runs.reconcile.plan import Match, Wanted
+    from effectlog.features.reconcile.export import Export, Line
+    from effectlog.features.reconcile.plan import Match, Wanted
 
 
 # --- Reading cells ------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ it. A failure stays in memory until the body acts on it (see ``record_failures``
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from msgspec import json
 
@@ -14,18 +14,20 @@ from effectlog.attempt.attempt import post_mark
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.effects.parking import blocked, park
 from effectlog.effects.sync_or_async import Read, Sleep
-from effectlog.errors import ConfigurationError, RunNotFound
-from effectlog.model import MarkKind, RunState
+from effectlog.errors import ConfigurationError, RunNotFound, StoreError
+from effectlog.model import MarkKind, RunRecord, RunState
 from effectlog.store import commands as c
-from effectlog.store.rings import ring_of
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import MarkRow, RunEnd
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Iterable, Mapping, Sequence
 
     from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import EndsCall
+    from effectlog.engine.engine import Engine
     from effectlog.store.protocol import Store
+
 
 _LOOK = 0.1
 """Seconds between polls of the store while the run waits in the worker."""
@@ -65,6 +67,11 @@ def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
             attempt.waits.recorded = True
         else:
             attempt.waits.failures.append(mark)
+
+
+def has_acted_on(record: RunRecord, run_ids: Collection[str]) -> bool:
+    """Whether the run has recorded the outcome of any of these runs, so that retrying them can't help it."""
+    return any(mark.kind is MarkKind.RESULT and mark.key in run_ids for mark in record.marks)
 
 
 def _known(attempt: Attempt, call: EndsCall, ends: Mapping[str, RunEnd | None]) -> dict[str, RunEnd]:
@@ -137,3 +144,84 @@ class FindAncestors(Read[set[str]]):
             parent = await store.summary(above)
             above = None if parent is None else parent.parent_id
         return found
+
+
+# --- Waking parked runs -------------------------------------------------------------------------------------
+
+
+async def wake_parents(engine: Engine, run_ids: Sequence[str]) -> bool:
+    """Resume each of these runs whose wait has ended. Return True if any run was resumed.
+
+    A run is skipped if another worker is checking or changing it. Its wait stays flagged for the next check.
+    """
+    if not run_ids:
+        return False
+    try:
+        outcomes = await engine.read(engine.commit_beside(*map(c.Wake, run_ids)))
+    except StoreError as error:
+        if not error.transient:
+            raise
+        return False
+    return any(isinstance(outcome, c.RunMoved) and outcome.changed for outcome in outcomes)
+
+
+async def break_ring(engine: Engine, run_id: str, awaited: Sequence[str]) -> None:
+    """If this newly parked run is in a wait cycle, wake one run in the cycle so that its wait is refused.
+
+    Two runs that park simultaneously can't detect the cycle beforehand. The last worker to check sees both
+    waits, and all workers choose the same run to wake.
+    """
+    ring = await engine.read(ring_of(engine.store, run_id, awaited))
+    if ring:
+        await engine.commit(c.Wake(max(run_id, *ring), in_ring=True))
+
+
+# --- Deadlocks ----------------------------------------------------------------------------------------------
+
+_MOST = 200
+"""The maximum number of waiting runs to inspect. Cycles are short, but a tree of runs may be large."""
+
+
+async def ring_of(store: Store, run_id: str, awaited: Iterable[str]) -> list[str]:
+    """Return, in order, the other runs in the cycle that awaiting ``awaited`` would create, if any."""
+    came_by: dict[str, str | None] = dict.fromkeys(awaited)
+    level, looked = list(came_by), 0
+    while level:
+        states = await store.states(level)
+        waiting = [one for one in level if states.get(one) is RunState.WAITING]
+        level = []
+        for one in waiting[: _MOST - looked]:
+            looked += 1
+            summary = await store.summary(one)
+            beyond = () if summary is None else summary.awaited
+            if run_id in beyond:
+                return _way(came_by, one)
+            new = [other for other in beyond if other not in came_by]
+            came_by.update(dict.fromkeys(new, one))
+            level += new
+    return []
+
+
+def _way(came_by: dict[str, str | None], last: str) -> list[str]:
+    """Return the path of run ids from the first awaited run to ``last``."""
+    found: list[str] = []
+    at: str | None = last
+    while at is not None:
+        found.insert(0, at)
+        at = came_by[at]
+    return found
+
+
+async def any_ring(engine: Engine, health: dict[str, Any], newest: int) -> tuple[str, ...]:
+    """Return a cycle of runs that wait for each other, searching only the ``newest`` waiting runs."""
+    if not health.get("waiting", {}).get(MarkKind.RESULT):
+        return ()
+    found = await engine.read(engine.store.find(RunFilter(RunState.WAITING, limit=newest)))
+    left = {run.row.id: run.awaited for run in found if run.awaited}
+    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
+        for run_id in ends:
+            del left[run_id]
+    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
+        if ring := await engine.read(ring_of(engine.store, run_id, awaited)):
+            return (run_id, *ring)
+    return ()

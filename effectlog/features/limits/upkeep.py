@@ -1,21 +1,25 @@
-"""Convert the stored rate limits of destinations to public records."""
+"""Lists the stored rate limits, reassigns idle slots, and deletes unused limits."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
+from effectlog.features.limits.rules import free_at, is_idle, last_use
 from effectlog.model import LimitRecord
-from effectlog.store.rules.rate_limits import free_at
+from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from effectlog.runs.service import RunService
+    from effectlog.engine.engine import Engine
     from effectlog.store.rows import LimitRow
 
+_UNUSED_FOR = 86_400.0
+"""Seconds after its last use at which a rate limit is deleted."""
 
-async def list_limits(log: RunService) -> list[LimitRecord]:
-    store = log.engine.store
-    rows = await log.engine.read(store.limits())
+
+async def list_limits(engine: Engine) -> list[LimitRecord]:
+    store = engine.store
+    rows = await engine.read(store.limits())
     # Rate limits use the same clock as leases: the server's wall clock if several machines share the store.
     now = store.clock.wall()
     ahead = {
@@ -36,3 +40,14 @@ def _record(row: LimitRow, now: float, to_wall: float) -> LimitRecord:
         paused_until=utc(paused_until) if paused_until > now else None,
         queue_until=utc(last_place) if last_place > now else None,
     )
+
+
+async def tidy_limits(engine: Engine) -> None:
+    """Reassign the slots of idle rate limits that have queued runs, and delete unused rate limits."""
+    store = engine.store
+    for limit in await engine.read(store.limits()):
+        now = store.clock.monotonic() if limit.clock == store.clock.identity else store.clock.wall()
+        if is_idle(limit, now):
+            await engine.commit(c.DealPlaces(limit.name))
+        elif last_use(limit) < now - _UNUSED_FOR:
+            await engine.commit(c.ForgetLimit(limit.name, _UNUSED_FOR))

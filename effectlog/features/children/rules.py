@@ -8,12 +8,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from effectlog.features import Feature
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.waiting import resume
 
 if TYPE_CHECKING:
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 
 def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
@@ -37,3 +38,12 @@ def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
         return c.RunMoved(run.state, changed=False)
     resume(working_set, run)
     return c.RunMoved(RunState.PENDING)
+
+
+def _needs(rows: RowsNeeded, command: c.Command) -> None:
+    if isinstance(command, c.Wake):
+        rows.runs.add(command.run_id)
+        rows.awaited_by.add(command.run_id)
+
+
+FEATURE = Feature(rules={c.Wake: wake_parent}, needs=_needs)

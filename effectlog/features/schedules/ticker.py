@@ -1,4 +1,4 @@
-"""Creates the runs of scheduled tasks when their ticks are due.
+"""Creates the runs of scheduled tasks when their ticks are due, and lists and pauses schedules.
 
 There is no leader and no scheduler thread. Every worker that declares the task submits the tick, and the
 store accepts only the first submission.
@@ -9,11 +9,15 @@ from __future__ import annotations
 import logging
 import time
 from datetime import datetime
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
 
+from effectlog.clock import utc
+from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError
+from effectlog.features.schedules.rules import MISSED_AFTER, due_ticks, next_tick, zone
+from effectlog.model import ScheduleRecord
 from effectlog.store import commands as c
-from effectlog.store.rules.cron import MISSED_AFTER, due_ticks, zone
+from effectlog.validation import check_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -23,6 +27,7 @@ if TYPE_CHECKING:
     from effectlog.store.rows import ScheduleRow
 
 logger = logging.getLogger("effectlog")
+
 
 MakeRun: TypeAlias = "Callable[[TaskSpec, datetime], c.CreateRuns]"
 """A function that builds the command to create one tick's run."""
@@ -37,7 +42,7 @@ class Ticker:
     """Ticks the schedules of one worker's tasks."""
 
     def __init__(self, engine: Engine, make_run: MakeRun) -> None:
-        self.next_look = 0.0
+        self._next_look = 0.0
         """The monotonic time of the next schedule check."""
         self._engine = engine
         self._make_run = make_run
@@ -53,11 +58,13 @@ class Ticker:
         await self._engine.commit(c.PutSchedules(tuple(declared), tuple(schedules.values())))
         self._declared = declared
 
-    async def tick(self, tasks: Mapping[str, TaskSpec]) -> bool:
-        """Create the runs for due ticks. Return True if this worker created any."""
-        if time.monotonic() < self.next_look:
-            return False
-        self.next_look = time.monotonic() + INTERVAL
+    async def tick(self, tasks: Mapping[str, TaskSpec]) -> tuple[bool, float]:
+        """Tick due schedules. Return whether this created runs, and the monotonic time to call again."""
+        created = time.monotonic() >= self._next_look and await self._create_runs(tasks)
+        return created, self._next_look
+
+    async def _create_runs(self, tasks: Mapping[str, TaskSpec]) -> bool:
+        self._next_look = time.monotonic() + INTERVAL
         await self.declare(tasks)  # A newly imported module may have declared more tasks.
         if not any(self._declared.values()):
             return False
@@ -93,7 +100,7 @@ class Ticker:
         if any(isinstance(outcome, c.Refused) for outcome in outcomes):
             next_in.append(_AGAIN)
         ahead = [seconds for seconds in next_in if seconds > 0]
-        self.next_look = time.monotonic() + min([INTERVAL, *ahead])
+        self._next_look = time.monotonic() + min([INTERVAL, *ahead])
 
 
 def _log_tick(tick: c.Tick, outcome: c.Outcome, now: float) -> None:
@@ -115,3 +122,42 @@ def _log_tick(tick: c.Tick, outcome: c.Outcome, now: float) -> None:
 
 def _shown(at: float, timezone: str) -> str:
     return datetime.fromtimestamp(at, zone(timezone)).isoformat()
+
+
+# --- List, pause and resume schedules -----------------------------------------------------------------------
+
+
+async def list_schedules(engine: Engine) -> list[ScheduleRecord]:
+    return [_record(row) for row in await engine.read(engine.store.schedules())]
+
+
+async def set_paused(engine: Engine, task: Any, *, paused: bool) -> None:
+    """Pause or resume a task's schedule. Raises ConfigurationError if the store has no such schedule."""
+    name = check_name("a task's name", task) if isinstance(task, str) else spec_of(task).name
+    rows = await engine.read(engine.store.schedules())
+    for row in rows:
+        if name in (row.task, *row.aliases):
+            next_tick(row.expression, row.timezone, engine.store.clock.wall())  # Raises if invalid.
+    (outcome,) = await engine.commit(c.PauseSchedule(name, paused))
+    if isinstance(outcome, c.Refused):
+        known = ", ".join(row.task for row in rows) or "none"
+        raise ConfigurationError(
+            f"task {name} has no schedule on this store; scheduled tasks: {known}. To store the schedule, "
+            "start a worker that declares the task with every="
+        )
+
+
+def _record(row: ScheduleRow) -> ScheduleRecord:
+    return ScheduleRecord(
+        task=row.task,
+        expression=row.expression,
+        timezone=row.timezone,
+        missed=row.missed,
+        overlap=row.overlap,
+        paused=row.paused,
+        next_at=utc(row.next_at),
+        last_at=None if row.last_at is None else utc(row.last_at),
+        last_run=row.last_run,
+        last_state=row.last_state,
+        skipped=row.skipped,
+    )

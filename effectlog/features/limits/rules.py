@@ -10,15 +10,16 @@ adjusted in a single-machine store.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from effectlog.features import Feature
 from effectlog.store import commands as c
 from effectlog.store.rows import LimitRow
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping, Sequence
 
-    from effectlog.store.rules.working_set import WorkingSet
+    from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 URGENT, AGAIN, NEW = range(3)
 """The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others."""
@@ -63,14 +64,6 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
 
 def _next_slot(row: LimitRow, lane: int) -> float:
     return max(free_at(row), max(row.places[: lane + 1]) + (row.interval or _AFTER_A_PAUSE))
-
-
-def at_once(limit: c.Limit, requests: int) -> tuple[float, float]:
-    """Return how far these requests advance ``full_at``, and how far into the future it may then be.
-
-    A store uses this to count requests without loading the row. If any caller is queued, ``count`` decides.
-    """
-    return requests * limit.interval, limit.burst * limit.interval + _ROUNDING
 
 
 def free_at(row: LimitRow) -> float:
@@ -147,3 +140,51 @@ def put_last_places(
     for lane, due_at in last:
         row.places[NEW if lane is None else lane] = working_set.lease_now + due_at - working_set.now
     working_set.change_limit(row)
+
+
+# --- Storage ------------------------------------------------------------------------------------------------
+
+
+def at_once(requests: Mapping[c.Limit, int]) -> tuple[str, float, int, float, float] | None:
+    """Return the values with which a store counts these requests without loading the rate limit's row.
+
+    They are the name, interval and burst, the seconds by which ``full_at`` advances, and how far ahead of now
+    it may be then. Returns None for more than one rate. If callers are queued, ``count`` must decide instead.
+    """
+    limit, *others = [limit for limit in requests if limit.interval] or [c.Limit("")]
+    if others:
+        return None
+    advance, ahead = requests.get(limit, 0) * limit.interval, limit.burst * limit.interval + _ROUNDING
+    return limit.name, limit.interval, limit.burst, advance, ahead
+
+
+def need(rows: RowsNeeded, limit: c.Limit) -> None:
+    """Add the rate limit's row to ``rows``. A missing row is created only if the limit has a rate."""
+    rows.limits[limit.name] = rows.limits.get(limit.name, False) or limit.interval > 0
+
+
+def _needs(rows: RowsNeeded, command: c.Command) -> None:
+    match command:
+        case c.CountLookUp(limit):
+            need(rows, limit)
+        case c.SlowDownAll(name):
+            rows.limits[name] = True
+        case c.DealPlaces(name) | c.ForgetLimit(name):
+            rows.limits.setdefault(name, False)
+
+
+def _limit_columns(limit: LimitRow) -> tuple[Any, ...]:
+    rate = (limit.name, limit.interval, limit.burst, limit.since)
+    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
+
+
+def limit_from(row: Sequence[Any]) -> LimitRow:
+    name, interval, burst, since, clock, full_at, paused_until, *places = row
+    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
+
+
+FEATURE = Feature(
+    rules={c.CountLookUp: count_look_up, c.SlowDownAll: slow_down, c.ForgetLimit: forget},
+    needs=_needs,
+    columns={"save_limit": _limit_columns, "remove_limit": lambda name: (name,)},
+)

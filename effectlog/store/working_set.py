@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct, field
 
 from effectlog.model import MarkKind, RunState
-from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from effectlog.model import ErrorInfo
+    from effectlog.store import commands as c
     from effectlog.store.rows import (
         AttemptRow,
         EffectRow,
@@ -341,75 +341,3 @@ def move_run(
 def mark_id(mark: MarkRow) -> MarkId:
     """Return a mark's identity. It includes the kind, so a signal can't end a sleep with the same key."""
     return mark.run_id, mark.kind, mark.key
-
-
-def _awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:
-    """Return the ids of the marks that determine whether a wait has ended."""
-    if wait.kind is MarkKind.RESULT:
-        return []  # This wait depends on the awaited runs' states, not on marks.
-    found: list[MarkId] = [(run_id, wait.kind, wait.key)]
-    if wait.deadline is not None:
-        found += [(run_id, MarkKind.TIMER, wait.deadline), (run_id, MarkKind.OVER, wait.deadline)]
-    return found
-
-
-def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - one case for each command
-    """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
-    found = RowsNeeded()
-    todo = list(commands)
-    for command in todo:
-        match command:
-            case c.StartEffect() | c.FinishEffect() | c.Ask() | c.ReopenEffect():
-                found.runs.add(command.fence.run_id)
-                found.effects.add((command.fence.run_id, command.key))
-            case c.Renew():
-                found.runs.update(fence.run_id for fence in command.fences)
-            case c.EndAttempt():
-                found.runs.add(command.fence.run_id)
-                found.unsettled_of.add(command.fence.run_id)
-                if command.wait is not None:
-                    found.ends.update(command.wait.runs)
-                    found.marks.update(_awaited_marks(command.fence.run_id, command.wait))
-                if command.on_dead is not None:
-                    found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
-            case c.CreateRuns():
-                if command.fence is not None:
-                    found.runs.add(command.fence.run_id)
-                if command.idempotency_key is not None:
-                    scopes = (command.scope, *command.older_scopes)
-                    found.keys.update((scope, command.idempotency_key) for scope in scopes)
-            case c.Mark():
-                found.runs.add(command.run_id)
-                found.marks.add((command.run_id, command.kind, command.key))
-                if command.fence is None:
-                    found.woken.add(command.run_id)
-                if command.kind is MarkKind.OVER:
-                    wait = c.Wait(MarkKind.SIGNAL, command.signal or "", deadline=command.key)
-                    found.marks.update(_awaited_marks(command.run_id, wait))
-            case c.Tick():
-                found.ticks.add(command.task)
-                todo += command.runs
-            case c.PutSchedules() | c.PauseSchedule():
-                found.schedules = True
-            case c.Wake():
-                found.runs.add(command.run_id)
-                found.awaited_by.add(command.run_id)
-            case c.MarkReleasing() | c.NoteTrace():
-                found.runs.add(command.fence.run_id)
-            case c.SettleEffect() | c.LookAgain() | c.AnswerQuestion():
-                found.runs.add(command.run_id)
-                if isinstance(command, c.AnswerQuestion):
-                    found.woken.add(command.run_id)
-                found.effects.add((command.run_id, command.key))
-                found.unsettled_of.add(command.run_id)
-            case c.CancelRun() | c.RetryRun():
-                found.runs.add(command.run_id)
-                found.unsettled_of.add(command.run_id)
-        match command:
-            case c.StartEffect(limit=c.Limit(name, interval)) | c.CountLookUp(c.Limit(name, interval)):
-                found.limits[name] = found.limits.get(name, False) or interval > 0
-            case c.SlowDownAll(name):
-                found.limits[name] = True
-            case c.DealPlaces(name) | c.ForgetLimit(name):
-                found.limits.setdefault(name, False)
-    return found

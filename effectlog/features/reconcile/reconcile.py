@@ -13,21 +13,21 @@ from msgspec.structs import replace
 
 from effectlog.codec import fingerprint
 from effectlog.errors import ConfigurationError, DecodingError
+from effectlog.features.reconcile.columns import Columns, Payment
+from effectlog.features.reconcile.export import Export
+from effectlog.features.reconcile.plan import Case, Known, Plan, Window, plan
 from effectlog.keys import operation_id
 from effectlog.keys.identity import OtherSecretError
 from effectlog.model import Applied, EffectState
 from effectlog.runs.doubts import contract_of, doubts, earlier_results
-from effectlog.runs.reconcile.columns import Columns, Payment
-from effectlog.runs.reconcile.export import Export
-from effectlog.runs.reconcile.plan import Case, Known, Plan, Window, plan
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 
+    from effectlog.features.reconcile.export import Line
+    from effectlog.features.reconcile.plan import Answer, Scope, Wanted
     from effectlog.runs.doubts import DoubtFilter
-    from effectlog.runs.reconcile.export import Line
-    from effectlog.runs.reconcile.plan import Answer, Scope, Wanted
     from effectlog.runs.service import RunService
     from effectlog.store.rows import EffectRow, StoredDoubt
 

@@ -21,8 +21,8 @@ from effectlog.printable import counted, moment, shell_word, shown
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from effectlog.features.reconcile.export import Export, Line
     from effectlog.model import Applied
-    from effectlog.runs.reconcile.export import Export, Line
 
 SHORTEST_SETTLE = 3600.0
 """Minimum seconds to allow for a payment to appear in an export, even if the contract promises less."""

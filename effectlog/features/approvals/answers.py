@@ -9,18 +9,26 @@ from msgspec.structs import replace
 
 from effectlog import telemetry
 from effectlog.clock import utc
-from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError
-from effectlog.model import Answered, MarkKind, QuestionRecord
-from effectlog.printable import moment, quoted
+from effectlog.error_info import type_name
+from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectRejected
+from effectlog.features.approvals.rules import (
+    effect_key_of,
+    id_of,
+    is_open,
+    number_of,
+    question_of,
+    verdict_of,
+)
+from effectlog.model import Answered, MarkKind, QuestionRecord, RunRecord
+from effectlog.printable import ago, effect_command, moment, one_line, printable, quoted
 from effectlog.runs.resolve import refuse_inside
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
-from effectlog.store.rules.questions import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
-from effectlog.store.rules.working_set import mark_id
+from effectlog.store.working_set import mark_id
 from effectlog.validation import encode_cursor, is_storable
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
 
     from effectlog.engine.engine import Engine
     from effectlog.model import RunState
@@ -104,10 +112,19 @@ async def commit_answer(engine: Engine, command: c.AnswerQuestion) -> RunState:
             run = await engine.read(engine.outage.heard(engine.store.get, command.run_id))
     with telemetry.deciding(command, run) as decider:
         (outcome,) = await engine.commit(replace(command, trace=decider.trace))
-        return state_after_answer(command, outcome)
+        return _state_after(command, outcome)
 
 
-def state_after_answer(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
+async def answer_within(
+    apply: Callable[..., Awaitable[list[c.Outcome]]], command: c.AnswerQuestion
+) -> RunState:
+    """Record the answer in a caller's transaction, using its ``Within.apply``."""
+    with telemetry.deciding(command):
+        (outcome,) = await apply(command, attempt=None)
+        return _state_after(command, outcome)
+
+
+def _state_after(command: c.AnswerQuestion, outcome: c.Outcome) -> RunState:
     """Return the run's state if the answer was stored, or raise an error of ``EffectLog.approve``."""
     if isinstance(outcome, c.MarkStored):
         return outcome.state
@@ -142,3 +159,30 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
 def _earlier(answer: MarkRow) -> str:
     by = f" by {answer.by}" if answer.by else ""
     return f"it was {_answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"
+
+
+# --- Questions as text --------------------------------------------------------------------------------------
+
+
+def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
+    yield f"TO APPROVE  {one_line(question.effect_key)}"
+    if with_run:
+        yield f"  run            {question.run_id}"
+    for line in printable(question.text).splitlines():
+        yield f"  {line}"
+    if question.not_shown:
+        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
+    yield f"  effect         {one_line(question.effect)}"
+    if question.destination is not None:
+        yield f"  contract       {one_line(question.destination)}"
+    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
+    if question.expires_at is not None:
+        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
+    for verb, reason in (("approve", ""), ("reject", " --reason WHY")):
+        options = f"--question {question.id}{reason} --by YOU{store}"
+        yield f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
+
+
+def ended_by_rejection(run: RunRecord) -> bool:
+    return run.error is not None and run.error.type == type_name(EffectRejected)

@@ -1,0 +1,1 @@
+from effectlog.features.limits.rules import *

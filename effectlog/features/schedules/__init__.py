@@ -1,0 +1,5 @@
+"""Schedules: a task with ``every=`` gets one run for each tick.
+
+``declared`` checks the options, ``rules`` computes ticks and lets exactly one worker take each, and
+``ticker`` submits ticks and lists, pauses and resumes schedules.
+"""
