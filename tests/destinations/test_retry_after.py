@@ -70,7 +70,8 @@ def in_an_hour() -> datetime:
     ),  # No time of day: all processes of a run collect the same.
 )
 def test_what_an_error_asks_for(said: Any, seconds: float) -> None:
-    assert retry_delay_of(BusyError(said)) == pytest.approx(seconds, abs=600.0 if seconds > 600 else 0.0)
+    # The dates are made at collection, and a slow run reaches this test many minutes later.
+    assert retry_delay_of(BusyError(said)) == pytest.approx(seconds, abs=1800.0 if seconds > 600 else 0.0)
 
 
 def test_what_is_raised_from_it_and_what_holds_it_ask_for_the_same() -> None:
