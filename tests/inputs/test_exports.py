@@ -391,3 +391,11 @@ def test_every_id_is_found_and_memory_does_not_grow_with_the_file(tmp_path):
 
     small = peak(4000)
     assert peak(16_000) < 1.3 * small
+
+
+@pytest.mark.parametrize("cell", ["{:.16}", "Bill {:.18} rent", "{:.18} 2026"])
+def test_a_cut_id_that_begins_like_the_middle_of_one_is_not_missing(tmp_path, cell):
+    """One id in 64 begins with digits that look like a UUID's version and variant."""
+    doubt = "5abc8def-1234-5678-9abc-def012345678"
+    (path := tmp_path / "cut.csv").write_text(f"{HEADER}tr_1;{cell.format(doubt)};5;paid\n")
+    assert Export([str(path)], ["reference"], doubts=[doubt], encoding="utf-8").naming(doubt)

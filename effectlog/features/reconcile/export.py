@@ -315,6 +315,7 @@ _WITHOUT_ASCII = _IGNORED.encode("ascii", "ignore")
 _MIDDLE = re.compile(r"5(?=[0-9a-f]{3}[89ab][0-9a-f]{3})")
 """Matches an operation id's UUID version and variant, so that a single search finds all ids in a line."""
 _BEFORE_MIDDLE, _DIGITS, _SPELLED = 12, 32, 36
+_WHOLE = re.compile(r"[0-9a-f]{12}5[0-9a-f]{3}[89ab][0-9a-f]{15}")
 _ENOUGH = 20
 """Number of leading or trailing hex digits that identify an operation id uniquely."""
 _TRACE = 8
@@ -430,7 +431,7 @@ class Export:
             if found := self._by_start.get(start) or self._by_end.get(text[at : at + _ENOUGH]):
                 yield found
         cell = _plain(id_cell).rstrip(".…")
-        if not _MIDDLE.match(cell, max(0, len(cell) - _ENOUGH)):  # The cell doesn't end in a complete id.
+        if not _WHOLE.fullmatch(cell[-_DIGITS:]):  # The cell doesn't end in a complete id.
             ends = (cell[-length:] for length in range(_TRACE, _ENOUGH))
             yield from filter(None, map(self._by_trace.get, (*ends, *_WORD.findall(id_cell.lower()))))
 
