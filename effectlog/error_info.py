@@ -70,11 +70,11 @@ def log_text(error: BaseException) -> str:
     Continuation lines of exception messages are indented, so that they can't be mistaken for log records.
     """
     try:
-        lines, told = _traceback(error)
+        lines, cause = _traceback(error)
     except Exception:
-        lines, told = f"{type_name(type(error))}: {text_of(error)}", [error]
+        lines, cause = f"{type_name(type(error))}: {text_of(error)}", [error]
     own = {" ", *_HEADINGS}
-    for one in told:
+    for one in cause:
         own |= {type(one).__qualname__, type_name(type(one)), str(vars(one).get("type_name") or " ")}
     first, *more = lines.rstrip("\n").split("\n")
     known = tuple(own)
@@ -87,16 +87,16 @@ def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
     """Return the formatted traceback, without effectlog's calling frames, and the exceptions it includes."""
     shown = traceback.TracebackException.from_exception(error)
     chain = list(_chain(shown, error))
-    for part, told in chain:
+    for part, cause in chain:
         part.stack[:] = [
-            part.stack[i] for i in _user_frame_indexes([frame.filename for frame in part.stack], told)
+            part.stack[i] for i in _user_frame_indexes([frame.filename for frame in part.stack], cause)
         ]
     original = error.__dict__.get("traceback") if isinstance(error, EffectFailed) else None
     text = "".join(shown.format(chain=not original))
     if original:
         # Append the original traceback last, where readers look. A replayed error has no ``__cause__``.
         text = f"{text}\n{_ORIGINAL}\n\n{original}"
-    return text, [told for _, told in chain]
+    return text, [cause for _, cause in chain]
 
 
 def _user_frame_indexes(files: list[str], error: BaseException) -> list[int]:
@@ -132,12 +132,12 @@ def _chain(
     """Yield the error and its causes, contexts and group members, each with its ``TracebackException``."""
     left: list[tuple[Any, Any]] = [(shown, error)]
     while left:
-        part, told = left.pop()
-        if part is None or told is None:
+        part, cause = left.pop()
+        if part is None or cause is None:
             continue
-        yield part, told
-        left += [(part.__cause__, told.__cause__), (part.__context__, told.__context__)]
-        left += zip(part.exceptions or (), getattr(told, "exceptions", ()), strict=False)
+        yield part, cause
+        left += [(part.__cause__, cause.__cause__), (part.__context__, cause.__context__)]
+        left += zip(part.exceptions or (), getattr(cause, "exceptions", ()), strict=False)
 
 
 def storable(text: str) -> str:

@@ -89,17 +89,17 @@ class Outage:
             why,
         )
 
-    async def heard(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def tracked(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a read that must reach the store, and note its success. Failures are noted elsewhere."""
         answer = await read(*args, **kwargs)
         self.answered("read")
         return answer
 
     async def tracked_quick(self, read: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
-        """Like ``heard``, but count a slow read as an outage: a store may keep reconnecting silently."""
+        """Like ``tracked``, but count a slow read as an outage: a store may keep reconnecting silently."""
         silent = asyncio.get_running_loop().call_later(SILENT_AFTER, self._is_silent, time.monotonic())
         try:
-            return await self.heard(read, *args, **kwargs)
+            return await self.tracked(read, *args, **kwargs)
         finally:
             silent.cancel()
 

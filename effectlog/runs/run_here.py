@@ -118,15 +118,15 @@ class RunHere:
         """Wait until the run has ended or is held (True), or may be claimed (False)."""
         news, loop = asyncio.Event(), asyncio.get_running_loop()
 
-        def heard(_: bool) -> None:
+        def on_change(_: bool) -> None:
             with contextlib.suppress(RuntimeError):  # The loop has been closed.
                 loop.call_soon_threadsafe(news.set)
 
-        self._engine.changes.listen(heard)
+        self._engine.changes.listen(on_change)
         try:
             return await self._poll_until_claimable(run_id, news)
         finally:
-            self._engine.changes.unlisten(heard)
+            self._engine.changes.unlisten(on_change)
 
     async def _poll_until_claimable(self, run_id: str, news: asyncio.Event) -> bool:
         """Re-read the run after each change notification, and at least once a second."""

@@ -61,7 +61,9 @@ class RunService:
     async def _existing(self, run_id: str, read: Callable[[str], Coroutine[Any, Any, S | None]]) -> S:
         if not isinstance(run_id, str):
             raise ConfigurationError(f"a run's id is a text, not {run_id!r}")
-        run = await self.engine.read(self.engine.outage.heard(read, run_id)) if is_storable(run_id) else None
+        run = (
+            await self.engine.read(self.engine.outage.tracked(read, run_id)) if is_storable(run_id) else None
+        )
         if run is None:
             raise not_found(run_id)
         return run
@@ -90,7 +92,7 @@ class RunService:
         """Call ``find``, then apply the full message filter, since the store matches only one word of it."""
 
         async def read(query: RunFilter) -> Sequence[F]:
-            return await self.engine.read(self.engine.outage.heard(find, query))
+            return await self.engine.read(self.engine.outage.tracked(find, query))
 
         if query.message is None:
             return list(await read(query))

@@ -215,13 +215,13 @@ class _Server(ThreadingHTTPServer):
         finally:
             self._slots.release()
 
-    def heard(self, connection: socket) -> None:
+    def mark_active(self, connection: socket) -> None:
         """Exempt a connection from being dropped, because it has sent its request or is about to close."""
         with self._one_at_a_time:
             self._silent.pop(connection, None)
 
     def shutdown_request(self, request: Any) -> None:
-        self.heard(request)
+        self.mark_active(request)
         super().shutdown_request(request)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
@@ -241,7 +241,7 @@ class _Handler(BaseHTTPRequestHandler):
             if not received:
                 raise ConnectionAbortedError
             head += received
-        self.server.heard(self.connection)
+        self.server.mark_active(self.connection)
         self.connection.settimeout(IN_TIME)
         self.rfile = BytesIO(head)
 

@@ -111,11 +111,11 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
     if (shut_out := shut_out_by(attempt, left)) is not None:
         if not lock_ends_with_body(attempt, [shut_out, *left]):
             return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
-        told = replace(describe(shut_out), type=SHUT_OUT)
+        blocked = replace(describe(shut_out), type=SHUT_OUT)
         if attempt.run.ended_in_a_row(SHUT_OUT):
-            return _after_error(attempt, told, AttemptOutcome.ERROR, give_up=False)
+            return _after_error(attempt, blocked, AttemptOutcome.ERROR, give_up=False)
         # Don't blame the task the first time: another caller's transaction may have just ended.
-        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=told)
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=blocked)
     undisturbed = body.error is None and not body.disturbed
     if stop_reason in (None, StopReason.OVER) or undisturbed:
         return _end_by_body(attempt, body)

@@ -17,6 +17,7 @@ def test_no_order_of_events_breaks_a_promise(name: str) -> None:
     story = "\n  ".join([found.broken, *(move.text for move in found.trace)])
     assert not found.broken, story
     assert found.complete
+    print(f"{name}: {found.states:,} states, {found.transitions:,} transitions")
     assert found.windows == OPEN.get(name, set())
 
 

@@ -109,7 +109,7 @@ async def commit_answer(engine: Engine, command: c.AnswerQuestion) -> RunState:
     run = None
     if telemetry.traces():  # Load the run, so that the decision's span can link to it.
         with suppress(EffectLogError):
-            run = await engine.read(engine.outage.heard(engine.store.get, command.run_id))
+            run = await engine.read(engine.outage.tracked(engine.store.get, command.run_id))
     with telemetry.deciding(command, run) as decider:
         (outcome,) = await engine.commit(replace(command, trace=decider.trace))
         return _state_after(command, outcome)

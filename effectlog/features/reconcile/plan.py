@@ -353,15 +353,15 @@ def _is_vouched(stretch: Stretch, wanted: Wanted) -> bool:
 def _look_into(stretch: Stretch, *, proven: bool) -> str:
     """Return the warning that says what an operator must verify before payments are resent."""
     since, until = (f"{utc(time):%Y-%m-%dT%H:%M:%SZ}" for time in _whole_seconds(stretch.time))
-    told = (
+    summary = (
         f"the file lacks {counted(len(stretch.missing), 'doubt')} of "
         f"{'/'.join(filter(None, stretch.scope))}, and no completed payment shows that it is whole from "
         f"{since} to {until}. Look at the destination itself for payments in that period, or for some of "
         "these ids: "
     )
     if proven:
-        return f"{told}any payment that the file omits will be sent a second time"
-    return f"{told}only if the file omits nothing, add --checked {since} {until} to have them sent again"
+        return f"{summary}any payment that the file omits will be sent a second time"
+    return f"{summary}only if the file omits nothing, add --checked {since} {until} to have them sent again"
 
 
 def _whole_seconds(time: Window) -> tuple[float, float]:

@@ -152,7 +152,7 @@ class Session:
                 await self._watch()
             except Exception as error:
                 logger.debug("effectlog: reconnecting the PostgreSQL session: %s", type(error).__name__)
-                self._outage.goes_on(error)
+                self._outage.record_failure(error)
             finally:
                 self._drop_connection()
             await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 - only jitter
@@ -209,7 +209,7 @@ class _Outage:
         self._since: float | None = None
         self._warn_at = 0.0
 
-    def goes_on(self, error: BaseException) -> None:
+    def record_failure(self, error: BaseException) -> None:
         now = time.monotonic()
         if self._since is None:
             self._since, self._warn_at = now, now + _WARN_AFTER

@@ -292,7 +292,7 @@ class ChangeWatch:
     async def changed(self) -> bool:
         """Wait until another connection has committed since the last call, and return False.
 
-        Return True instead if ``tell`` was called.
+        Return True instead if ``notify`` was called.
         """
         if self._thread is None:
             self._loop = asyncio.get_running_loop()
@@ -304,7 +304,7 @@ class ChangeWatch:
         notified, self._notified = self._notified, False
         return notified
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         """Make ``changed`` return True without a commit. Thread-safe."""
         self._notified = True
         self._wake()

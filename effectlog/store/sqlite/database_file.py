@@ -97,12 +97,12 @@ def reset_bug(version: tuple[int, ...] = sqlite3.sqlite_version_info) -> str:
 
     A distribution may have fixed its build without changing the version number.
     """
-    mended = ".".join(map(str, _WITHOUT_RESET_BUG))
+    fixed_in = ".".join(map(str, _WITHOUT_RESET_BUG))
     if version >= _WITHOUT_RESET_BUG or version[2] >= _FIXED_SINCE.get(version[:2], math.inf):
         return "not in this version"
     if HAS_OFD_LOCKS:
-        return f"effectlog's commits avoid it; update to {mended} if other code also writes to this file"
-    return f"can lose commits if several processes use this file; update to {mended}"
+        return f"effectlog's commits avoid it; update to {fixed_in} if other code also writes to this file"
+    return f"can lose commits if several processes use this file; update to {fixed_in}"
 
 
 def check_path(path: str) -> None:

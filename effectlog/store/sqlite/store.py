@@ -133,7 +133,7 @@ class SqliteStore(SqlReads):
                 await self._call(self._writer, lambda _, guard: guard.hold(), self._guard)
                 self._watcher = ChangeWatch(self._connection(check_same_thread=False), f"{self._path}-wal")
                 if isinstance(self._clock, TellsOfMoves):
-                    self._clock.on_move(self._watcher.tell)
+                    self._clock.on_move(self._watcher.notify)
         except BaseException as error:
             await self.close()
             if isinstance(error, StoreError) and not isinstance(error, StoreRefused):
