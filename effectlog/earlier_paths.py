@@ -6,6 +6,7 @@ another module now occupies the old path, that module must re-export the moved n
 
 from __future__ import annotations
 
+import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -36,6 +37,17 @@ TODAY = {
     "effectlog.within": "effectlog.runs.within",
 }
 """Maps each old import path to the modules that now define its names, separated by spaces."""
+
+
+def keep_as_attributes(package: str) -> None:
+    """Keep ``package.module`` working for a moved module, in programs that import only the package."""
+
+    def find(name: str) -> ModuleType:
+        if f"{package}.{name}" not in TODAY:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        return import_module(f"{package}.{name}")
+
+    vars(sys.modules[package])["__getattr__"] = find
 
 
 class EarlierModule(ModuleType):

@@ -195,7 +195,7 @@ class Attempt:
         self.engine.post(note, until=self.lease_until, resolve=lambda *_: None)
 
     def call_effect(self, call: EffectCall | WaitCall) -> Any:
-        """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
+        """Run an effect call or a wait with ``make`` of ``effects/call.py``, which the worker passes in."""
         return self._call_effect(self, call)
 
     # --- stopping ------------------------------------------------------------------------------

@@ -29,8 +29,8 @@ def request_options(**options: Any) -> dict[str, Any]:
 
     The options work with both of Stripe's call styles::
 
-    stripe.PaymentIntent.create(amount=1999, currency="eur", **request_options())
-    client.v1.payment_intents.create(params, request_options(stripe_account="acct_…"))
+        stripe.PaymentIntent.create(amount=1999, currency="eur", **request_options())
+        client.v1.payment_intents.create(params, request_options(stripe_account="acct_…"))
 
     Use the options for one write request only. A second write needs its own effect or idempotency key.
     """

@@ -35,6 +35,7 @@ from effectlog.destinations.catalogue import (
     by_name,
 )
 from effectlog.destinations.responses import Answer, ByCode, Rule, by_code, read_answer
+from effectlog.earlier_paths import keep_as_attributes
 
 __all__ = [
     "ADYEN",
@@ -73,3 +74,6 @@ __all__ = [
     "by_name",
     "read_answer",
 ]
+
+
+keep_as_attributes(__name__)

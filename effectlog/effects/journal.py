@@ -286,7 +286,7 @@ class CallState:
         self.attempt.record(c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more))
 
     def complete(self, value: Any) -> Any:
-        """Record the function's result. Return a decoded copy, the same value that a replay would return."""
+        """Queue the *completed* record without awaiting its commit. Return the result as a replay would."""
         if inspect.isawaitable(value):
             refusal = awaitable_error(self.spec.name, value)
             # The coroutine never ran, but the function that made it did.

@@ -101,7 +101,9 @@ def _stop_of_users(error: RuntimeError) -> BaseException:
     cause = error.__cause__
     if not isinstance(cause, StopIteration) or cause.__traceback__ is None:
         return error
-    left_a_step = cause.__traceback__.tb_frame.f_globals.get("__name__", "").startswith("effectlog.effects.")
+    left_a_step = cause.__traceback__.tb_frame.f_globals.get("__name__", "").startswith(
+        ("effectlog.effects.", "effectlog.features.")
+    )
     ours = left_a_step and str(error) == "coroutine raised StopIteration"
     return cause if ours or str(error) == "generator raised StopIteration" else error
 

@@ -20,7 +20,7 @@ from effectlog.features.children.wait import wait_for_ends
 from effectlog.model import BODY_MARKS, MarkKind
 from effectlog.printable import shell_word
 from effectlog.store import commands as c
-from effectlog.store.rules.waiting import FOREVER, name_of_signal
+from effectlog.store.rules.holds_and_waits import FOREVER, name_of_signal
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import os
 import threading
 import time
 from collections import deque
@@ -62,6 +63,15 @@ Delivery = tuple[Recipient, object, BaseException | None]
 
 # Prevents double delivery: a slow store may return an outcome just as the entry times out.
 _delivering = threading.Lock()
+
+
+def _reset_after_fork() -> None:
+    global _delivering  # noqa: PLW0603 - the thread that may hold the lock does not exist in the child
+    _delivering = threading.Lock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)
 
 
 def deliver(deliveries: Sequence[Delivery]) -> None:

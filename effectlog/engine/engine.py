@@ -1,8 +1,9 @@
-"""Runs the background event loop that owns the store and mediates all access to it.
+"""Runs the background event loop that owns the store.
 
 Callers submit commands from any thread or loop. Queued commands go into the next transaction together, so
 concurrent effects share one durable commit. Cancelling a caller never interrupts a batch. Commands are
-applied in the order they were submitted.
+applied in the order they were submitted. A store with its own thread, such as SQLite, commits them there
+(``FastPath``), and the loop handles only reads, deadlines and failures.
 """
 
 from __future__ import annotations

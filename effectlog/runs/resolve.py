@@ -60,7 +60,7 @@ async def named_effect(
         return run_id, effect_key
     if operation_id is None or run_id is not None or effect_key is not None:
         raise ConfigurationError("resolve needs a run's id and an effect's key, or operation_id= alone")
-    if isinstance(operation_id, str) and is_storable(operation_id):
+    if "unsettled" not in reads.native or (isinstance(operation_id, str) and is_storable(operation_id)):
         found: list[StoredDoubt] = await read(reads.unsettled(1, operation_id=operation_id))
         if found:
             return found[0].run.id, found[0].effect.key

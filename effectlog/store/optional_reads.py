@@ -2,31 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError
 from effectlog.model import ErrorInfo, RunState
-from effectlog.store.protocol import Backlog, FailureRow, RunFilter
+from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
-
-_CAPABILITIES = (
-    ("backlog", "parked"),
-    ("count", "failures"),
-    ("dead_letters",),
-    ("find_whole", "get_many"),
-    ("ids_with", "task_names"),
-    ("keys_like",),
-    ("next_lapse",),
-    ("outcomes",),
-    ("questions",),
-    ("unsettled",),
-)
-"""The methods of each optional protocol. A store that has only some of them does not have the capability."""
 
 
 class OptionalReads:
@@ -37,12 +24,14 @@ class OptionalReads:
 
     def __init__(self, store: Store) -> None:
         self.store = store
-        self.native: set[str] = set()
-        for names in _CAPABILITIES:
-            own = {name: getattr(store, name, None) for name in names}
-            if None not in own.values():
-                vars(self).update(own)
-                self.native.update(names)
+        offered = [protocol for protocol in OPTIONAL_READS if isinstance(store, protocol)]
+        self.native = {name for protocol in offered for name in vars(protocol) if not name.startswith("_")}
+        for name in self.native:
+            setattr(self, name, partial(self._forward, name))
+
+    def _forward(self, name: str, /, *args: Any, **options: Any) -> Any:
+        # Look the method up at each call, because a wrapper may replace its inner store.
+        return getattr(self.store, name)(*args, **options)
 
     async def backlog(self) -> Backlog:
         health: dict[str, Any] = await self.store.health()

@@ -482,3 +482,18 @@ class RemembersProof(Protocol):
 
     async def set_mark(self, mark: str) -> None:
         """Store a marker with the newest migration's record."""
+
+
+OPTIONAL_READS: tuple[type, ...] = (
+    CountsDeadLetters,
+    ListsDoubts,
+    ListsKeys,
+    ListsNames,
+    ListsOutcomes,
+    ListsQuestions,
+    ListsWholeRuns,
+    SumsUpRuns,
+    TellsBacklog,
+    TellsNextExpiry,
+)
+"""The capabilities for which ``OptionalReads`` has fallbacks."""

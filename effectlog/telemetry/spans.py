@@ -28,7 +28,7 @@ from effectlog.features.approvals.rules import effect_key_of, question_of, verdi
 from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import is_decided
-from effectlog.store.rules.waiting import doubts_that_hold
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.working_set import DECIDED
 from effectlog.telemetry import attributes
 from effectlog.telemetry.meters import meters, processed

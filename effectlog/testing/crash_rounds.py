@@ -34,7 +34,7 @@ from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, 
 from effectlog.log import EffectLog
 from effectlog.model import EffectState, RunState
 from effectlog.store.from_url import resolve_store, sqlite_path
-from effectlog.store.rules.waiting import FOREVER
+from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.sqlite.database_file import let_time_pass
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping

@@ -47,7 +47,7 @@ from effectlog.printable import sent_by_retry
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
-from effectlog.store.rules.waiting import doubts_that_hold
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:

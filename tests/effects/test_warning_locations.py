@@ -142,3 +142,17 @@ def test_a_warning_is_shown_once_and_its_text_does_not_stay_in_the_users_module(
     assert len(given) == 2 * 2001
     assert not any("run" in str(key) for key in globals().get("__warningregistry__", {}))
     assert len(user_warnings._shown) < 1100
+
+
+@effect(key="unmatched", approval="Pay?", approval_if=lambda: next(iter(())))
+def stops_in_its_condition() -> None: ...
+
+
+async def test_a_stop_iteration_in_a_features_callback_reaches_the_task(log: EffectLog) -> None:
+    @durable_task(name="stops in its condition")
+    def body() -> str:
+        with pytest.raises(StopIteration):
+            stops_in_its_condition()
+        return "caught"
+
+    assert (await executed(log, body)).result == "caught"

@@ -297,3 +297,21 @@ def _run(folder: Path, how: str) -> subprocess.CompletedProcess[str]:
         timeout=20,
         check=False,
     )
+
+
+FORKS_DURING_A_DELIVERY = """
+import os, signal, sys
+from effectlog.engine import batches
+
+with batches._delivering:
+    if os.fork() == 0:
+        signal.alarm(10)
+        batches.deliver([])
+        os._exit(0)
+sys.exit(os.wait()[1] != 0)
+"""
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")
+def test_a_child_that_is_forked_during_a_delivery_does_not_hang() -> None:
+    subprocess.run([sys.executable, "-c", FORKS_DURING_A_DELIVERY], check=True)

@@ -18,9 +18,9 @@ from effectlog.features.approvals import rules as approval_rules
 from effectlog.features.limits import rules as limit_rules
 from effectlog.features.limits import slots as rate_limits_module
 from effectlog.store.rules import effects as effect_rules
+from effectlog.store.rules import holds_and_waits as waiting_rules
 from effectlog.store.rules import late_outcomes as evidence_rules
 from effectlog.store.rules import runs as run_rules
-from effectlog.store.rules import waiting as waiting_rules
 from effectlog.store.working_set import WorkingSet
 from effectlog.worker import outcome as outcome_module
 from effectlog.worker.takeover import expire

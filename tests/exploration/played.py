@@ -30,7 +30,7 @@ from effectlog.features.approvals.rules import id_of
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
-from effectlog.store.rules.waiting import FOREVER
+from effectlog.store.rules.holds_and_waits import FOREVER
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

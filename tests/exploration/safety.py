@@ -12,7 +12,7 @@ from exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 from effectlog.features.approvals.rules import question_of, verdict_of
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
-from effectlog.store.rules.waiting import FOREVER
+from effectlog.store.rules.holds_and_waits import FOREVER
 
 
 def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:

@@ -53,6 +53,8 @@ def test_a_name_is_still_found_where_it_was(path: str, today: dict[str, list[obj
         "import effectlog; assert effectlog.tasks.Task is effectlog.Task",
         "import effectlog; assert effectlog.retry.Retry is effectlog.Retry",
         "import effectlog.tasks as tasks; from effectlog import Task; assert tasks.Task is Task",
+        "import effectlog.destinations as d; assert d.payments.ADYEN is d.ADYEN and not hasattr(d, 'pay')",
+        "from effectlog.store import commands; import effectlog; assert effectlog.store.outcomes.Done",
         "from effectlog.effects import effect; import effectlog; assert effect is effectlog.effect",
         "from effectlog.worker import Worker; import effectlog; assert Worker is effectlog.Worker",
         "from effectlog.sync import SyncLog; import effectlog.log; assert SyncLog is effectlog.log.SyncLog",

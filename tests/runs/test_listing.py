@@ -26,7 +26,6 @@ from effectlog import (
 )
 from effectlog.runs import find
 from effectlog.runs.records import dumps, jsonable
-from effectlog.store.optional_reads import OptionalReads
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -82,7 +81,6 @@ def reads(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     for name in ("find", "find_whole", "get_many", "get"):
         if hasattr(store, name):
             monkeypatch.setattr(store, name, noting(name, getattr(store, name)))
-    monkeypatch.setattr(log.run_service.engine, "reads", OptionalReads(store))
     return noted
 
 

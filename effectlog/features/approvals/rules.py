@@ -17,7 +17,7 @@ from effectlog.features import Feature
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, Question, Verdict
-from effectlog.store.rules.waiting import resume_if_decided
+from effectlog.store.rules.holds_and_waits import resume_if_decided
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from effectlog.features import Feature
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
-from effectlog.store.rules.waiting import resume
+from effectlog.store.rules.holds_and_waits import resume
 
 if TYPE_CHECKING:
     from effectlog.store.working_set import RowsNeeded, WorkingSet

@@ -145,17 +145,20 @@ def put_last_places(
 # --- Storage ------------------------------------------------------------------------------------------------
 
 
-def at_once(requests: Mapping[c.Limit, int]) -> tuple[str, float, int, float, float] | None:
+def at_once(limit: c.Limit, requests: int) -> tuple[float, float]:
+    """Return the seconds by which these requests advance ``full_at``, and how far ahead it may be then."""
+    return requests * limit.interval, limit.burst * limit.interval + _ROUNDING
+
+
+def batch_at_once(requests: Mapping[c.Limit, int]) -> tuple[str, float, int, float, float] | None:
     """Return the values with which a store counts these requests without loading the rate limit's row.
 
-    They are the name, interval and burst, the seconds by which ``full_at`` advances, and how far ahead of now
-    it may be then. Returns None for more than one rate. If callers are queued, ``count`` must decide instead.
+    Returns None for more than one rate. If callers are queued, ``count`` must decide instead.
     """
     limit, *others = [limit for limit in requests if limit.interval] or [c.Limit("")]
     if others:
         return None
-    advance, ahead = requests.get(limit, 0) * limit.interval, limit.burst * limit.interval + _ROUNDING
-    return limit.name, limit.interval, limit.burst, advance, ahead
+    return limit.name, limit.interval, limit.burst, *at_once(limit, requests.get(limit, 0))
 
 
 def need(rows: RowsNeeded, limit: c.Limit) -> None:

@@ -18,8 +18,8 @@ from effectlog.features import Feature
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import ScheduleRow
+from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.rules.runs import create, need_to_create
-from effectlog.store.rules.waiting import FOREVER
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

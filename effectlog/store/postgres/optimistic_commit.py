@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from effectlog.features.limits.rules import at_once
+from effectlog.features.limits.rules import batch_at_once
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.transaction import LEASE_CLOCK
@@ -182,7 +182,7 @@ def _rate_limit_args(commands: Iterable[c.Command]) -> _RateLimitArgs | None:
     requests = Counter(
         command.limit for command in commands if isinstance(command, c.StartEffect) and command.limit
     )
-    if (counted := at_once(requests)) is None:
+    if (counted := batch_at_once(requests)) is None:
         return None
     names = [limit.name for limit in requests]
     return _RateLimitArgs([names, *counted], counts=any(limit.interval for limit in requests))

@@ -8,7 +8,7 @@ The states of a run:
        └── expired, released
     failed, cancelled ──retry──▶ pending
 
-``waiting`` says why a run is held or parked, and what resumes it.
+``holds_and_waits`` says why a run is held or parked, and what resumes it.
 
 The states of an effect:
 
@@ -20,3 +20,7 @@ The states of an effect:
 A ``started`` effect that no attempt is executing is *in doubt* and needs a resend, a look-up or a decision.
 An outcome that arrives too late to settle the effect is kept as evidence.
 """
+
+from effectlog.earlier_paths import keep_as_attributes
+
+keep_as_attributes(__name__)

@@ -16,6 +16,7 @@ from effectlog.features.limits.rules import count
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow
+from effectlog.store.rules.holds_and_waits import resume, resume_if_decided
 from effectlog.store.rules.late_outcomes import (
     add_evidence,
     credit,
@@ -28,7 +29,6 @@ from effectlog.store.rules.late_outcomes import (
     shortened,
     succeed,
 )
-from effectlog.store.rules.waiting import resume, resume_if_decided
 
 if TYPE_CHECKING:
     from effectlog.store.rows import RunRow

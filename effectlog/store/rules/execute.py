@@ -10,7 +10,7 @@ from effectlog.features.limits import rules as limits
 from effectlog.features.schedules import rules as schedules
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.rules import effects, runs, waiting
+from effectlog.store.rules import effects, holds_and_waits, runs
 from effectlog.store.working_set import MarkId, RowsNeeded
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.ReopenEffect: effects.reopen,
     c.CancelRun: runs.cancel,
     c.RetryRun: runs.retry,
-    c.Mark: waiting.mark,
+    c.Mark: holds_and_waits.mark,
     c.MarkReleasing: runs.mark_releasing,
     c.NoteTrace: runs.note_trace,
     **{command: rule for feature in FEATURES for command, rule in feature.rules.items()},

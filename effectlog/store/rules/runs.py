@@ -14,8 +14,8 @@ from effectlog.features.approvals.rules import make_void, open_until
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
+from effectlog.store.rules.holds_and_waits import FOREVER, rest, resume
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
-from effectlog.store.rules.waiting import FOREVER, rest, resume
 from effectlog.store.working_set import KeyRow, RowsNeeded, move_run
 
 if TYPE_CHECKING:

@@ -14,6 +14,7 @@ import inspect
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from effectlog.earlier_paths import keep_as_attributes
 from effectlog.testing.conformance import claims, effects, features, reads, runs, waits
 from effectlog.testing.conformance.bench import Bench
 
@@ -147,3 +148,6 @@ def _reason(error: Exception) -> str:
     while first.__context__ is not None and not first.__suppress_context__:
         first = first.__context__
     return str(first) if isinstance(first, AssertionError) else f"{type(first).__name__}: {first}"
+
+
+keep_as_attributes(__name__)

@@ -11,6 +11,7 @@
 Product code never imports this package.
 """
 
+from effectlog.earlier_paths import keep_as_attributes
 from effectlog.testing.destinations.client import AnswerError, CountingDestination, send
 from effectlog.testing.destinations.server import (
     KINDS,
@@ -32,3 +33,6 @@ __all__ = [
     "RequestSeen",
     "send",
 ]
+
+
+keep_as_attributes(__name__)

@@ -36,6 +36,9 @@ DIFFERENT = {
 }
 """What differs on purpose, and why."""
 REWORDED = {
+    "effectlog.engine.queue.": "effectlog.engine.batches.",
+    "telemetry import guard": "telemetry import settings as guard",
+    'guard, "_told"': 'guard, "_logged"',
     " are: billing": " tasks: billing",
     "'~' stands for nothing here": "'~' is not expanded automatically",
     "What made it, and what it made": "Parent and child runs",
@@ -52,7 +55,7 @@ REWORDED = {
     "text of 1 to 512": "string of 1 to 512",
     "with all that it made:": "and its descendants:",
 }
-"""Pieces of earlier messages, each with today's wording. Messages are no promise."""
+"""Pieces of earlier messages and internal names, each with today's wording. Neither is a promise."""
 
 
 def is_import(node: ast.stmt) -> bool:
