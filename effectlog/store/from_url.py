@@ -99,7 +99,9 @@ def _postgres(url: str) -> Any:
     try:
         from effectlog.store.postgres import PostgresStore  # noqa: PLC0415 - an extra
     except ImportError as error:
-        raise ConfigurationError("PostgreSQL needs the extra 'postgres': pip install asyncpg") from error
+        raise ConfigurationError(
+            "PostgreSQL needs the extra 'postgres': pip install asyncpg 'psycopg[binary]'"
+        ) from error
     return PostgresStore(url)
 
 

@@ -20,13 +20,16 @@ from paused_shop import charges, ends_at_once, may_return, one_at_a_time, posts,
 
 from effectlog import EffectLog
 from effectlog.store.postgres.commits import Transactions
+from effectlog.store.postgres.pipeline import Pipeline
+from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres.transaction import Batch
 
 URL, POINT, LEASE, PATIENCE = *sys.argv[1:3], *map(float, sys.argv[3:])
 STATEMENT, HOW = POINT.split(":")
 armed = False
-fetch, run_at_once = Batch.fetch, Transactions.run_at_once
+QUERY = statements_for("effectlog").get(STATEMENT)
+fetch, run_at_once, round_trip = Batch.fetch, Transactions.run_at_once, Pipeline.round_trip
 
 
 def stop() -> None:
@@ -39,7 +42,7 @@ def stop() -> None:
 
 async def stopping_fetch(self: Batch, statement: str, *args: Any, **named: Any) -> list[Any]:
     args = (*args, *named.values())
-    if statement != STATEMENT or not armed or not args[0]:
+    if statement != STATEMENT or not armed or not args[0] or isinstance(self.connection, Pipeline):
         return await fetch(self, statement, *args)
     if HOW == "prepared":
         driver: Any = self.connection
@@ -56,9 +59,25 @@ async def stopping_fetch(self: Batch, statement: str, *args: Any, **named: Any) 
     return rows
 
 
+def stopping_round_trip(self: Pipeline) -> None:
+    """The commit thread stops with part of a round trip sent, as it may when a socket's buffer is full."""
+    queued = self._queued
+    at = next((at for at, (query, args, _) in enumerate(queued) if query == QUERY and args[0]), None)
+    if armed and at is not None:
+        at += HOW in ("after", "unread")
+        self._queued = queued[:at]
+        round_trip(self)
+        if HOW == "prepared":
+            self._pq.send_prepare(b"half", b"SELECT 1")
+            self._pq.flush()
+        stop()
+        self._queued = queued[at:]
+    round_trip(self)
+
+
 async def stopping_at_once(self: Transactions, pool: Any, statement: str, args: Any) -> bool:
     """What an owner records is one statement beside every ``Batch``, where its rows are known."""
-    if armed and HOW == "before" and statement == self._sql.get(STATEMENT):
+    if armed and HOW == "before" and statement == QUERY:
         stop()
     return await run_at_once(self, pool, statement, args)
 
@@ -79,6 +98,7 @@ async def main() -> None:
     # A point in the middle can't be had otherwise.
     Batch.fetch = stopping_fetch  # type: ignore[method-assign]
     Transactions.run_at_once = stopping_at_once  # type: ignore[method-assign]
+    Pipeline.round_trip = stopping_round_trip  # type: ignore[method-assign]
     tasks = [waits_at_a, ends_at_once, one_at_a_time, charges, posts]
     store = PostgresStore(URL, patience=PATIENCE)
     async with EffectLog(store, lease=LEASE, check_store=False) as log, log.worker(name="A", tasks=tasks):

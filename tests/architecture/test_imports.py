@@ -69,6 +69,7 @@ FEATURE_FLOORS = {
 ONLY_IN = {
     "aiosqlite": "effectlog.store.sqlite",
     "asyncpg": "effectlog.store.postgres",
+    "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.features.schedules",
     "wrapt": "effectlog.decorators",
     "opentelemetry": "effectlog.telemetry",

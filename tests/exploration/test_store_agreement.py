@@ -17,9 +17,9 @@ import pytest
 from exploration.played import Doors, Trace, play, sampled
 from exploration.scopes import PLAYED
 from exploration.search import Search
+from support.ways import WAYS, OnThread, stored_at_once
 
 from effectlog.store import commands as c
-from effectlog.store.postgres.commits import Transactions
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock
@@ -100,11 +100,19 @@ async def on_sqlite(path: Path, played: list[Trace], *, batched: bool) -> list[s
 
 
 async def on_postgres(
-    url: str, schema: str, played: list[Trace], *, batched: bool, processes: int = 1
+    url: str,
+    schema: str,
+    played: list[Trace],
+    *,
+    batched: bool,
+    way: type[PostgresStore],
+    processes: int = 1,
+    stored: list[bool] | None = None,
 ) -> list[str]:
-    stores = [PostgresStore(url, schema=schema) for _ in range(processes)]
+    stores = [way(url, schema=schema) for _ in range(processes)]
     for store in stores:
         await store.open()
+        stored_at_once(store, stored)
     beside = await asyncpg.connect(url)
 
     async def execute(what: str, runs: list[str]) -> None:
@@ -146,27 +154,24 @@ async def test_sqlite_holds_what_the_rules_say(tmp_path: Path, traces: Traces, b
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("way", WAYS.values())
 async def test_postgresql_holds_what_the_rules_say(
-    postgres_database: str, postgres_schema: str, traces: Traces
+    way: type[PostgresStore], postgres_database: str, postgres_schema: str, traces: Traces
 ) -> None:
-    wrong = await on_postgres(postgres_database, postgres_schema, traces(80)[::3], batched=True)
+    wrong = await on_postgres(postgres_database, postgres_schema, traces(80)[::3], batched=True, way=way)
     assert not wrong, "\n".join(wrong[:3])
 
 
+@pytest.mark.parametrize("way", [OnThread, pytest.param(PostgresStore, marks=pytest.mark.slow)])
 async def test_postgresql_does_so_where_others_act_between_any_two_commands_of_an_owner(
-    postgres_database: str, postgres_schema: str, traces: Traces, monkeypatch: pytest.MonkeyPatch
+    postgres_database: str, postgres_schema: str, traces: Traces, way: type[PostgresStore]
 ) -> None:
     """What a process knows of its runs is out of date then, and must decide nothing."""
     stored: list[bool] = []
-    send = Transactions.run_at_once
-
-    async def counting(*args: Any) -> bool:
-        stored.append(await send(*args))
-        return stored[-1]
-
-    monkeypatch.setattr(Transactions, "run_at_once", counting)
     played = traces(80)[1::10]
-    wrong = await on_postgres(postgres_database, postgres_schema, played, batched=False, processes=3)
+    wrong = await on_postgres(
+        postgres_database, postgres_schema, played, batched=False, way=way, processes=3, stored=stored
+    )
     assert not wrong, "\n".join(wrong[:3])
     assert set(stored) == {True, False}, "what is known was always right, or never"
 
@@ -178,5 +183,5 @@ async def test_both_stores_hold_what_the_rules_say_in_thousands_of_traces(
     tmp_path: Path, postgres_database: str, postgres_schema: str, traces: Traces, batched: bool
 ) -> None:
     wrong = await on_sqlite(tmp_path / "effectlog.db", traces(400), batched=batched)
-    wrong += await on_postgres(postgres_database, postgres_schema, traces(400), batched=batched)
+    wrong += await on_postgres(postgres_database, postgres_schema, traces(400), batched=batched, way=OnThread)
     assert not wrong, "\n".join(wrong[:3])

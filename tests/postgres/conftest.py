@@ -5,22 +5,29 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import pytest
-
-from effectlog.store.postgres.store import PostgresStore
+from support.ways import WAYS
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
 
+    from effectlog.store.postgres.store import PostgresStore
+
+
+@pytest.fixture(params=WAYS)
+def way(request: pytest.FixtureRequest) -> type[PostgresStore]:
+    """The store's class: one commits on the event loop, the other on the commit thread."""
+    return WAYS[request.param]
+
 
 @pytest.fixture
 async def open_store(
-    postgres_url: str, postgres_schema: str
+    way: type[PostgresStore], postgres_url: str, postgres_schema: str
 ) -> AsyncIterator[Callable[..., Awaitable[PostgresStore]]]:
     """Opens any number of stores on the test's schema, as as many processes would have; closes them."""
     opened = []
 
     async def open_one(**options: object) -> PostgresStore:
-        store = PostgresStore(postgres_url, schema=postgres_schema, **options)  # type: ignore[arg-type]
+        store = way(postgres_url, schema=postgres_schema, **options)  # type: ignore[arg-type]
         opened.append(store)
         await store.open()
         return store

@@ -11,6 +11,7 @@ from support.postgres_commands import create, do, new_run
 from effectlog.errors import StoreError, StoreRefused
 from effectlog.store import commands as c
 from effectlog.store.postgres import store as dry_run
+from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.probe import prove
 from effectlog.store.protocol import RunFilter
 from effectlog.testing.conformance import GUARANTEES, check_store
@@ -18,7 +19,6 @@ from effectlog.testing.conformance import GUARANTEES, check_store
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from effectlog.store.postgres.store import PostgresStore
     from effectlog.store.probe import DryRunTarget
     from effectlog.store.rows import StoredRun
 
@@ -36,6 +36,7 @@ async def test_the_store_gives_every_guarantee(open_store: Callable[..., Awaitab
     assert await store.find(RunFilter()) == before, "the check changed what it did not make"
 
 
+@pytest.mark.parametrize("way", [PostgresStore])
 async def test_the_check_at_open_is_remembered_with_the_schema(store: PostgresStore) -> None:
     assert await store.mark() is None
     await prove(store)
@@ -66,6 +67,7 @@ async def test_a_process_that_dies_in_the_check_leaves_nothing_of_it_to_others(
     assert await store.find(RunFilter()) == []
 
 
+@pytest.mark.parametrize("way", [PostgresStore])
 async def test_a_store_that_fails_in_the_dry_run_is_refused_by_the_guarantee(
     store: PostgresStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import pytest
 from support import APPS
 from support.postgres_commands import claim, do, psql, running, start, until
+from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task
 from effectlog.doctor.examination import examine, workers_of
@@ -33,6 +34,11 @@ if TYPE_CHECKING:
 
 PROGRAM = APPS / "owner_process.py"
 OWNER = frozenset({"owner"})
+
+
+@pytest.fixture
+def way() -> type[PostgresStore]:
+    return OnThread
 
 
 @durable_task(name="strangers.takes_turns", concurrency=1)

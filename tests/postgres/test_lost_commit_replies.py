@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import asyncpg
 import pytest
-from support.postgres_commands import create, do, finish, new_run, psql, running, start, until
+from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start, until
 from support.proxy import Proxy
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
@@ -25,12 +25,12 @@ async def _warm(store: PostgresStore) -> None:
 
 
 @pytest.mark.parametrize("lose", ["answer", "message"])
-async def test_a_claim_counts_once_whether_or_not_the_commit_landed(
-    lose: str, postgres_url: str, postgres_schema: str
+async def test_a_request_counts_once_whether_or_not_the_commit_landed(
+    way: type[PostgresStore], lose: str, postgres_url: str, postgres_schema: str
 ) -> None:
     proxy = Proxy(postgres_url)
     async with proxy.running() as url:
-        store = PostgresStore(url, schema=postgres_schema)
+        store = way(url, schema=postgres_schema)
         await store.open()
         await _warm(store)
         (fence,) = await running(store)
@@ -46,11 +46,11 @@ async def test_a_claim_counts_once_whether_or_not_the_commit_landed(
 
 @pytest.mark.parametrize("lose", ["answer", "message"])
 async def test_a_run_without_a_key_is_created_once(
-    lose: str, postgres_url: str, postgres_schema: str
+    way: type[PostgresStore], lose: str, postgres_url: str, postgres_schema: str
 ) -> None:
     proxy = Proxy(postgres_url)
     async with proxy.running() as url:
-        store = PostgresStore(url, schema=postgres_schema)
+        store = way(url, schema=postgres_schema)
         await store.open()
         await _warm(store)
         proxy.lose = lose
@@ -58,6 +58,23 @@ async def test_a_run_without_a_key_is_created_once(
         created = await do(store, create(run))
         assert (proxy.lost, created.created, created.run_ids) == (1, True, (run.id,))
         assert len(await store.find(RunFilter(task="once"))) == 1
+        await store.close()
+
+
+@pytest.mark.parametrize("lose", ["answer", "message"])
+async def test_a_claim_brings_its_run_in_one_attempt(
+    way: type[PostgresStore], lose: str, postgres_database: str
+) -> None:
+    proxy = Proxy(postgres_database)
+    async with proxy.running() as url:
+        store = way(url)
+        await store.open()
+        run = new_run()
+        await do(store, create(run))
+        proxy.lose = lose
+        (claimed,) = (await do(store, claim())).runs
+        assert (proxy.lost, claimed.row.attempt, claimed.args) == (1, 1, run.args)
+        assert claimed == await store.get(run.id)
         await store.close()
 
 
@@ -87,11 +104,11 @@ async def test_an_effect_and_its_writes_that_landed_go_on_in_the_same_attempt(po
 
 
 async def test_a_commit_that_arrives_late_finds_itself_given_up(
-    postgres_url: str, postgres_schema: str
+    way: type[PostgresStore], postgres_url: str, postgres_schema: str
 ) -> None:
     proxy = Proxy(postgres_url)
     async with proxy.running() as url:
-        store = PostgresStore(url, schema=postgres_schema)
+        store = way(url, schema=postgres_schema)
         await store.open()
         await _warm(store)
         beat = c.ReportWorker("owner", "late", "host", 1, 1, claimed_at=1.0)

@@ -33,10 +33,12 @@ if TYPE_CHECKING:
 
 
 @pytest.fixture
-async def forgetful(postgres_url: str, postgres_schema: str) -> AsyncIterator[tuple[Proxy, PostgresStore]]:
+async def forgetful(
+    way: type[PostgresStore], postgres_url: str, postgres_schema: str
+) -> AsyncIterator[tuple[Proxy, PostgresStore]]:
     proxy = Proxy(postgres_url)
     async with proxy.running() as url:
-        store = PostgresStore(url, schema=postgres_schema, time_limit=0.5)
+        store = way(url, schema=postgres_schema, time_limit=0.5)
         await store.open()
         yield proxy, store
         await store.close()
@@ -90,12 +92,14 @@ async def _fill(store: PostgresStore, count: int) -> None:
 
 
 @pytest.mark.timed
-async def test_a_full_pool_costs_one_time_limit(postgres_url: str, postgres_schema: str) -> None:
+async def test_a_full_pool_costs_one_time_limit(
+    way: type[PostgresStore], postgres_url: str, postgres_schema: str
+) -> None:
     proxy = Proxy(postgres_url)
     async with proxy.running() as url:
-        store = PostgresStore(url, schema=postgres_schema, pool_size=20, time_limit=0.5)
+        store = way(url, schema=postgres_schema, pool_size=20, time_limit=0.5)
         await store.open()
-        await _fill(store, 20)
+        await _fill(store, 19)
         proxy.forget()
         begun = time.monotonic()
         await do(store, create(new_run("after")))
@@ -124,7 +128,7 @@ async def test_new_work_starts_after_one_time_limit(postgres_url: str, postgres_
     ):
         store = PostgresStore(url, schema=postgres_schema, pool_size=20, time_limit=2.0)
         async with EffectLog(store) as log, log.worker():
-            await asyncio.wrap_future(log.run_service.engine.call(_fill(store, 20)))
+            await asyncio.wrap_future(log.run_service.engine.call(_fill(store, 19)))
             proxy.forget()
             await other.enqueue(starts)
             assert await until(started.is_set, 6.0) < 6.0

@@ -94,11 +94,13 @@ async def pair(servers: Pair) -> Pair:
 
 
 @pytest.fixture
-async def opened(pair: Pair, postgres_schema: str) -> AsyncIterator[Callable[[], Awaitable[PostgresStore]]]:
+async def opened(
+    way: type[PostgresStore], pair: Pair, postgres_schema: str
+) -> AsyncIterator[Callable[[], Awaitable[PostgresStore]]]:
     async with contextlib.AsyncExitStack() as stack:
 
         async def open_one() -> PostgresStore:
-            store = PostgresStore(pair.primary.url, schema=postgres_schema)
+            store = way(pair.primary.url, schema=postgres_schema)
             await store.open()
             stack.push_async_callback(store.close)
             await store.apply([create(new_run("warm"))])
@@ -289,12 +291,14 @@ async def test_a_transactional_effect_whose_wait_was_cancelled_waits_for_the_sta
 
 @pytest.mark.slow
 @pytest.mark.paced
-async def test_a_key_told_over_a_failover_is_there_afterwards(postgres_schema: str) -> None:
+async def test_a_key_told_over_a_failover_is_there_afterwards(
+    way: type[PostgresStore], postgres_schema: str
+) -> None:
     pair = await asyncio.to_thread(Pair)
     try:
         await pair.begin()
         url = f"postgresql://postgres@127.0.0.1:{pair.primary.port},127.0.0.1:{pair.standby.port}/postgres"
-        one, other = (PostgresStore(url, schema=postgres_schema, patience=30.0) for _ in range(2))
+        one, other = (way(url, schema=postgres_schema, patience=30.0) for _ in range(2))
         await one.open()
         await other.open()
         await pair.standby_away()

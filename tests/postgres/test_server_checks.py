@@ -24,6 +24,11 @@ if TYPE_CHECKING:
     import asyncpg
 
 
+@pytest.fixture
+def way() -> type[PostgresStore]:
+    return PostgresStore
+
+
 def _as_role(url: str, role: str, password: str = "secret") -> str:
     parts = urlsplit(url)
     return urlunsplit(parts._replace(netloc=f"{role}:{password}@{parts.hostname}:{parts.port}"))

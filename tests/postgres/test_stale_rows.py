@@ -7,20 +7,21 @@ import signal
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from support.postgres_commands import do, finish, psql, running, start
+from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start
 from support.postgres_server import Server
 from support.ways import stored_at_once
 
 from effectlog.model import AttemptOutcome, EffectState, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.optimistic_commit import KnownRuns
-from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.rows import Question
 from effectlog.store.sql.statements import columns_in, statements
 from effectlog.testing.conformance import check_store
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
+
+    from effectlog.store.postgres.store import PostgresStore
 
     OpenStore = Callable[..., Awaitable[PostgresStore]]
 
@@ -135,7 +136,7 @@ async def test_what_a_person_was_asked_about_starts_by_what_is_stored(
 
 def test_a_column_that_others_may_change_is_not_asked_for() -> None:
     """The whole row is written at the end of a run, as this process knows it."""
-    asked_for = statements("postgres")["commit_ends"].partition("FOR UPDATE")[0]
+    asked_for = statements("postgres")["commit_ends"].partition("saved AS")[0]
     asked_for = asked_for.replace("\n", " ")
     unasked = {column for column in columns_in("postgres", "run_columns") if f"r.{column} " not in asked_for}
     never_set_while_it_runs = {"attempt_outcome", "finished_at", "waiting", "error_type", "error_message"}
@@ -152,21 +153,26 @@ def lazy_server() -> Iterator[Server]:
     server.stop(how=signal.SIGQUIT)
 
 
-async def test_batches_of_one_statement_are_on_the_disk(lazy_server: Server) -> None:
-    store = PostgresStore(lazy_server.url)
+async def test_each_batch_is_one_commit_that_is_on_the_disk(
+    way: type[PostgresStore], lazy_server: Server
+) -> None:
+    store = way(lazy_server.url)
     await store.open()
+    store._liveness.session = None  # A notification writes to the log too, and needs no flush.
     (fence,) = await running(store)
     stored = stored_at_once(store)
     async with psql(lazy_server.url) as looking:
-        for key in ("first", "second", "third"):
-            for command in (start(fence, key), finish(fence, key)):
-                before = await looking.fetchval("SELECT pg_current_wal_insert_lsn()")
-                await do(store, command)
-                assert await looking.fetchval(_ALL_FLUSHED, before), "a commit was told that can be lost"
+        records = [record(fence, key) for key in ("first", "second", "third") for record in (start, finish)]
+        for command in (*records, create(new_run()), claim()):
+            before, commits = await looking.fetchrow(_WRITTEN)
+            await do(store, command)
+            assert await looking.fetchval(_ALL_FLUSHED, before), "a reported commit can be lost"
+            assert (await looking.fetchrow(_WRITTEN))[1] == commits + 1
     assert stored == [True] * 6
     await store.close()
 
 
+_WRITTEN = "SELECT pg_current_wal_insert_lsn(), sum(batch) FROM effectlog.writers"
 _ALL_FLUSHED = """
 SELECT pg_current_wal_flush_lsn() > $1 AND pg_current_wal_flush_lsn() = pg_current_wal_insert_lsn()
 """

@@ -12,8 +12,8 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
 
-_COMMITS_BY_ITSELF = re.compile(rb"(__asyncpg_stmt_\w+__)\0[^\0]*\nWITH known AS")
-"""A statement of ours that is a transaction, as it is prepared."""
+_COMMITS_BY_ITSELF = re.compile(rb"(__asyncpg_stmt_\w+__|effectlog_\d+_)\0[^\0]*\n(?:WITH known AS|COMMIT\0)")
+"""A statement of ours that commits, as it is prepared."""
 
 
 class Proxy:
@@ -62,7 +62,7 @@ class Proxy:
         """Whether what is sent commits: the word itself, or a prepared statement that does so by itself."""
         if prepared := _COMMITS_BY_ITSELF.findall(data):
             self._committing.update(prepared)
-            return False
+            return prepared[0].startswith(b"effectlog")  # The commit thread prepares and executes at once.
         return b"\nCOMMIT" in data or b"COMMIT;\0" in data or any(name in data for name in self._committing)
 
     async def _serve(self, client_in: asyncio.StreamReader, client_out: asyncio.StreamWriter) -> None:

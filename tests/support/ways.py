@@ -1,21 +1,63 @@
-"""Which way a batch goes on PostgreSQL: decided on rows that the process knows, or on loaded ones."""
+"""Which way a batch goes on PostgreSQL: on the loop or the commit thread, on cached rows or loaded ones."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import asyncio
+from concurrent.futures import Future
+from typing import Any
 
-if TYPE_CHECKING:
-    from effectlog.store.postgres.store import PostgresStore
+from effectlog.store import commands as c
+from effectlog.store.postgres.store import PostgresStore
 
 
-def stored_at_once(store: PostgresStore) -> list[bool]:
+class OnThread(PostgresStore):
+    """Sends ``apply`` the way of the engine's batches. A plain store's ``apply`` stays on the loop."""
+
+    async def open(self) -> None:
+        await super().open()
+        for _ in range(2):  # The loop commits a store's first batch, and the thread connects for the second.
+            await self.apply([c.RemoveWorker("none")])
+        assert self._thread is None or self._thread._pipeline is not None
+
+    async def apply(self, commands: Any) -> list[c.Outcome]:
+        if self._thread is None:
+            return await super().apply(commands)
+        done: Future[list[c.Outcome]] = Future()
+        done.set_running_or_notify_cancel()
+
+        def work(apply: Any) -> None:
+            try:
+                done.set_result(apply(commands))
+            except Exception as error:
+                done.set_exception(error)
+
+        self.hand_over(work)
+        return await asyncio.wrap_future(done)
+
+    async def renew(self, command: c.Renew) -> c.Outcome:
+        return (await super().apply([command]))[0]
+
+
+WAYS = {"loop": PostgresStore, "thread": OnThread}
+
+
+def stored_at_once(store: PostgresStore, stored: list[bool] | None = None) -> list[bool]:
     """For each batch that the store decides on what it knows: whether that was stored."""
-    stored: list[bool] = []
-    send = store._commits.run_at_once
+    stored = [] if stored is None else stored
+    known = store._applier.known
+    decide, keep = known.decide, known.keep
+    tried = []
 
-    async def counting(*args: Any) -> bool:
-        stored.append(await send(*args))
-        return stored[-1]
+    def deciding(commands: Any) -> Any:
+        if (decided := decide(commands)) is not None:
+            tried.append((len(stored), decided.working_set))
+            stored.append(False)
+        return decided
 
-    store._commits.run_at_once = counting  # type: ignore[method-assign]
+    def keeping(working_set: Any) -> None:
+        for at, decided in tried[-1:]:
+            stored[at] |= decided is working_set
+        keep(working_set)
+
+    known.decide, known.keep = deciding, keeping  # type: ignore[method-assign]
     return stored

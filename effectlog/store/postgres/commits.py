@@ -42,7 +42,7 @@ logger = logging.getLogger("effectlog")
 # If ``pg_cancel_backend`` interrupts the wait for the standby, the server reports success with a warning. The
 # transaction is then visible, but a failover could lose it, so the store treats its outcome as unknown.
 
-_WAITS = "SyncRepWaitForLSN"
+STANDBY_WAIT = "SyncRepWaitForLSN"
 """The server function that emits the warning. The warning has no specific code, and its text is localized."""
 
 
@@ -56,7 +56,7 @@ def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
     cancelled: list[WaitCancelledError] = []
 
     def hear(_: object, message: Any) -> None:
-        if message.server_source_function == _WAITS:
+        if message.server_source_function == STANDBY_WAIT:
             cancelled.append(WaitCancelledError(str(message)))
 
     connection.add_log_listener(hear)
@@ -100,14 +100,6 @@ Unit: TypeAlias = Callable[[Connection, TransactionState], Awaitable[T]]
 Read: TypeAlias = Callable[[Connection], Awaitable[T]]
 
 
-class _NotLandedError(Exception):
-    """The commit was interrupted by ``cause`` and is known to have failed, so a retry is safe."""
-
-    def __init__(self, cause: Exception) -> None:
-        super().__init__(str(cause))
-        self.cause = cause
-
-
 class Transactions:
     """Runs units of work, each in a transaction of its own."""
 
@@ -116,9 +108,19 @@ class Transactions:
         self._name = name
         self.begin = sql["begin"]
         self.pooled = False
-        self._orphans: set[int] = set()
+        self.orphans: set[int] = set()
         """The pids of backends that may still be running a transaction that this process abandoned."""
         self._writers: list[Writer] = []
+
+    def take_writer(self) -> Writer:
+        """Borrow a writer that no other transaction is using. Thread-safe."""
+        try:
+            return self._writers.pop()
+        except IndexError:
+            return Writer()
+
+    def return_writer(self, writer: Writer) -> None:
+        self._writers.append(writer)
 
     async def read(self, pool: Pool, work: Read[T], *, limit: float | None = None, bare: bool = False) -> T:
         """Run read-only ``work`` in one snapshot, with the same retries as ``run``."""
@@ -143,11 +145,10 @@ class Transactions:
             try:
                 return await once()
             except Exception as error:
-                cause = error.cause if isinstance(error, _NotLandedError) else error
                 # Try at least twice: a dead connection can use up the timeout when a new one would work.
                 late = tries > 1 and time.monotonic() + pause > deadline
-                if late or not (is_conflict(cause) or is_lost(cause)):
-                    raise cause from error.__cause__
+                if late or not (is_conflict(error) or is_lost(error)):
+                    raise
             await asyncio.sleep(pause * random.uniform(0.5, 1.5))  # noqa: S311 - only jitter
             pause = min(pause * 2, _LONGEST_PAUSE)
         raise AssertionError  # The loop always returns or raises.
@@ -163,15 +164,15 @@ class Transactions:
                 await _roll_back(connection)
 
     async def _write(self, pool: Pool, work: Unit[T], limit: float | None) -> T:
-        writer = self._writers.pop() if self._writers else Writer()
+        writer = self.take_writer()
         try:
             async with pool.lend(limit=limit) as connection:
                 await self._end_orphans(connection)
                 result, lost = await self._transact(connection, writer, work)
-            if lost is not None:
-                await self._find_out(pool, writer, lost)
+            if lost is not None and not await self.has_landed(pool, writer, lost):
+                raise lost
         finally:
-            self._writers.append(writer)
+            self.return_writer(writer)
         return result
 
     async def run_at_once(self, pool: Pool, statement: str, args: Sequence[Any]) -> bool:
@@ -179,7 +180,7 @@ class Transactions:
 
         The statement takes the writer's id and next counter value first, and returns whether it succeeded.
         """
-        writer = self._writers.pop() if self._writers else Writer()
+        writer = self.take_writer()
         stored, lost = False, None
         try:
             if self.pooled or writer.batch == 0:  # Prepared statements and a writer row are required.
@@ -189,15 +190,15 @@ class Transactions:
                 writer.backend = connection.get_server_pid()
                 stored, lost = await _send(connection, statement, writer.id, writer.batch + 1, *args)
             if lost is not None:
-                await self._find_out(pool, writer, lost)
+                stored = await self.has_landed(pool, writer, lost)
             elif stored:
                 writer.batch += 1
         except Exception as error:
-            if isinstance(error, _NotLandedError) or (is_lost(error) and not stored):
+            if is_lost(error) and not stored:
                 return False
             raise
         finally:
-            self._writers.append(writer)
+            self.return_writer(writer)
         return stored
 
     async def _transact(
@@ -216,15 +217,15 @@ class Transactions:
                 await connection.execute(self._sql["add_writer"], writer.id)
         except BaseException as error:
             if is_lost(error):
-                self._orphans.add(writer.backend)
+                self.orphans.add(writer.backend)
             await _roll_back(connection)
             raise
         return result, await self._commit(connection, writer)
 
     async def _end_orphans(self, connection: Connection) -> None:
         """Terminate this process's abandoned transactions, which hold locks until the server notices."""
-        while self._orphans and not self.pooled:
-            backend = self._orphans.pop()
+        while self.orphans and not self.pooled:
+            backend = self.orphans.pop()
             if backend != connection.get_server_pid():
                 await connection.fetch(self._sql["end_backend"], backend, APPLICATION)
 
@@ -241,15 +242,15 @@ class Transactions:
             if sqlstate(error) == DIVISION_BY_ZERO:
                 # Nothing was committed, because a cleanup deleted the writer row. Retry with a new row.
                 writer.id, writer.batch = Writer().id, 0
-                raise _NotLandedError(LostRaceError("this writer's row was removed")) from error
+                raise LostRaceError("this writer's row was removed") from error
             raise
         if cancelled:
             return cancelled[0]
         writer.batch += 1
         return None
 
-    async def _find_out(self, pool: Pool, writer: Writer, lost: Exception) -> None:
-        """Return if the transaction committed. Raise if it didn't, or if its outcome stays unknown."""
+    async def has_landed(self, pool: Pool, writer: Writer, lost: Exception) -> bool:
+        """Whether the commit that ``lost`` interrupted succeeded. Raise StoreError if that stays unknown."""
         batch = writer.batch + 1
         waits = False
         deadline = time.monotonic() + FIND_OUT
@@ -265,10 +266,10 @@ class Transactions:
                 continue
             if landed:
                 writer.batch = batch
-                return
+                return True
             writer.batch = batch + 1
-            self._orphans.add(writer.backend)  # The backend can no longer commit, so ending it is safe.
-            raise _NotLandedError(lost)
+            self.orphans.add(writer.backend)  # The backend can no longer commit, so ending it is safe.
+            return False
         writer.id, writer.batch = Writer().id, 0
         since = (
             "the server is still committing; if it waits for a synchronous standby, bring the standby back"
@@ -411,6 +412,11 @@ class Stalled:
         self._commits = commits
         self._next_look = 0.0
 
+    @property
+    def search_due(self) -> bool:
+        """Whether ``end_in_the_way`` would search now."""
+        return time.monotonic() >= self._next_look
+
     async def end_holders(self, pool: Pool, run_ids: Iterable[str]) -> bool:
         """Terminate the stalled transactions that lock these runs. Return whether there were any."""
         return await self._end(pool, KEEPS_A_RUN, [APPLICATION, EFFECT_APPLICATION], sorted(run_ids))
@@ -420,10 +426,9 @@ class Stalled:
 
         The search is throttled. Effects' own transactions are exempt, because they may wait for user code.
         """
-        now = time.monotonic()
-        if now < self._next_look:
+        if not self.search_due:
             return False
-        self._next_look = now + KEEPS_OTHERS / 4
+        self._next_look = time.monotonic() + KEEPS_OTHERS / 4
         return await self._end(pool, KEEPS_OTHERS, [APPLICATION], None)
 
     async def waits_for_standby(self, pool: Pool) -> bool:

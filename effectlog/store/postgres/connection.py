@@ -303,33 +303,35 @@ class Pool:
         effects: bool = False,
         see: Callable[[Connection], Awaitable[None]] | None = None,
     ) -> None:
-        self._suspicion = suspicion
+        self.suspicion = suspicion
         self._trusted: dict[int, int] = {}
         """Maps each backend pid to the store's timeout count when that connection last worked."""
         self._effects = effects
         self._see = see
         self._application = EFFECT_APPLICATION if effects else APPLICATION
-        self._url = url
+        self.url = url
         self._size = size
         self.patience = patience
         self.limit = limit
         self._pool: Any = None
-        self._lent = 0
+        self._lent = self._reserved = 0
 
-    async def open(self, *, pooled: bool) -> None:
+    async def open(self, *, pooled: bool, reserved: int = 0) -> None:
+        """``reserved`` of the ``size`` connections are left for the commit thread to open."""
+        self._reserved = reserved
         self._pool = await asyncpg.create_pool(
             min_size=0,
-            max_size=self._size,
+            max_size=self._size - reserved,
             max_inactive_connection_lifetime=IDLE_LIFETIME,
             init=functools.partial(self._begin, _prepare_shared if pooled or self._effects else _prepare),
             reset=None if self._effects else _keep_session,
-            **_options(self._url, pooled=pooled, application=self._application),
+            **_options(self.url, pooled=pooled, application=self._application),
         )
 
     async def _begin(
         self, prepare: Callable[[Connection], Coroutine[Any, Any, None]], connection: Any
     ) -> None:
-        raised, backend = self._suspicion.raised, connection.get_server_pid()
+        raised, backend = self.suspicion.raised, connection.get_server_pid()
         await prepare(connection)
         if self._see is not None:
             await self._see(connection)
@@ -361,15 +363,15 @@ class Pool:
         Raises StoreError if no connection becomes free in time. Driver errors propagate.
         """
         if self._pool is None:
-            raise StoreClosed(f"{self._url.name} is not open; open the log with 'async with EffectLog(...)'")
+            raise StoreClosed(f"{self.url.name} is not open; open the log with 'async with EffectLog(...)'")
         connection = await self._acquire_trusted()
         backend = connection.get_server_pid()
         self._lent += 1
         try:
-            with time_limit(connection, limit or self.limit, self._suspicion):
+            with time_limit(connection, limit or self.limit, self.suspicion):
                 yield connection
             if backend in self._trusted:
-                self._trusted[backend] = self._suspicion.raised
+                self._trusted[backend] = self.suspicion.raised
         finally:
             self._lent -= 1
             await self._give_back(connection)
@@ -384,7 +386,7 @@ class Pool:
         """Acquire a connection that has worked since the last timeout, closing any that have not."""
         while True:
             connection = await self._acquire()
-            if self._trusted.get(connection.get_server_pid(), -1) >= self._suspicion.raised:
+            if self._trusted.get(connection.get_server_pid(), -1) >= self.suspicion.raised:
                 return connection
             abandon(connection)
             await self._give_back(connection)
@@ -393,10 +395,10 @@ class Pool:
         try:
             return cast("Connection", await self._pool.acquire(timeout=self.patience))
         except TimeoutError as error:
-            if self._lent < self._size:
+            if self._lent + self._reserved < self._size:
                 raise
             raise StoreError(
-                f"{self._url.name}: all {self._size} connections of this process are in use, and none came "
+                f"{self.url.name}: all {self._size} connections of this process are in use, and none came "
                 f"free within {self.patience:g} s; raise pool_size, or look for slow queries",
                 transient=True,
                 reason=StoreTrouble.POOL_EXHAUSTED,

@@ -14,7 +14,7 @@ from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.postgres.commits import Stalled, has_standby, reports_stored_state
 from effectlog.store.postgres.connection import LOCK_TIMEOUT, is_unstorable, sqlstate
-from effectlog.store.postgres.optimistic_commit import KnownRuns
+from effectlog.store.postgres.optimistic_commit import Decided, KnownRuns
 from effectlog.store.postgres.transaction import (
     Batch,
     BlockedError,
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.commits import Transactions, TransactionState
     from effectlog.store.postgres.connection import Connection, Pool, ServerClock
     from effectlog.store.postgres.liveness import PostgresLiveness
+    from effectlog.store.working_set import WorkingSet
 
 _ROWS_PER_SECOND = 1000.0
 _QUICK_TRIES = (0.002, 0.005, 0.01, 0.02)
@@ -106,26 +107,23 @@ class Applier:
                 else:
                     raise
             else:
-                await self._free_skipped_runs(outcomes)
+                if self.may_have_skipped(outcomes):
+                    await self.free_skipped_runs()
                 return outcomes
 
     async def _apply_known(self, commands: Sequence[c.Command]) -> list[c.Outcome] | None:
         """Try to apply the batch in one round trip from cached rows. Return None if nothing was stored."""
-        if not self._may_start():
-            return None
-        decided = self.known.decide(commands)
+        decided = self.decide(commands)
         if decided is None or not await self._commits.run_at_once(
             self._users, self._sql[decided.statement], decided.args
         ):
             return None
-        self.known.keep(decided.working_set)
-        self._announce(news=is_news(decided.working_set))
+        self.committed(decided.working_set, news=is_news(decided.working_set))
         return decided.outcomes
 
-    async def _free_skipped_runs(self, outcomes: Sequence[c.Outcome]) -> None:
+    async def free_skipped_runs(self) -> None:
         """End stalled transactions after an empty claim, since they may be locking the due runs."""
-        empty = any(isinstance(outcome, c.Claimed) and not outcome.runs for outcome in outcomes)
-        if empty and await self._stalled.end_in_the_way(self._users):
+        if await self._stalled.end_in_the_way(self._users):
             self._freed()
 
     async def _wait_for(self, aside: SetAside, waited: float) -> None:
@@ -147,34 +145,57 @@ class Applier:
 
         async def work(connection: Connection, state: TransactionState) -> list[c.Outcome]:
             nonlocal batch
-            if not (aside.starts or self._may_start()) and any(map(is_start, commands)):
-                raise SessionLostError
-            aside.claims = not self._may_start()
             batch = Batch(connection, self._sql, self._schema, aside)
-            outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
+            outcomes = await self.perform(batch, commands)
             state.wrote = batch.wrote
-            if not state.wrote and any(map(reports_stored_state, outcomes)):
-                state.wrote = await has_standby(connection, self._sql)
-            self._clock.seen(batch.working_set.now)
             return outcomes
 
-        outcomes = await self._commits.run(
-            pool, work, limit=pool.limit + _rows_of(commands) / _ROWS_PER_SECOND
-        )
+        outcomes = await self._commits.run(pool, work, limit=self.time_limit(pool, commands))
         assert batch is not None  # noqa: S101 - work() has set it
-        if pool is self._users:
-            self.known.keep(batch.working_set)
-        self._announce(news=batch.news)
+        self.committed(batch.working_set if pool is self._users else None, news=batch.news)
         return outcomes
 
-    def _announce(self, *, news: bool) -> None:
-        if news and self._liveness.session is not None:
-            self._liveness.session.announce()
+    # --- Steps that the commit thread takes too -------------------------------------------------------------
+
+    def decide(self, commands: Sequence[c.Command]) -> Decided | None:
+        """Evaluate the batch on cached rows, or return None if it needs a transaction."""
+        return self.known.decide(commands) if self._may_start() else None
+
+    async def perform(self, batch: Batch, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        """Apply the commands in the batch's transaction, which the caller must commit if ``batch.wrote``."""
+        batch.aside.claims = not self._may_start()
+        if batch.aside.claims and not batch.aside.starts and any(map(is_start, commands)):
+            raise SessionLostError
+        outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
+        if not batch.wrote and any(map(reports_stored_state, outcomes)):
+            batch.wrote = await has_standby(batch.connection, self._sql)
+        self._clock.seen(batch.working_set.now)
+        return outcomes
+
+    def time_limit(self, pool: Pool, commands: Sequence[c.Command]) -> float:
+        """Return the seconds that the batch may take, which grow with the runs it can create or purge."""
+        created = sum(len(command.runs) for command in commands if isinstance(command, c.CreateRuns))
+        purged = sum(command.limit for command in commands if isinstance(command, c.Purge))
+        return pool.limit + (created + purged) / _ROWS_PER_SECOND
+
+    def may_have_skipped(self, outcomes: Sequence[c.Outcome]) -> bool:
+        """Whether a claim came back empty, and ``free_skipped_runs`` is due."""
+        empty = any(isinstance(outcome, c.Claimed) and not outcome.runs for outcome in outcomes)
+        return empty and self._stalled.search_due
+
+    def committed(self, working_set: WorkingSet | None, *, news: bool) -> None:
+        """Cache the committed rows, and notify other processes if there is ``news`` for them."""
+        if working_set is not None:
+            self.known.keep(working_set)
+        if news and (session := self._liveness.session) is not None:
+            session.announce()
 
     def _may_start(self) -> bool:
         """Whether this process may claim runs and start effects. Without its session it may look dead."""
         session = self._liveness.session
         return session is None or session.up or not self._liveness.holds
+
+    # --- Waits and errors -----------------------------------------------------------------------------------
 
     async def _up_again(self) -> bool:
         session = self._liveness.session
@@ -208,9 +229,3 @@ class Applier:
 
 def _claims(commands: Sequence[c.Command]) -> bool:
     return any(isinstance(command, c.Claim) for command in commands)
-
-
-def _rows_of(commands: Sequence[c.Command]) -> int:
-    """Return the most runs that the commands can create or purge, to scale the batch's timeout."""
-    created = sum(len(command.runs) for command in commands if isinstance(command, c.CreateRuns))
-    return created + sum(command.limit for command in commands if isinstance(command, c.Purge))

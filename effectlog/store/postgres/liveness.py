@@ -130,9 +130,10 @@ class Session:
                 os.close(socket.fileno())
 
     def announce(self) -> None:
-        """Queue a change notification to other processes. It may be lost if the server is down."""
-        self._pending = True
-        self._wake.set()
+        """Queue a change notification to other processes. It may be lost in an outage. Thread-safe."""
+        if not self._pending and (task := self._task) is not None:
+            self._pending = True
+            task.get_loop().call_soon_threadsafe(self._wake.set)
 
     async def run(self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
         """Run a short operation on the connection. Raise ConnectionError if the session is down."""

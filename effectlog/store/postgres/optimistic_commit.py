@@ -7,6 +7,7 @@ back to a normal transaction. An outcome is returned only after the server has c
 
 from __future__ import annotations
 
+import threading
 from collections import Counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -69,30 +70,32 @@ class Decided(NamedTuple):
 
 
 class KnownRuns:
-    """A cache of running runs, and of their effects that have no outcome yet."""
+    """A cache of running runs, and of their effects that have no outcome yet. Thread-safe."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         """``clock`` returns this process's estimate of the server's time."""
         self._clock = clock
         self._now = 0.0
+        self._lock = threading.Lock()
         self._runs: dict[str, tuple[RunRow, dict[str, EffectRow]]] = {}
 
     def keep(self, working_set: WorkingSet) -> None:
         """Update the cache from a committed working set."""
-        for run in working_set.runs.values():
-            if run.state is RunState.RUNNING:
-                self._runs[run.id] = run, self._runs.get(run.id, (run, {}))[1]
-            else:
-                self._runs.pop(run.id, None)
-        for (run_id, key), effect in working_set.effects.items():
-            if (known := self._runs.get(run_id)) is None:
-                continue
-            if effect.unsettled:
-                known[1][key] = effect
-            else:
-                known[1].pop(key, None)
-        while len(self._runs) > LIMIT:
-            del self._runs[next(iter(self._runs))]
+        with self._lock:
+            for run in working_set.runs.values():
+                if run.state is RunState.RUNNING:
+                    self._runs[run.id] = run, self._runs.get(run.id, (run, {}))[1]
+                else:
+                    self._runs.pop(run.id, None)
+            for (run_id, key), effect in working_set.effects.items():
+                if (known := self._runs.get(run_id)) is None:
+                    continue
+                if effect.unsettled:
+                    known[1][key] = effect
+                else:
+                    known[1].pop(key, None)
+            while len(self._runs) > LIMIT:
+                del self._runs[next(iter(self._runs))]
 
     def decide(self, commands: Sequence[c.Command]) -> Decided | None:
         """Evaluate a batch on cached rows. Return None if they don't suffice or a command is refused.
@@ -116,7 +119,8 @@ class KnownRuns:
             marks=_Known(),
             keys=_Known(),
         )
-        guesses = self._take(working_set, wanted)
+        with self._lock:
+            guesses = self._take(working_set, wanted)
         seen = {identity: effect.version for identity, effect in working_set.effects.items()}
         try:
             outcomes = list(_outcomes(working_set, commands))

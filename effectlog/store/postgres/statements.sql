@@ -9,6 +9,10 @@ id, task, state, due_at, attempt, attempt_outcome, owner, lease_expires, lease_c
        EXISTS (SELECT 1 FROM {schema}.marks AS m
                WHERE m.run_id OPERATOR(pg_catalog.=) id AND m.kind OPERATOR(pg_catalog.=) 'question') AS asked
 
+-- include: payload_columns
+id, args, created_at, result, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
+       EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id)
+
 -- include: effect_columns
 run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
        generation, requests, open_requests, executing, attempt, first_wall, first_boot,
@@ -23,12 +27,19 @@ task, expression, timezone, missed, overlap, next_at, last_at, last_run, skipped
 name, interval, burst, since, clock, full_at, paused_until, urgent_at, again_at, new_at
 
 -- include: new_effects
+-- In a FROM clause, unnest would first copy each array to a temporary table.
 INSERT INTO {schema}.effects ({effect_columns})
-SELECT * FROM unnest(
-    $1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::text[], $7::text[], $8::bigint[],
-    $9::bigint[], $10::bigint[], $11::bigint[], $12::text[], $13::bigint[], $14::float8[], $15::float8[],
-    $16::text[], $17::float8[], $18::float8[], $19::boolean[], $20::bytea[], $21::text[], $22::text[],
-    $23::text[], $24::text[], $25::text[], $26::text[], $27::text[], $28::bytea[], $29::bigint[])
+SELECT
+    pg_catalog.unnest($1::text[]), pg_catalog.unnest($2::text[]), pg_catalog.unnest($3::text[]),
+    pg_catalog.unnest($4::text[]), pg_catalog.unnest($5::text[]), pg_catalog.unnest($6::text[]),
+    pg_catalog.unnest($7::text[]), pg_catalog.unnest($8::bigint[]), pg_catalog.unnest($9::bigint[]),
+    pg_catalog.unnest($10::bigint[]), pg_catalog.unnest($11::bigint[]), pg_catalog.unnest($12::text[]),
+    pg_catalog.unnest($13::bigint[]), pg_catalog.unnest($14::float8[]), pg_catalog.unnest($15::float8[]),
+    pg_catalog.unnest($16::text[]), pg_catalog.unnest($17::float8[]), pg_catalog.unnest($18::float8[]),
+    pg_catalog.unnest($19::boolean[]), pg_catalog.unnest($20::bytea[]), pg_catalog.unnest($21::text[]),
+    pg_catalog.unnest($22::text[]), pg_catalog.unnest($23::text[]), pg_catalog.unnest($24::text[]),
+    pg_catalog.unnest($25::text[]), pg_catalog.unnest($26::text[]), pg_catalog.unnest($27::text[]),
+    pg_catalog.unnest($28::bytea[]), pg_catalog.unnest($29::bigint[])
 
 -- include: over_older_effects
 ON CONFLICT (run_id, effect_key) DO UPDATE SET
@@ -183,6 +194,14 @@ SET LOCAL synchronous_commit TO remote_apply;
 SET LOCAL lock_timeout TO '500ms';
 SET LOCAL idle_in_transaction_session_timeout TO '6s';
 
+-- name: thread_settings
+SET default_transaction_isolation TO 'read committed';
+-- The commit thread finds a few rows by key. Planning each call anew would cost more than executing it.
+SET plan_cache_mode TO force_generic_plan;
+SET enable_seqscan TO off;
+SET enable_bitmapscan TO off;
+SET jit TO off;
+
 -- name: standby_names_length
 -- The result is greater than 0 if commits wait for a standby.
 SELECT pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names'));
@@ -317,8 +336,7 @@ SELECT {run_columns}
 FROM {schema}.runs WHERE id = ANY($1::text[]);
 
 -- name: load_payloads
-SELECT id, args, created_at, result, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
-       EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id)
+SELECT {payload_columns}
 FROM {schema}.runs AS r WHERE id = ANY($1::text[]);
 
 -- name: load_marks
@@ -421,13 +439,20 @@ FROM unnest($1::text[], $2::text[], $3::float8[], $4::float8[], $5::text[], $6::
             correlation_id, parent_id, depth, concurrency_key, trace, args, place)
 ORDER BY place;
 
--- name: insert_key
+-- include: new_keys
 INSERT INTO {schema}.idempotency_keys (scope, idempotency_key, run_ids, fingerprints)
 SELECT scope, idempotency_key, run_ids, fingerprints
 FROM unnest($1::text[], $2::text[], $3::text[], $4::text[]) AS new(scope, idempotency_key, run_ids, fingerprints)
 ORDER BY scope, idempotency_key
+
+-- name: insert_key
+{new_keys}
 ON CONFLICT (scope, idempotency_key) DO NOTHING
 RETURNING 1;
+
+-- name: insert_key_or_fail
+-- Aborts the transaction if a key is taken, so the COMMIT can follow without waiting for the response.
+{new_keys};
 
 -- name: update_run
 {changed_runs};
@@ -481,9 +506,10 @@ WHERE a.run_id = new.run_id AND a.number = new.number;
 WITH known AS MATERIALIZED (
     SELECT r.id, pg_catalog.set_config('synchronous_commit',
         CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
-    FROM {schema}.runs AS r
-    JOIN unnest($3::text[], $4::bigint[], $5::text[], $6::float8[], $7::bigint[], $8::bigint[], $9::bigint[])
-         AS k(id, attempt, owner, due_at, errors, crashes, unsettled) ON k.id = r.id
+    FROM unnest($3::text[], $4::bigint[], $5::text[], $6::float8[], $7::bigint[], $8::bigint[], $9::bigint[])
+         AS k(id, attempt, owner, due_at, errors, crashes, unsettled)
+    -- OFFSET hides the conditions below from this lookup. Otherwise the server scans all running runs.
+    CROSS JOIN LATERAL (SELECT * FROM {schema}.runs WHERE id = k.id OFFSET 0 FOR UPDATE SKIP LOCKED) AS r
     WHERE r.state = 'running' AND r.attempt = k.attempt AND r.owner = k.owner AND r.due_at = k.due_at
       AND r.errors = k.errors AND r.crashes = k.crashes AND NOT r.releasing AND NOT r.cancel_requested
       AND r.lease_clock = 'server' AND r.lease_expires > extract(epoch FROM pg_catalog.clock_timestamp())::float8
@@ -491,7 +517,6 @@ WITH known AS MATERIALIZED (
       AND (k.unsettled IS NULL OR k.unsettled = (
           SELECT pg_catalog.count(*) FROM {schema}.effects AS e WHERE e.run_id = r.id AND e.state = 'started'))
       AND NOT EXISTS (SELECT 1 FROM {schema}.limits AS l WHERE l.name = ANY($10::text[]) AND NOT {lets_go})
-    FOR UPDATE OF r SKIP LOCKED
 ), saved AS (
     {new_effects+}
     WHERE {all_known}
@@ -559,19 +584,24 @@ SELECT 1 / CASE WHEN NOT {all_known} THEN 2
 {whether_counted};
 
 -- name: claimable
-SELECT found.id, found.due_at, found.seq, found.crashes
-FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
-    SELECT id, due_at, seq, crashes FROM {schema}.runs
-    WHERE state IN ('pending', 'waiting', 'held') AND task = wanted.task AND due_at <= $2::float8 AND crashes < 2
-    ORDER BY due_at, seq LIMIT $3::bigint FOR UPDATE SKIP LOCKED
-) AS found
-UNION ALL
-SELECT suspect.id, suspect.due_at, suspect.seq, suspect.crashes
-FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
-    SELECT id, due_at, seq, crashes FROM {schema}.runs
-    WHERE state IN ('pending', 'waiting', 'held') AND task = wanted.task AND due_at <= $2::float8 AND crashes >= 2
-    ORDER BY due_at, seq LIMIT $4::bigint FOR UPDATE SKIP LOCKED
-) AS suspect;
+-- Returns the server's time, then each candidate with its row and payload. Without candidates, the rest of
+-- the only row is NULL. The columns come from the scan that locks: a join might see an older version.
+WITH clock AS MATERIALIZED (SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8 AS now)
+SELECT clock.now, id, due_at, seq, crashes, {run_columns}, {payload_columns}
+FROM clock LEFT JOIN LATERAL (
+    SELECT found.* FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
+        SELECT * FROM {schema}.runs
+        WHERE state IN ('pending', 'waiting', 'held') AND task = wanted.task AND due_at <= clock.now AND crashes < 2
+        ORDER BY due_at, seq LIMIT $2::bigint FOR UPDATE SKIP LOCKED
+    ) AS found
+    UNION ALL
+    SELECT suspect.* FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
+        SELECT * FROM {schema}.runs
+        WHERE state IN ('pending', 'waiting', 'held') AND task = wanted.task AND due_at <= clock.now AND crashes >= 2
+        ORDER BY due_at, seq LIMIT $3::bigint FOR UPDATE SKIP LOCKED
+    ) AS suspect
+    ORDER BY due_at, seq LIMIT $2::bigint
+) AS r ON TRUE;
 
 -- name: claimable_keyed
 SELECT id, due_at, seq, crashes FROM (

@@ -49,8 +49,10 @@ if TYPE_CHECKING:
 
     from effectlog.clock import Clock, Duration
     from effectlog.store import commands as c
+    from effectlog.store.postgres.commit_thread import CommitThread
     from effectlog.store.postgres.connection import Database
     from effectlog.store.probe import DryRunTarget
+    from effectlog.store.protocol import Apply
     from effectlog.store.rows import RunEnd, RunRow
     from effectlog.store.sql.statements import Fetch
 
@@ -76,6 +78,7 @@ class PostgresStore(SqlReads):
             Behind a pooler, the store polls for changes, and a dead worker's runs wait for lease expiry.
         schema: the PostgreSQL schema for all of effectlog's tables.
         pool_size: connections for transactions and reads. Heartbeats and the liveness session use two more.
+            One of them serves the commit thread. With 1 there is no such thread, and commits are slower.
         patience: seconds to wait for a free connection or an unreachable server before a call fails.
         grace: seconds that a worker on another host must be disconnected before it counts as dead.
         time_limit: seconds after which a transaction is abandoned and retried on another connection.
@@ -142,6 +145,8 @@ class PostgresStore(SqlReads):
             freed=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
         )
         self._session: Session | None = None
+        self._thread: CommitThread | None = None
+        self._pool_size = pool_size
         self._pooled = False
         self._writes = True
         self._open = False
@@ -174,7 +179,8 @@ class PostgresStore(SqlReads):
         self._pid = os.getpid()
         try:
             await self._check()
-            await self._users.open(pooled=self._pooled)
+            self._thread = self._start_thread()
+            await self._users.open(pooled=self._pooled, reserved=int(self._thread is not None))
             await self._beats.open(pooled=self._pooled)
         except Exception as error:
             await self.close()
@@ -193,6 +199,20 @@ class PostgresStore(SqlReads):
             )
         if self._writes:
             await self._tidy()
+
+    def _start_thread(self) -> CommitThread | None:
+        """Start the commit thread, if it can have a session of its own and psycopg is installed."""
+        if self._pooled or not self._writes or self._pool_size == 1:
+            return None
+        try:
+            from effectlog.store.postgres import commit_thread, pipeline  # noqa: PLC0415 - psycopg is heavy
+        except ImportError:
+            return None
+        if not pipeline.is_fast():
+            return None
+        return commit_thread.CommitThread(
+            self._applier, self._commits, self._users, self._sql, self._schema, self._call_soon
+        )
 
     async def _tidy(self) -> None:
         """Delete old writer and owner rows left by processes that didn't close the store."""
@@ -249,6 +269,9 @@ class PostgresStore(SqlReads):
     async def close(self) -> None:
         if os.getpid() != self._pid:
             return  # A forked child must leave the parent's connections alone.
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            await thread.close()
         await self._shield.settle(self._users.limit)
         if self._session is not None:
             await self._session.close()
@@ -282,6 +305,10 @@ class PostgresStore(SqlReads):
         except Exception as error:
             raise translated(error, self._url) from error
 
+    def _call_soon(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Schedule ``_call`` on the store's loop. Thread-safe."""
+        return asyncio.run_coroutine_threadsafe(self._call(coroutine), self._loop)
+
     # --- writing ---------------------------------------------------------------------------------
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
@@ -291,6 +318,14 @@ class PostgresStore(SqlReads):
         in the batch is blocked, the call raises a transient StoreError instead.
         """
         return await self._call(self._applier.apply(commands))
+
+    def hand_over(self, work: Callable[[Apply], None]) -> None:
+        """Queue ``work`` for the commit thread. Without one, raise StoreClosed: the caller uses ``apply``."""
+        self._check_usable()
+        thread = self._thread
+        if thread is None:
+            raise StoreClosed(f"{self.name} has no commit thread; call apply() on the store's event loop")
+        thread.put(work)
 
     async def renew(self, command: c.Renew) -> c.Outcome:
         """Renew leases on the connection that only heartbeats use."""

@@ -72,7 +72,9 @@ class SetAside:
     def takes(self, command: c.Command) -> bool:
         if self.starts and is_start(command):
             return True
-        return not isinstance(command, c.Renew) and not self.runs.isdisjoint(needs((command,)).runs)
+        if not self.runs or isinstance(command, c.Renew):
+            return False
+        return not self.runs.isdisjoint(needs((command,)).runs)
 
 
 async def apply_batch(batch: Batch, commands: Sequence[c.Command], *, verify_dead: bool) -> list[c.Outcome]:
@@ -128,6 +130,15 @@ class Batch(SqlBatch):
         self._locking = locking
         self.working_set = WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK)
         self.wrote = False
+        self._new: dict[str, tuple[Columns, Columns]] = {}
+        """The row and the payload of each of the current claim's candidates that has had no attempt yet."""
+
+    async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        match commands:
+            case [c.Claim() as command] if not self.aside.claims and _reads_clock(command):
+                return [await self.claim(command)]
+            case _:
+                return await super().apply(commands)
 
     async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         return await self.connection.fetch(self._sql[statement], *args, *named.values())
@@ -140,9 +151,11 @@ class Batch(SqlBatch):
         return zip(*rows, strict=True)
 
     async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
+        if statement not in _TAKEN_ONCE:
+            await self.write(statement, *self.arrays(rows))
+            return
         self.wrote = True
-        written = await self.fetch(statement, *self.arrays(rows))
-        if statement in _TAKEN_ONCE and len(written) < len(rows):
+        if len(await self.fetch(statement, *self.arrays(rows))) < len(rows):
             raise LostRaceError(f"{_TAKEN_ONCE[statement]} was taken by another process")
 
     async def write_pending(self, statement: str, rows: Sequence[Any]) -> None:
@@ -191,9 +204,12 @@ class Batch(SqlBatch):
         # Use the time at which all rows were locked, so that time spent locking doesn't extend a lease.
         self.working_set.now = self.working_set.lease_now = max(row[19] for row in rows)
         present = {row[0]: row[:19] for row in rows if row[0] is not None}
-        for run in row_mapping.readable(row_mapping.run_from, present.values()):
-            self.working_set.runs[run.id] = run
+        self._keep_runs(present.values())
         return wanted - present.keys()
+
+    def _keep_runs(self, rows: Iterable[Columns]) -> None:
+        for run in row_mapping.readable(row_mapping.run_from, rows):
+            self.working_set.runs[run.id] = run
 
     async def load_runs(self, wanted: RowsNeeded) -> None:
         if missing := await self._lock_runs(wanted.runs, locking=self._locking):
@@ -228,14 +244,25 @@ class Batch(SqlBatch):
         return [row[:-1] for row in rows]
 
     async def claim(self, command: c.Claim) -> c.Outcome:
+        self._new.clear()
         return c.Claimed((), self.working_set.now) if self.aside.claims else await super().claim(command)
 
     async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
-        now = self.working_set.now
-        return await self.fetch("claimable", list(query.names), now, query.limit, int(query.suspects))
+        rows = await self.fetch("claimable", list(query.names), query.limit, int(query.suspects))
+        self.working_set.now = self.working_set.lease_now = rows[0][0]
+        found = [(row[1:5], row[5:24], row[24:]) for row in rows if row[1] is not None]
+        # The scan sees marks as they were before it locked the run, and an attempt may have added some since.
+        self._new.update((run[0], (run, payload)) for _, run, payload in found if run[4] == 0)
+        return [candidate for candidate, _, _ in found]
 
     async def load_candidates(self, run_ids: set[str]) -> None:
-        await self._lock_runs(run_ids, locking=self._locking)
+        self._keep_runs(self._new[run_id][0] for run_id in run_ids & self._new.keys())
+        if others := run_ids - self._new.keys():
+            await self._lock_runs(others, locking=self._locking)
+
+    async def payloads(self, run_ids: list[str]) -> list[Any]:
+        read = [self._new[run_id][1] for run_id in run_ids if run_id in self._new]
+        return read + await super().payloads([run_id for run_id in run_ids if run_id not in self._new])
 
     async def take_undamaged(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
         if not self.aside.apart:  # Savepoints cost round trips, so only a batch's retry uses them.
@@ -261,6 +288,11 @@ class Batch(SqlBatch):
 
     async def clock_set_back(self, beat_at: float) -> None:
         await self.write("go_by_clock_set_back", self.working_set.now, beat_at)
+
+
+def _reads_clock(command: c.Claim) -> bool:
+    """Whether the claim begins with ``claimable``, so that it needs no round trip for the server's time."""
+    return isinstance(next(claims.candidates(command), None), claims.FindDue)
 
 
 def is_news(working_set: WorkingSet) -> bool:

@@ -173,13 +173,16 @@ class SqlBatch(ABC):
         claimed = run_rules.claim(working_set, command, found)
         first = [attempt for attempt in working_set.begun if attempt.number == 1]
         await self.flush()
-        payloads = await self._fetch_for("load_payloads", [run.id for run in claimed])
+        payloads = await self.payloads([run.id for run in claimed])
         # Before its first attempt, a run has no history to load except signals. Most runs have no marks.
         again = [run.id for run in claimed if run.attempt > 1]
         attempts = await self._fetch_for("load_attempts", again)
         effects = await self._fetch_for("load_journal", again)
         marks = await self._fetch_for("load_marks", [run_id for run_id, *_, marked in payloads if marked])
         return row_mapping.claimed_runs(claimed, first, payloads, attempts, effects, marks)
+
+    async def payloads(self, run_ids: list[str]) -> list[Any]:
+        return await self._fetch_for("load_payloads", run_ids)
 
     async def _purge(self, command: c.Purge) -> c.Outcome:
         await self.flush()

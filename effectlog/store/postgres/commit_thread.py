@@ -1,0 +1,266 @@
+"""Commits batches on a thread of the store's own, with one blocking connection and no event loop.
+
+The thread tries each batch once: as one statement on cached rows, or else as a pipelined transaction. If that
+stores nothing, the thread passes the batch to the store's event loop and waits. So only the loop retries,
+waits for locks and reports errors.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import logging
+import threading
+import time
+from concurrent.futures import Future
+from functools import partial
+from queue import Empty, SimpleQueue
+from typing import TYPE_CHECKING, Any
+
+from effectlog.store import commands as c
+from effectlog.store.caller_transactions import without_waiting
+from effectlog.store.postgres.connection import IDLE_LIFETIME, is_lost
+from effectlog.store.postgres.pipeline import Pipeline, RejectedError, UnencodableError
+from effectlog.store.postgres.transaction import Batch, SetAside, is_news
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine, Mapping, Sequence
+
+    from effectlog.store.postgres.commits import Transactions, Writer
+    from effectlog.store.postgres.connection import Pool
+    from effectlog.store.postgres.contention import Applier
+    from effectlog.store.protocol import Apply
+    from effectlog.store.sql.row_mapping import Columns
+    from effectlog.store.working_set import RowsNeeded
+
+logger = logging.getLogger("effectlog")
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 600.0
+"""Seconds for which the loop commits alone after the thread has failed to connect."""
+
+
+class CommitThread:
+    """Starts the thread. ``on_loop`` schedules a coroutine on the store's loop, which ``pool`` belongs to."""
+
+    def __init__(
+        self,
+        applier: Applier,
+        commits: Transactions,
+        pool: Pool,
+        sql: Mapping[str, str],
+        schema: str,
+        on_loop: Callable[[Coroutine[Any, Any, Any]], Future[Any]],
+    ) -> None:
+        self._applier = applier
+        self._commits = commits
+        self._pool = pool
+        self._sql = sql
+        self._schema = schema
+        self._on_loop = on_loop
+        # The session has no other user, so each transaction's settings can be made once for all.
+        self._begin, *self._settings = commits.begin.replace("SET LOCAL", "SET").split(";")
+        self._settings += sql["thread_settings"].split(";")
+        self._count, self._commit = sql["commit"].format(writer="$1::bigint", batch="$2::bigint").split(";")
+        self._pipeline: Pipeline | None = None
+        self._timeouts = 0
+        """The store's count of timeouts when the connection was opened."""
+        self._reachable = False
+        """Whether the loop has applied a batch since the last failure, so that connecting won't hang."""
+        self._connect_at, self._pause = 0.0, _FIRST_PAUSE
+        self._work: SimpleQueue[Callable[[Apply], None] | None] = SimpleQueue()
+        self.put = self._work.put
+        self._ended: Future[None] = Future()
+        # The loop's context keeps the store's own statements out of the application's traces.
+        serve = partial(contextvars.copy_context().run, self._serve)
+        self._thread = threading.Thread(target=serve, name="effectlog-postgres", daemon=True)
+        self._thread.start()
+
+    async def close(self) -> None:
+        """End the thread after the queued work. Stop waiting for it after one transaction's time limit."""
+        self._work.put(None)
+        ended, _ = await asyncio.wait({asyncio.wrap_future(self._ended)}, timeout=self._pool.limit)
+        if ended:
+            self._thread.join()
+
+    def _serve(self) -> None:
+        try:
+            while (work := self._next_work()) is not None:
+                work(self._apply)
+                del work  # Don't keep the caller's objects alive while the thread is idle.
+        finally:
+            self._disconnect()
+            self._ended.set_result(None)
+
+    def _next_work(self) -> Callable[[Apply], None] | None:
+        try:
+            return self._work.get(timeout=IDLE_LIFETIME)
+        except Empty:
+            self._disconnect()  # Firewalls drop idle connections without notice.
+        return self._work.get()
+
+    # --- Committing -----------------------------------------------------------------------------------------
+
+    def _apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        writer = self._commits.take_writer()
+        try:
+            if writer.batch and not self._commits.orphans:  # The loop adds writer rows and ends orphans.
+                for way in (self._one_statement, self._transaction):
+                    if (pipeline := self._connected(writer)) is None:
+                        break
+                    writer.backend = pipeline.backend
+                    if (outcomes := way(pipeline, writer, commands)) is not None:
+                        return outcomes
+        finally:
+            self._commits.return_writer(writer)
+        self._reachable = False
+        by_loop: list[c.Outcome] = self._on_loop(self._applier.apply(commands)).result()
+        self._reachable = True
+        return by_loop
+
+    def _one_statement(
+        self, pipeline: Pipeline, writer: Writer, commands: Sequence[c.Command]
+    ) -> list[c.Outcome] | None:
+        """Apply the batch to cached rows and commit it in one round trip. None: nothing was stored."""
+        decided = self._applier.decide(commands)
+        if decided is None:
+            return None
+        pipeline.deadline = time.monotonic() + self._pool.limit
+        rows: list[Any] = []
+        pipeline.send(self._sql[decided.statement], (writer.id, writer.batch + 1, *decided.args), rows)
+        if not self._lands(pipeline, writer, rows):
+            return None
+        self._applier.committed(decided.working_set, news=is_news(decided.working_set))
+        return decided.outcomes
+
+    def _transaction(
+        self, pipeline: Pipeline, writer: Writer, commands: Sequence[c.Command]
+    ) -> list[c.Outcome] | None:
+        """Apply the batch to locked rows, and send its writes with the COMMIT. None: nothing was stored."""
+        if any(isinstance(command, c.Purge) for command in commands):
+            return None  # Its search needs a plan for its own conditions; see ``thread_settings``.
+        batch = PipelinedBatch(pipeline, self._sql, self._schema)
+        pipeline.deadline = time.monotonic() + self._applier.time_limit(self._pool, commands)
+        pipeline.send(self._begin)
+        try:
+            outcomes = without_waiting(self._applier.perform(batch, commands))
+        except Exception as error:
+            self._roll_back(pipeline, error)
+            return None
+        if batch.wrote:
+            rows: list[Any] = []
+            pipeline.send(self._count, (writer.id, writer.batch + 1), rows)
+            pipeline.send(self._commit)
+            if not self._lands(pipeline, writer, rows):
+                return None
+        else:
+            self._roll_back(pipeline)
+        self._applier.committed(batch.working_set, news=batch.news)
+        if self._applier.may_have_skipped(outcomes):
+            self._on_loop(self._applier.free_skipped_runs())
+        return outcomes
+
+    def _lands(self, pipeline: Pipeline, writer: Writer, counted: list[Any]) -> bool:
+        """Send the queued commit and return whether it is durable. Raise StoreError if that stays unknown.
+
+        ``counted`` receives the result of the statement that increments the writer's counter.
+        """
+        try:
+            pipeline.round_trip()
+        except Exception as error:
+            if isinstance(error, RejectedError | UnencodableError) and not is_lost(error):
+                self._roll_back(pipeline, error)
+                return False
+            self._disconnect(error)
+            return bool(self._on_loop(self._commits.has_landed(self._pool, writer, error)).result())
+        stored = bool(counted[0][0])
+        writer.batch += stored
+        return stored
+
+    def _roll_back(self, pipeline: Pipeline, error: Exception | None = None) -> None:
+        if error is not None:
+            logger.debug("effectlog: the commit thread gives up a try: %s", type(error).__name__)
+        if error is None or not is_lost(error):
+            try:
+                return pipeline.roll_back()
+            except Exception as failed:
+                error = failed
+        self._commits.orphans.add(pipeline.backend)
+        return self._disconnect(error)
+
+    # --- The connection -------------------------------------------------------------------------------------
+
+    def _connected(self, writer: Writer) -> Pipeline | None:
+        """Return a connection that is likely to work, or None if the loop has to commit."""
+        if self._pipeline is not None:
+            # A commit sent over a dead connection would have an unknown outcome until the server is back.
+            if self._timeouts != self._pool.suspicion.raised or not self._pipeline.is_alive():
+                self._disconnect()
+        elif self._reachable and time.monotonic() >= self._connect_at:
+            try:
+                self._connect(writer)
+            except Exception as error:
+                self._disconnect()
+                logger.log(
+                    logging.INFO if self._pause == _FIRST_PAUSE else logging.DEBUG,
+                    "effectlog: commits to %s are slower for now, because psycopg can't connect: %s",
+                    self._pool.url.name,
+                    self._pool.url.hide(str(error)),
+                )
+                self._connect_at = time.monotonic() + self._pause
+                self._pause = min(self._pause * 4, _LONGEST_PAUSE)
+            else:
+                self._pause = _FIRST_PAUSE
+        return self._pipeline
+
+    def _connect(self, writer: Writer) -> None:
+        self._timeouts = self._pool.suspicion.raised
+        pipeline = self._pipeline = Pipeline(self._pool.url)
+        for setting in self._settings:
+            pipeline.send(setting)
+        # libpq reads variables that asyncpg ignores. Only the store's own database has this writer's row.
+        if without_waiting(pipeline.fetch(self._sql["read_batch"], writer.id)) != [(writer.batch,)]:
+            raise ConnectionError("it reaches another database than asyncpg; check PGHOSTADDR and PGSERVICE")
+
+    def _disconnect(self, error: Exception | None = None) -> None:
+        if isinstance(error, TimeoutError):
+            self._pool.suspicion.record_timeout()
+        self._reachable = False
+        pipeline, self._pipeline = self._pipeline, None
+        if pipeline is not None:
+            pipeline.close()
+
+
+class PipelinedBatch(Batch):
+    """A batch whose first reads share one round trip, and whose writes travel with the next trip."""
+
+    def __init__(self, pipeline: Pipeline, sql: Mapping[str, str], schema: str) -> None:
+        super().__init__(pipeline, sql, schema, SetAside())
+        self._pipeline = pipeline
+        self._read_ahead: dict[str, tuple[tuple[Any, ...], list[Any]]] = {}
+
+    async def load(self, wanted: RowsNeeded) -> None:
+        # The server executes these in order, so it reads a run's effects only after locking the run.
+        reads: dict[str, tuple[Any, ...]] = {"lock_runs": (sorted(wanted.runs),)}
+        if wanted.effects:
+            reads["load_effects"] = tuple(self.arrays(wanted.effects))
+        if wanted.unsettled_of:
+            reads["load_unsettled"] = (sorted(wanted.unsettled_of),)
+        if wanted.keys:
+            reads["load_keys"] = tuple(self.arrays(wanted.keys))
+        self._read_ahead = {statement: (args, []) for statement, args in reads.items()}
+        for statement, (args, rows) in self._read_ahead.items():
+            self._pipeline.send(self._sql[statement], args, rows)
+        self._pipeline.round_trip()
+        await super().load(wanted)
+        self._read_ahead.clear()
+
+    async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
+        read_with, rows = self._read_ahead.pop(statement, (None, []))
+        return rows if read_with == args else await super().fetch(statement, *args, **named)
+
+    async def write(self, statement: str, *args: Any, **named: Any) -> None:
+        self.wrote = True
+        self._pipeline.send(self._sql[statement], (*args, *named.values()))
+
+    async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
+        await super().write_rows("insert_key_or_fail" if statement == "insert_key" else statement, rows)
