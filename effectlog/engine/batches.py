@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections import deque
-from itertools import compress, islice
+from itertools import compress
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakSet
 
@@ -25,7 +25,7 @@ from effectlog.store.rules.execute import needs
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Sequence
     from concurrent.futures import Future
 
     from effectlog.store.commands import Chain, Command, Outcome
@@ -148,13 +148,13 @@ class Submission(Recipient):
             return False
         return over
 
-    def take(self, outcomes: Iterator[Outcome]) -> None:
-        """Consume this entry's share of a batch's outcomes."""
+    def take(self, outcomes: list[Outcome], *, some_refused: bool) -> None:
+        """Keep the outcomes of the commands that were just applied."""
         if self.blocked:
-            self.outcomes = [next(outcomes) if is_busy(earlier) else earlier for earlier in self.outcomes]
-        else:
-            self.outcomes = list(islice(outcomes, len(self.commands)))
-        self.blocked = list(compress(self.commands, map(is_busy, self.outcomes)))
+            new = iter(outcomes)
+            outcomes = [next(new) if is_busy(earlier) else earlier for earlier in self.outcomes]
+        self.outcomes = outcomes
+        self.blocked = list(compress(self.commands, map(is_busy, outcomes))) if some_refused else ()
 
 
 def is_busy(outcome: Outcome) -> bool:
@@ -319,9 +319,11 @@ class Batches:
             self._due = self._due or any(map(_is_due, commands, outcomes))
         done: list[Delivery] = []
         busy: list[Submission] = []
-        remaining = iter(outcomes)
+        some_refused = c.Refused in map(type, outcomes)
+        end = 0
         for entry in batch:
-            entry.take(remaining)
+            start, end = end, end + len(entry.blocked or entry.commands)
+            entry.take(outcomes[start:end], some_refused=some_refused)
             if entry.blocked:
                 busy.append(entry)
             else:
@@ -450,7 +452,7 @@ class FastPath:
         self._stopped = stopped
         self.is_open = store is not None
         """Whether new submissions use the fast path."""
-        self._working = False
+        self._working = self._lingering = False
         self._failure: Failure | BaseException | None = None
 
     @property
@@ -463,7 +465,8 @@ class FastPath:
         if self._store is None or not self.is_open:
             return False
         if self._working:
-            self._queue.more.notify()
+            if self._lingering:
+                self._queue.more.notify()
             return True
         try:
             self._store.hand_over(self._commit)
@@ -492,7 +495,9 @@ class FastPath:
         """Commit one batch. Batches are scheduled separately, so other work can use the store's thread."""
         with self._queue.lock:
             while (seconds := self._queue.linger()) > 0:
+                self._lingering = True
                 self._queue.more.wait(seconds)
+            self._lingering = False
             batch = self._queue.take()
         failure: Failure | BaseException | None
         try:

@@ -65,13 +65,14 @@ def stopping_round_trip(self: Pipeline) -> None:
     at = next((at for at, (query, args, _) in enumerate(queued) if query == QUERY and args[0]), None)
     if armed and at is not None:
         at += HOW in ("after", "unread")
-        self._queued = queued[:at]
+        self._queued = queued[:at] or [("SELECT", (), None)]
         round_trip(self)
         if HOW == "prepared":
+            self._pq.enter_pipeline_mode()
             self._pq.send_prepare(b"half", b"SELECT 1")
             self._pq.flush()
         stop()
-        self._queued = queued[at:]
+        self._queued = queued[at:] or [("SELECT", (), None)]
     round_trip(self)
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
@@ -20,19 +21,19 @@ from effectlog.store.postgres.transaction import LEASE_CLOCK
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql.row_mapping import COLUMNS
 from effectlog.store.sql.statements import columns_in
-from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
 
     from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.working_set import RowsNeeded
 
 LIMIT = 10_000
 """The maximum number of cached runs. Evicting a run only costs extra round trips."""
 _COMMANDS = frozenset({c.StartEffect, c.FinishEffect, c.EndAttempt})
 _KNOWN = frozenset({"runs", "effects", "unsettled_of", "limits"})
 """The kinds of rows that an optimistic commit supports. The SQL statement itself enforces rate limits."""
+_other_rows = attrgetter(*set(RowsNeeded.__struct_fields__) - _KNOWN)
 _STEPS_BACK = 1.0
 
 
@@ -102,12 +103,12 @@ class KnownRuns:
 
         The batch's runs leave the cache until ``keep`` restores them, because the commit may still fail.
         """
-        if not all(type(command) in _COMMANDS for command in commands):
+        if not _COMMANDS.issuperset(map(type, commands)):
             return None
         wanted = needs(commands)
-        if any(getattr(wanted, rows) for rows in wanted.__struct_fields__ if rows not in _KNOWN):
+        if any(_other_rows(wanted)):
             return None
-        limits = _rate_limit_args(commands)
+        limits = _rate_limit_args(commands) if wanted.limits else _NO_LIMITS
         if limits is None:
             return None
         # Lease expiry is checked by the server, not here.
@@ -123,7 +124,9 @@ class KnownRuns:
             guesses = self._take(working_set, wanted)
         seen = {identity: effect.version for identity, effect in working_set.effects.items()}
         try:
-            outcomes = list(_outcomes(working_set, commands))
+            outcomes = list(
+                _outcomes(working_set, map(_without_limit, commands) if wanted.limits else commands)
+            )
         except _NotKnownError:
             return None
         changed = working_set.changed_effects
@@ -166,7 +169,7 @@ def _outcomes(working_set: WorkingSet, commands: Iterable[c.Command]) -> Iterabl
     for command in commands:
         if getattr(command, "dead_owners", None):
             return
-        outcome = execute(working_set, _without_limit(command))
+        outcome = execute(working_set, command)
         if isinstance(outcome, c.Refused):
             return
         yield outcome
@@ -190,6 +193,9 @@ def _rate_limit_args(commands: Iterable[c.Command]) -> _RateLimitArgs | None:
         return None
     names = [limit.name for limit in requests]
     return _RateLimitArgs([names, *counted], counts=any(limit.interval for limit in requests))
+
+
+_NO_LIMITS = _rate_limit_args(())
 
 
 def _statement(working_set: WorkingSet, *, counts: bool) -> tuple[str, list[Sequence[Any]]] | None:

@@ -25,7 +25,7 @@ from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.connection import APPLICATION, CONNECT_TIMEOUT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from psycopg.pq.abc import PGresult
 
@@ -65,13 +65,12 @@ class Pipeline:
     def __init__(self, url: PostgresUrl) -> None:
         self._connection = psycopg.Connection.connect(autocommit=True, **libpq_options(url))
         self._pq = self._connection.pgconn
-        self._pq.enter_pipeline_mode()
         self._pq.notice_handler = self._note
         self._socket = self._pq.socket
         self._selector = _Selector()
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._decoder = Transformer(_adapters())
-        self._prepared: dict[str, bytes] = {}
+        self._statement = cache(_Statement)
         self._queued: list[tuple[str, Sequence[Any], list[Any] | None]] = []
         self._wait_cancelled = False
         self._worked = 0.0
@@ -94,7 +93,10 @@ class Pipeline:
         return True
 
     def send(self, query: str, args: Sequence[Any] = (), rows: list[Any] | None = None) -> None:
-        """Queue a statement for the next round trip, which appends the statement's result to ``rows``."""
+        """Queue a statement for the next round trip, which appends the statement's result to ``rows``.
+
+        The caller must not change ``args`` afterwards.
+        """
         self._queued.append((query, args, rows))
 
     async def fetch(self, query: str, *args: Any) -> list[Any]:
@@ -124,7 +126,7 @@ class Pipeline:
         if self._worked > REPLAN_AFTER and not self._in_transaction():
             self._worked = 0.0
             queued.insert(0, ("DISCARD PLANS", (), None))
-        encoded = [(query, _encoded(query, args), rows) for query, args, rows in queued]
+        encoded = [(one := self._statement(query), one.encoded(args), rows) for query, args, rows in queued]
         began = time.monotonic()
         try:
             self._receive(self._transmit(encoded))
@@ -134,19 +136,23 @@ class Pipeline:
         if self._wait_cancelled:
             raise WaitCancelledError("the wait for the synchronous standby was cancelled")
 
-    def _transmit(self, statements: list[tuple[str, list[Any], list[Any] | None]]) -> list[Any]:
-        """Write the statements. For each result to come, return the query it prepares or its row list."""
+    def _transmit(self, statements: list[tuple[_Statement, Values, list[Any] | None]]) -> list[Any]:
+        """Write the statements. For each result to come, return the statement it prepares or its rows."""
         connection = self._pq
+        # Without a pipeline, one call queues and sends. Between two calls, a busy thread may take the
+        # interpreter lock for milliseconds, while the server has nothing to do.
+        if pipelined := len(statements) > 1 or not statements[0][0].prepared:
+            connection.enter_pipeline_mode()
         expected: list[Any] = []
-        for query, values, rows in statements:
-            name = self._prepared.get(query)
-            if name is None:
-                name = self._prepared[query] = b"effectlog_%d_" % next(_numbers)
-                connection.send_prepare(name, query.encode())
-                expected.append(query)
-            connection.send_query_prepared(name, values, [_BINARY] * len(values), _BINARY)
+        for statement, values, rows in statements:
+            if not statement.prepared:
+                statement.prepared = True
+                connection.send_prepare(statement.name, statement.query)
+                expected.append(statement)
+            connection.send_query_prepared(statement.name, values, statement.formats, _BINARY)
             expected.append(rows)
-        connection.pipeline_sync()
+        if pipelined:
+            connection.pipeline_sync()
         while connection.flush():
             # Keep reading, or the server would stop reading too once its output buffer is full.
             self._selector.modify(self._socket, selectors.EVENT_READ | selectors.EVENT_WRITE)
@@ -157,14 +163,12 @@ class Pipeline:
     def _receive(self, expected: list[Any]) -> None:
         rejected = None
         targets = iter(expected)
-        self._wait()
-        # A commit can still fail after the last statement's result, so only the final marker ends the trip.
-        while (result := self._next_result()).status != _LAST:
+        for result in self._results():
             target = next(targets, None)
             if result.status == _FAILED:
                 rejected = _rejection(result)
-            if rejected is not None and isinstance(target, str):
-                del self._prepared[target]
+            if rejected is not None and isinstance(target, _Statement):
+                target.prepared = False
             elif target is not None and result.status == _ROWS:
                 self._decoder.set_pgresult(result)
                 target += self._decoder.load_rows(0, result.ntuples, tuple)
@@ -172,12 +176,21 @@ class Pipeline:
         if rejected is not None:
             raise rejected
 
-    def _next_result(self) -> PGresult:
-        for _ in range(2):  # libpq puts None between two statements' results.
-            while self._pq.is_busy():  # ``get_result`` would block while holding the interpreter lock.
+    def _results(self) -> Iterator[PGresult]:
+        """Yield results until the server is ready. A failed commit may add one after the last statement's."""
+        connection = self._pq
+        while connection.status == pq.ConnStatus.OK:
+            while connection.is_busy():  # ``get_result`` would block while holding the interpreter lock.
                 self._wait()
-            if (result := self._pq.get_result()) is not None:
-                return result
+            result = connection.get_result()
+            if result is None:  # Follows the results of each statement.
+                if not connection.pipeline_status:
+                    return
+            elif result.status == _LAST:
+                connection.exit_pipeline_mode()
+                return
+            else:
+                yield result
         raise ConnectionError("the server's response ended early")
 
     def _wait(self) -> None:
@@ -235,6 +248,8 @@ _PARAMETER = re.compile(r"\$(\d+)::(?:pg_catalog\.)?(\w+)(\[\])?")
 _length = struct.Struct("!i").pack
 _array_header = struct.Struct("!5i").pack
 _NULL = _length(-1)
+_KEPT_BYTES = 16_000
+Values = list[bytes | None]
 
 
 def _bytes(value: bytes) -> bytes:
@@ -256,27 +271,42 @@ _TYPES: dict[str, tuple[int, Callable[[Any], bytes]]] = {
 """Each type's oid, and the function that encodes a value with its length in front."""
 
 
-@cache
-def _parameters(query: str) -> list[tuple[int, Callable[[Any], bytes], bool]]:
-    """Return each parameter's type and whether it is an array, from the casts in the statement."""
-    found = {int(number): (*_TYPES[name], bool(array)) for number, name, array in _PARAMETER.findall(query)}
-    return [found[number] for number in sorted(found)]
+def _scalar(_: int, encode: Callable[[Any], bytes], value: Any) -> bytes | None:
+    return None if value is None else encode(value)[4:]
 
 
-def _encoded(query: str, args: Sequence[Any]) -> list[bytes | None]:
-    values: list[bytes | None] = []
-    try:
-        for (oid, encode, is_array), arg in zip(_parameters(query), args, strict=True):
-            if arg is None or not is_array:
-                values.append(None if arg is None else encode(arg)[4:])
-                continue
-            size = len(arg)
-            if size and arg.count(first := arg[0]) == size:  # Most columns have one value in all rows.
-                items = (_NULL if first is None else encode(first)) * size
-            else:
-                items = b"".join([_NULL if item is None else encode(item) for item in arg])
-            # One dimension, which may contain NULL and starts at 1.
-            values.append(_array_header(1, 1, oid, size, 1) + items)
-    except (struct.error, TypeError, ValueError, AttributeError) as error:
-        raise UnencodableError(str(error)) from error
-    return values
+def _array(oid: int, encode: Callable[[Any], bytes], values: Sequence[Any] | None) -> bytes | None:
+    if values is None:
+        return None
+    size = len(values)
+    if size and values.count(first := values[0]) == size:  # Most columns have one value in all rows.
+        items = (_NULL if first is None else encode(first)) * size
+    else:
+        items = b"".join([_NULL if value is None else encode(value) for value in values])
+    return _array_header(1, 1, oid, size, 1) + items  # One dimension, which may hold NULL and starts at 1.
+
+
+class _Statement:
+    """A statement of one connection. Its casts give the types of its parameters."""
+
+    def __init__(self, query: str) -> None:
+        self.query = query.encode()
+        self.name = b"effectlog_%d_" % next(_numbers)
+        self.prepared = False
+        casts = sorted({(int(number), name, array) for number, name, array in _PARAMETER.findall(query)})
+        self._encoders = [partial(_array if array else _scalar, *_TYPES[name]) for _, name, array in casts]
+        self.formats = [_BINARY] * len(casts)
+        self._last: tuple[Sequence[Any], Values] = [None] * len(casts), [None] * len(casts)
+
+    def encoded(self, args: Sequence[Any]) -> Values:
+        """Encode the arguments that differ from the last call's. Between two effects of a run, few do."""
+        try:
+            values = [
+                value if arg == last else encode(arg)
+                for encode, arg, last, value in zip(self._encoders, args, *self._last, strict=True)
+            ]
+        except (struct.error, TypeError, ValueError, AttributeError) as error:
+            raise UnencodableError(str(error)) from error
+        if sum(map(len, filter(None, values))) < _KEPT_BYTES:
+            self._last = args, values
+        return values
