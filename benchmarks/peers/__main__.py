@@ -9,8 +9,8 @@ import subprocess
 import sys
 import tempfile
 from dataclasses import asdict
+from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from benchmarks.failure_window.server import at_hand, server
 from benchmarks.peers import (
@@ -21,41 +21,54 @@ from benchmarks.peers import (
     ours,
     pgqueuer_peer,
     procrastinate_peer,
+    restate_peer,
 )
-from benchmarks.peers.report import SHAPES, drawn, promises, speeds
+from benchmarks.peers.report import Report, promises
+from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS, Sizes, Turn, one_round
 from benchmarks.throughput.figures import Rate, machine
 from benchmarks.throughput.place import Place
 
-if TYPE_CHECKING:
-    from benchmarks.peers.peer import Peer
-    from benchmarks.peers.report import Rates
-
-_MODULES = (ours, dbos_peer, absurd_peer, procrastinate_peer, pgqueuer_peer, huey_peer, litequeue_peer)
+_MODULES = (
+    ours,
+    dbos_peer,
+    absurd_peer,
+    restate_peer,
+    procrastinate_peer,
+    pgqueuer_peer,
+    huey_peer,
+    litequeue_peer,
+)
 _PEERS = {module.PEER.name: module.PEER for module in _MODULES}
+_ROOT = Path(__file__).resolve().parents[2]
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Measure whatever is installed, in turns, and print tables."""
+    """Measure whatever is installed, in turns with the store's own limit, and print tables."""
     options = _parser().parse_args(arguments)
     if options.measure:
-        peer, shape, where = options.measure
-        print(json.dumps(asdict(_measured(_PEERS[peer], shape, where, options.runs, options.effects))))
+        system, row, store, size = options.measure
+        print(json.dumps(asdict(_measured(system, row, store, int(size)))))
         return 0
-    sizes = ["--runs", str(options.runs), "--effects", str(options.effects)]
     stores = ("sqlite", "postgres") if options.store == "both" else (options.store,)
-    peers = [peer for peer in _PEERS.values() if not peer.missing and {*stores} & {*peer.stores}]
+    chosen = [peer for name, peer in _PEERS.items() if name in options.systems and {*stores} & {*peer.stores}]
+    peers = [peer for peer in chosen if not peer.missing]
+    rows = [row for name, row in ROWS.items() if name in options.rows]
+    sizes = Sizes(options.runs, options.effects, options.samples)
+    turns = one_round(stores, rows, peers, sizes, before=options.before is not None)
+    report = Report(stores, rows, peers, sizes)
     where = machine()
     with server("postgres" if "postgres" in stores else "sqlite") as url:
-        places = {store: url if url and store == "postgres" else "sqlite" for store in stores}
-        rates = _in_turns(peers, places, options.repetitions, sizes)
-    for store in stores:
-        print("\n".join([*speeds(store, peers, rates), ""]))
-    print("\n".join([*promises(peers), "", ", ".join(f"{key} {value}" for key, value in where.items())]))
-    if missing := [package for peer in _PEERS.values() for package in peer.missing]:
-        print(f"\nNot installed, so not measured: {', '.join(missing)} (pip install {' '.join(missing)})")
+        failed = _in_turns(turns, options.repetitions, url, options.before, report)
+    print("\n".join([*report.tables(), *promises(peers), ""]))
+    print(", ".join(f"{key} {value}" for key, value in {"rounds": options.repetitions, **where}.items()))
+    for peer in chosen:
+        if peer.missing:
+            print(f"\nNot installed, so not measured: {peer.name} ({'; '.join(peer.missing)})")
+    for turn in failed:
+        print(f"\nFailed, so left out: {turn}")
     if options.svg:
-        options.svg.write_text(drawn(stores, peers, rates, options.runs, options.effects), encoding="utf-8")
-    return 0
+        options.svg.write_text(report.drawn(), encoding="utf-8")
+    return 1 if failed else 0
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -66,37 +79,87 @@ def _parser() -> argparse.ArgumentParser:
         default="both" if at_hand() else "sqlite",
         help="by default both, if a PostgreSQL server can be had",
     )
-    parser.add_argument("--runs", type=int, default=2000, help="runs of five effects each, 100 at a time")
-    parser.add_argument("--effects", type=int, default=1000, help="effects of the sequence")
-    parser.add_argument("--repetitions", type=int, default=3, metavar="N")
+    for flag, names in (("--systems", list(_PEERS)), ("--rows", list(ROWS))):
+        parser.add_argument(
+            flag, nargs="+", choices=names, default=names, metavar="NAME", help=", ".join(names)
+        )
+    parser.add_argument(
+        "--before", type=_checkout, metavar="CHECKOUT", help="measure this checkout's effectlog too, in turns"
+    )
+    parser.add_argument(
+        "--runs", type=_positive, default=2000, help="runs of five effects each, 100 at a time"
+    )
+    parser.add_argument(
+        "--effects", type=_positive, default=1000, help="effects of the sequence and the replay"
+    )
+    parser.add_argument("--samples", type=_positive, default=25, help="runs of which a latency is the median")
+    parser.add_argument("--repetitions", type=_positive, default=3, metavar="N")
     parser.add_argument("--svg", type=Path, metavar="FILE", help="draw the speeds as a chart, too")
-    parser.add_argument("--measure", nargs=3, metavar=("PEER", "SHAPE", "PLACE"), help=argparse.SUPPRESS)
+    parser.add_argument("--measure", nargs=4, help=argparse.SUPPRESS)
     return parser
 
 
-def _measured(peer: Peer, shape: str, where: str, runs: int, effects: int) -> Rate:
+def _positive(text: str) -> int:
+    if not text.isdecimal() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"expected a whole number above 0, got {text!r}")
+    return int(text)
+
+
+def _checkout(text: str) -> Path:
+    if not Path(text, "effectlog", "__init__.py").is_file():
+        raise argparse.ArgumentTypeError(f"{text} has no package effectlog")
+    return Path(text).resolve()
+
+
+def _measured(system: str, row: str, store: str, size: int) -> Rate:
+    rate = (ours.LIMITS if system == LIMIT else _PEERS[system].rows)[row](store, size)
+    if isinstance(rate, Rate):
+        return rate
+    loop = import_module("uvloop").new_event_loop if "uvloop" in _PEERS[system].packages else None
+    with asyncio.Runner(loop_factory=loop) as runner:
+        return runner.run(rate)
+
+
+def _in_turns(
+    turns: list[Turn], rounds: int, url: str | None, before: Path | None, report: Report
+) -> list[Turn]:
+    """Fills the report, and returns the turns that failed.
+
+    Neighbours in time are compared, because a machine is not as fast from one minute to the next. Every other
+    round goes backwards, so that no system always follows the same one.
+    """
+    failed: list[Turn] = []
+    for number in range(rounds):
+        for turn in reversed(turns) if number % 2 else turns:
+            if turn in failed:
+                continue
+            print(f"round {number + 1}: {turn} …", file=sys.stderr)
+            try:
+                report.rates.setdefault(turn.key, []).append(_in_own_process(turn, url, before))
+            except subprocess.CalledProcessError:
+                del report.rates[turn.key]
+                failed.append(turn)
+    return failed
+
+
+def _in_own_process(turn: Turn, url: str | None, before: Path | None) -> Rate:
     with tempfile.TemporaryDirectory(prefix="effectlog-peers-", ignore_cleanup_errors=True) as folder:
-        store = asyncio.run(Place(Path(folder), None if where == "sqlite" else where).url())
-        return peer.in_sequence(store, effects) if shape == "sequence" else peer.measure(store, runs, 5, 100)
-
-
-def _in_turns(peers: list[Peer], places: dict[str, str], repetitions: int, sizes: list[str]) -> Rates:
-    """Neighbours in time are compared, because a machine is not as fast from one minute to the next."""
-    rates: Rates = {}
-    for _ in range(repetitions):
-        for store, where in places.items():
-            for shape in SHAPES:
-                for peer in (peer for peer in peers if store in peer.stores):
-                    rate = _in_own_process(peer.name, shape, where, sizes)
-                    rates.setdefault((store, shape, peer.name), []).append(rate)
-    return rates
-
-
-def _in_own_process(peer: str, shape: str, where: str, sizes: list[str]) -> Rate:
-    print(f"measuring {peer} {shape} …", file=sys.stderr)
-    command = [sys.executable, "-m", "benchmarks.peers", "--measure", peer, shape, where, *sizes]
-    told = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
-    return Rate(**json.loads(told.stdout.splitlines()[-1]))
+        system, home = turn.system, _ROOT
+        if before and system == BEFORE:
+            # ``python -m`` imports from its working directory first, and so does a worker that it starts.
+            system, home = OURS, Path(folder)
+            (home / "benchmarks").symlink_to(_ROOT / "benchmarks")
+            (home / "effectlog").symlink_to(before / "effectlog")
+        place = Place(Path(folder), url if turn.store == "postgres" else None)
+        store = asyncio.run(place.url())
+        launcher = () if system == LIMIT else _PEERS[system].launcher()
+        what = [system, turn.row, store, str(turn.size)]
+        command = [*launcher, sys.executable, "-m", "benchmarks.peers", "--measure", *what]
+        try:
+            done = subprocess.run(command, check=True, cwd=home, stdout=subprocess.PIPE, text=True)
+        finally:
+            asyncio.run(place.drop(store))
+    return Rate(**json.loads(done.stdout.splitlines()[-1]))
 
 
 if __name__ == "__main__":

@@ -25,18 +25,19 @@ text { font: 13px system-ui, sans-serif; fill: #1f2328 }
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """One system's speeds, one for each column."""
+    """One system's speeds, one for each column; ``None`` where it was not measured."""
 
     name: str
     kind: str
     """``ours``, ``peer``, or ``queue`` for what records no calls."""
-    speeds: Sequence[float]
+    speeds: Sequence[float | None]
 
 
 def svg(title: str, columns: Sequence[str], groups: Mapping[str, Sequence[Line]], note: str) -> str:
     """Each group has a line for each system, and in each column a scale of its own."""
-    width = _NAMES + _COLUMN * len(columns)
-    height = _TOP + sum(_HEAD + _ROW * len(lines) for lines in groups.values()) + 40
+    width = _NAMES + _COLUMN * max(2, len(columns))  # The note needs the width of two.
+    notes = note.splitlines()
+    height = _TOP + sum(_HEAD + _ROW * len(lines) for lines in groups.values()) + 16 + _ROW * len(notes)
     body = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {width} {height}" width="{width}" role="img">',
         f"<title>{escape(title)}</title><style>{_STYLE}</style>",
@@ -47,18 +48,21 @@ def svg(title: str, columns: Sequence[str], groups: Mapping[str, Sequence[Line]]
     for name, lines in groups.items():
         body += _group(top, name, columns, lines)
         top += _HEAD + _ROW * len(lines)
-    return "\n".join([*body, _text(16, height - 16, note, "note"), "</svg>", ""])
+    body += [_text(16, top + _ROW * number, line, "note") for number, line in enumerate(notes, 1)]
+    return "\n".join([*body, "</svg>", ""])
 
 
 def _group(top: int, name: str, columns: Sequence[str], lines: Sequence[Line]) -> Iterator[str]:
     yield _text(16, top + 34, name, "head")
     for number, column in enumerate(columns):
         yield _text(_NAMES + number * _COLUMN, top + 34, column, "note")
-    longest = [max(line.speeds[number] for line in lines) for number in range(len(columns))]
+    longest = [max(line.speeds[number] or 0 for line in lines) for number in range(len(columns))]
     for row, line in enumerate(lines):
         y = top + _HEAD + row * _ROW
         yield _text(16, y + 8, line.name)
         for number, speed in enumerate(line.speeds):
+            if speed is None:
+                continue
             x, width = _NAMES + number * _COLUMN, max(1, _BAR * speed / longest[number])
             yield f'<rect class="{line.kind}" x="{x}" y="{y - 5}" width="{width:.1f}" height="16" rx="2"/>'
             yield _text(x + width + 8, y + 8, f"{speed:,.0f}")

@@ -1,63 +1,103 @@
-"""DBOS Transact: durable functions, on its system database as it comes."""
+"""DBOS Transact: durable functions. Workflows are started, not queued, which saves a write and polling."""
 
 from __future__ import annotations
 
-import time
+import contextlib
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
+from benchmarks.throughput.timing import (
+    CALLERS,
+    EFFECTS,
+    LongRun,
+    Stopwatch,
+    p50_sync,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from benchmarks.throughput.figures import Rate
+
+_THREADS = 4
+"""Steps that do nothing only compete for the interpreter. A few threads did up to half more than 100."""
 
 
-def _launched(store: str, at_a_time: int) -> Any:
-    dbos = import_module("dbos")
+@contextlib.contextmanager
+def _launched(
+    store: str, numbers: Callable[[], Iterable[int]] = lambda: range(EFFECTS)
+) -> Iterator[Callable[[], Any]]:
+    """Yields a function that starts a workflow with one step for each of the numbers."""
+    if "://" not in store:
+        # It sets no journal mode itself. The file keeps this one, and ``synchronous`` stays FULL.
+        with contextlib.closing(sqlite3.connect(store)) as connection:
+            connection.execute("PRAGMA journal_mode = WAL")
+    durable = import_module("dbos").DBOS
     # Its pool keeps the 20 connections that it comes with: 50 and 100 were no faster.
-    dbos.DBOS(
+    durable(
         config={
             "name": "peer",
             "system_database_url": store if "://" in store else f"sqlite:///{store}",
             "log_level": "ERROR",
-            "max_executor_threads": at_a_time,
+            "max_executor_threads": _THREADS,
         }
     )
-    return dbos.DBOS
+    step = durable.step()(_trivial)
 
+    def steps() -> int:
+        return len([step(number) for number in numbers()])
 
-def _flow(durable: Any) -> Any:
-    def trivial(number: int) -> int:
-        return number
-
-    recorded = durable.step()(trivial)
-
-    def few(calls: int) -> int:
-        for number in range(calls):
-            recorded(number)
-        return calls
-
-    return durable.workflow()(few)
-
-
-def measure(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
-    """Workflows are started and not queued, which would cost them another write."""
-    durable = _launched(store, at_a_time)
-    flow = _flow(durable)
+    flow = durable.workflow()(steps)
     durable.launch()
-    began, cpu = time.perf_counter(), time.process_time()
-    handles = [durable.start_workflow(flow, calls) for _ in range(runs)]
-    for handle in handles:
-        handle.get_result()
-    rate = Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
-    durable.destroy()
+    try:
+        yield lambda: durable.start_workflow(flow)
+    finally:
+        durable.destroy()
+
+
+def _trivial(number: int) -> int:
+    return number
+
+
+def _side_by_side(store: str, runs: int, callers: int = 1) -> Rate:
+    with _launched(store) as start, ThreadPoolExecutor(callers) as pool:
+        watch = Stopwatch()
+        handles = list(pool.map(lambda _: start(), range(runs)))
+        results = [handle.get_result() for handle in handles]
+        rate = watch.rate(runs * EFFECTS)
+    assert results == [EFFECTS] * runs
     return rate
+
+
+def _in_sequence(store: str, effects: int) -> Rate:
+    timed = LongRun(effects)
+    with _launched(store, timed.attempt) as start:
+        start().get_result()
+    return timed.last_attempt()
+
+
+def _latency(store: str, samples: int) -> Rate:
+    with _launched(store) as start:
+        return p50_sync(lambda: start().get_result(), samples)
 
 
 PEER = Peer(
     packages=("dbos",),
     stores=("sqlite", "postgres"),
-    measure=measure,
+    rows={
+        "side_by_side": _side_by_side,
+        "one_by_one": partial(_side_by_side, callers=CALLERS),
+        "sequence": _in_sequence,
+        "latency": _latency,
+    },
+    set_up="workflows are started directly, without a queue; four threads; SQLite in WAL mode",
+    runs_divisor=4,
     journals=True,
     started="no, it is recorded at its end",
-    fsync="yes (SQLite: rollback journal)",
+    fsync="yes",
     after_crash="it is made again, unannounced",
 )

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-import time
 from importlib import import_module
+from typing import TYPE_CHECKING
 
-from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
+from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.timing import (
+    EFFECTS,
+    Stopwatch,
+    p50_sync,
+)
+
+if TYPE_CHECKING:
+    from benchmarks.throughput.figures import Rate
 
 
 def _trivial(number: int) -> int:
@@ -23,21 +30,32 @@ def measure(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
     queue = import_module("huey").SqliteHuey("peer", filename=store, fsync=True)
     task = queue.task()(_job)
     consumer = queue.create_consumer(workers=at_a_time, periodic=False, initial_delay=0.001, max_delay=0.01)
-    began, cpu = time.perf_counter(), time.process_time()
+    watch = Stopwatch()
     results = [task(calls) for _ in range(runs)]
     consumer.start()
     # Kept, because to take a result away is one more commit.
     fetched = [result.get(blocking=True, max_delay=0.01, preserve=True) for result in results]
-    rate = Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
+    rate = watch.rate(runs * calls)
     consumer.stop(graceful=True)
     assert fetched == [calls] * runs
+    return rate
+
+
+def _latency(store: str, samples: int) -> Rate:
+    queue = import_module("huey").SqliteHuey("peer", filename=store, fsync=True)
+    task = queue.task()(_job)
+    consumer = queue.create_consumer(workers=1, periodic=False, initial_delay=POLL, max_delay=POLL)
+    consumer.start()
+    rate = p50_sync(lambda: task(EFFECTS).get(blocking=True, max_delay=POLL, preserve=True), samples)
+    consumer.stop(graceful=True)
     return rate
 
 
 PEER = Peer(
     packages=("huey",),
     stores=("sqlite",),
-    measure=measure,
+    rows={**queue_rows(measure), "latency": _latency},
+    set_up="for latency, worker and caller poll every millisecond",
     journals=False,
     started="no, its job leaves the queue",
     fsync="yes, as asked for",

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-import time
 from importlib import import_module
+from typing import TYPE_CHECKING
 
-from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
+from benchmarks.peers.peer import Peer, queue_rows
+from benchmarks.throughput.timing import (
+    Stopwatch,
+)
+
+if TYPE_CHECKING:
+    from benchmarks.throughput.figures import Rate
 
 
 def _trivial(number: int) -> int:
@@ -16,7 +21,7 @@ def _trivial(number: int) -> int:
 def measure(store: str, runs: int, calls: int, _at_a_time: int) -> Rate:
     """It offers nothing to do side by side, so one loop does it all."""
     queue = import_module("litequeue").LiteQueue(store)
-    began, cpu = time.perf_counter(), time.process_time()
+    watch = Stopwatch()
     put = [queue.put(str(calls)).message_id for _ in range(runs)]
     while (message := queue.pop()) is not None:
         for number in range(int(message.data)):
@@ -24,7 +29,7 @@ def measure(store: str, runs: int, calls: int, _at_a_time: int) -> Rate:
         queue.done(message.message_id)
     # It keeps no results. All that can be fetched is whether a message is done.
     ended = [queue.get(message_id).done_time for message_id in put]
-    rate = Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
+    rate = watch.rate(runs * calls)
     queue.close()
     assert all(ended)
     return rate
@@ -33,7 +38,7 @@ def measure(store: str, runs: int, calls: int, _at_a_time: int) -> Rate:
 PEER = Peer(
     packages=("litequeue",),
     stores=("sqlite",),
-    measure=measure,
+    rows=queue_rows(measure),
     journals=False,
     started="no, only that its job was taken",
     fsync="no",

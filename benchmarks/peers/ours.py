@@ -1,33 +1,39 @@
-"""effectlog, in the shape of a peer."""
+"""effectlog in the shape of a peer, and the store's own limit."""
 
 from __future__ import annotations
 
-import asyncio
-import time
+from functools import partial
+from typing import TYPE_CHECKING
 
 from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
-from benchmarks.throughput.work import few
-from effectlog import EffectLog
+from benchmarks.throughput import embedded, floor, results
+
+if TYPE_CHECKING:
+    from benchmarks.peers.peer import Measure
+    from benchmarks.throughput.figures import Rate
 
 
-async def _measured(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
-    async with EffectLog(store) as log:
-        began, cpu = time.perf_counter(), time.process_time()
-        handles = await log.enqueue_many(few, [(calls,)] * runs)
-        async with log.worker(concurrency=at_a_time):
-            await asyncio.gather(*(run.result() for run in handles))
-            return Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
+async def _replay(store: str, effects: int) -> Rate:
+    return (await embedded.replayed(store, effects)).replay()
 
 
-def measure(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
-    return asyncio.run(_measured(store, runs, calls, at_a_time))
-
-
+LIMITS: dict[str, Measure] = {
+    "side_by_side": floor.side_by_side,
+    "sequence": floor.in_sequence,
+    "latency": floor.latency,
+}
 PEER = Peer(
     packages=("effectlog",),
     stores=("sqlite", "postgres"),
-    measure=measure,
+    rows={
+        "side_by_side": embedded.side_by_side,
+        "one_by_one": embedded.one_by_one,
+        "sequence": embedded.in_sequence,
+        "latency": results.latency,
+        "latency_across": partial(results.latency, across=True),
+        "replay": _replay,
+    },
+    set_up="its defaults, on asyncio's own loop",
     journals=True,
     started="yes",
     fsync="yes",

@@ -6,10 +6,19 @@ from dataclasses import dataclass
 from importlib.metadata import PackageNotFoundError, version
 from typing import TYPE_CHECKING
 
+from benchmarks.throughput.timing import AT_A_TIME, EFFECTS
+
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Coroutine, Mapping
 
     from benchmarks.throughput.figures import Rate
+
+    Measure = Callable[[str, int], Rate | Coroutine[None, None, Rate]]
+    """Takes a new store's path or URL, and the row's size."""
+
+POLL = 0.001
+"""Seconds between polls, where a latency depends on them. An idle system pays for this with processor time,
+which no row counts against it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,11 +26,10 @@ class Peer:
     """A system, how it is measured, and what it promises meanwhile."""
 
     packages: tuple[str, ...]
-    """What to install. The first one names it here."""
+    """What to install. The first one names it here. If uvloop is among them, it runs on that loop."""
     stores: tuple[str, ...]
-    measure: Callable[[str, int, int, int], Rate]
-    """Takes a new store's path or URL, runs, calls in each, and how many runs may go on at a time. The clock
-    runs from the first enqueue until whoever enqueued has every result."""
+    rows: Mapping[str, Measure]
+    """The rows that it takes part in."""
     journals: bool
     """Whether it records each call. A plain queue records jobs alone."""
     started: str
@@ -29,6 +37,14 @@ class Peer:
     fsync: str
     after_crash: str
     """What becomes of a call that was under way."""
+    set_up: str = ""
+    """What a reader of its figures must know."""
+    runs_divisor: int = 1
+    """A slow system gets only this part of the runs."""
+    missing_server: Callable[[], str | None] | None = None
+    """For a system with a server of its own: returns how to get that server, if it is absent."""
+    launcher: Callable[[], tuple[str, ...]] = tuple
+    """Returns what to put before the command of its measurements."""
 
     @property
     def name(self) -> str:
@@ -36,12 +52,23 @@ class Peer:
 
     @property
     def missing(self) -> list[str]:
-        """Its packages that are not installed."""
-        return [package for package in self.packages if not _installed(package)]
+        """What to do before it can be measured."""
+        packages = " ".join(package for package in self.packages if not _installed(package))
+        server = self.missing_server() if self.missing_server else None
+        return [todo for todo in (packages and f"pip install {packages}", server) if todo]
 
-    def in_sequence(self, store: str, calls: int) -> Rate:
-        """One run of many calls; where nothing records calls, as many jobs of one call, one at a time."""
-        return self.measure(store, *((1, calls) if self.journals else (calls, 1)), 1)
+
+def queue_rows(
+    jobs: Callable[[str, int, int, int], Rate | Coroutine[None, None, Rate]],
+) -> dict[str, Measure]:
+    """A plain queue's rows. It records no calls, so its sequence is as many jobs of one call, one at a time.
+
+    ``jobs`` takes the store, the number of jobs, the calls in each, and how many jobs may run at a time.
+    """
+    return {
+        "side_by_side": lambda store, runs: jobs(store, runs, EFFECTS, AT_A_TIME),
+        "sequence": lambda store, effects: jobs(store, effects, 1, 1),
+    }
 
 
 def _installed(package: str) -> bool:

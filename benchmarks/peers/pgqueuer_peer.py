@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
+from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.timing import (
+    EFFECTS,
+    Stopwatch,
+    p50,
+)
+
+if TYPE_CHECKING:
+    from benchmarks.throughput.figures import Rate
 
 
 async def _trivial(number: int) -> int:
@@ -28,37 +35,53 @@ def _limits(at_a_time: int) -> dict[str, int]:
     )
 
 
-async def _measured(url: str, runs: int, calls: int, at_a_time: int) -> Rate:
+async def _opened(url: str) -> tuple[Any, Any, Any]:
     pgqueuer, database = import_module("pgqueuer"), import_module("pgqueuer.db")
-    drain = import_module("pgqueuer.types").QueueExecutionMode.drain
     connection = await import_module("asyncpg").connect(url)
     driver = database.AsyncpgDriver(connection)
     queries = import_module("pgqueuer.queries").Queries(driver)
     await queries.install()
-    worker = pgqueuer.PgQueuer(driver)
+    return connection, queries, pgqueuer.PgQueuer(driver)
+
+
+async def _measured(url: str, runs: int, calls: int, at_a_time: int) -> Rate:
+    drain = import_module("pgqueuer.types").QueueExecutionMode.drain
+    connection, queries, worker = await _opened(url)
     # In sequence means that a job begins once the last one's end is recorded, which batches alone don't heed.
     worker.entrypoint("job", concurrency_limit=at_a_time if at_a_time == 1 else 0)(_job)
-    began, cpu = time.perf_counter(), time.process_time()
+    watch = Stopwatch()
     jobs = await queries.enqueue(["job"] * runs, [str(calls).encode()] * runs, [0] * runs)
     await worker.run(mode=drain, **_limits(at_a_time))
     # It keeps no results. To ask once how all jobs ended is cheaper than its watcher.
     ended = [status for _, status in await queries.job_status(jobs)]
-    rate = Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
+    rate = watch.rate(runs * calls)
     await connection.close()
     assert ended == ["successful"] * runs
     return rate
 
 
-def measure(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
-    """On uvloop, as its own command runs workers."""
-    rate: Rate = import_module("uvloop").run(_measured(store, runs, calls, at_a_time))
+async def _latency(url: str, samples: int) -> Rate:
+    connection, queries, worker = await _opened(url)
+    worker.entrypoint("job")(_job)
+
+    async def run() -> None:
+        jobs = await queries.enqueue("job", str(EFFECTS).encode())
+        while [status for _, status in await queries.job_status(jobs)] != ["successful"]:
+            await asyncio.sleep(POLL)
+
+    working = asyncio.create_task(worker.run(**_limits(1)))
+    rate = await p50(run, samples)
+    worker.shutdown.set()
+    await working
+    await connection.close()
     return rate
 
 
 PEER = Peer(
-    packages=("pgqueuer", "asyncpg"),
+    packages=("pgqueuer", "asyncpg", "uvloop"),
     stores=("postgres",),
-    measure=measure,
+    rows={**queue_rows(_measured), "latency": _latency},
+    set_up="on uvloop, as its own command runs workers; for latency, the caller polls every millisecond",
     journals=False,
     started="no, only that its job was taken",
     fsync="yes",

@@ -3,12 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import time
+import contextlib
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from benchmarks.peers.peer import Peer
-from benchmarks.throughput.figures import Rate
+from benchmarks.peers.peer import POLL, Peer, queue_rows
+from benchmarks.throughput.timing import (
+    EFFECTS,
+    Stopwatch,
+    p50,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator
+
+    from benchmarks.throughput.figures import Rate
 
 _WORKERS = 10
 """A worker takes one job after the other, however many it may execute at a time. Its pages advise more
@@ -27,33 +36,51 @@ async def _job(calls: int) -> None:
         await _trivial(number)
 
 
-async def _measured(url: str, runs: int, calls: int, at_a_time: int) -> Rate:
+@contextlib.asynccontextmanager
+async def _opened(url: str) -> AsyncIterator[tuple[Any, Any]]:
     procrastinate: Any = import_module("procrastinate")
     connector = procrastinate.PsycopgConnector(conninfo=url, min_size=_POOL, max_size=_POOL)
     app = procrastinate.App(connector=connector)
     task = app.task(name="job")(_job)
-    workers = min(_WORKERS, at_a_time)
-    options = {"concurrency": at_a_time // workers, "wait": False, "install_signal_handlers": False}
     async with app.open_async():
         await app.schema_manager.apply_schema_async()
-        began, cpu = time.perf_counter(), time.process_time()
+        yield app, task
+
+
+async def _measured(url: str, runs: int, calls: int, at_a_time: int) -> Rate:
+    workers = min(_WORKERS, at_a_time)
+    options = {"concurrency": at_a_time // workers, "wait": False, "install_signal_handlers": False}
+    async with _opened(url) as (app, task):
+        watch = Stopwatch()
         await task.batch_defer_async(*[{"calls": calls}] * runs)
         await asyncio.gather(*(app.run_worker_async(**options) for _ in range(workers)))
         # It keeps no results. All that can be fetched is which jobs have succeeded.
         ended = list(await app.job_manager.list_jobs_async(status="succeeded"))
-        rate = Rate(runs * calls, time.perf_counter() - began, time.process_time() - cpu)
+        rate = watch.rate(runs * calls)
     assert len(ended) == runs
     return rate
 
 
-def measure(store: str, runs: int, calls: int, at_a_time: int) -> Rate:
-    return asyncio.run(_measured(store, runs, calls, at_a_time))
+async def _latency(url: str, samples: int) -> Rate:
+    async with _opened(url) as (app, task):
+
+        async def run() -> None:
+            job = await task.defer_async(calls=EFFECTS)
+            while (await app.job_manager.get_job_status_async(job)).value != "succeeded":
+                await asyncio.sleep(POLL)
+
+        working = asyncio.create_task(app.run_worker_async(install_signal_handlers=False))
+        rate = await p50(run, samples)
+        working.cancel()
+        await asyncio.wait([working])
+    return rate
 
 
 PEER = Peer(
     packages=("procrastinate",),
     stores=("postgres",),
-    measure=measure,
+    rows={**queue_rows(_measured), "latency": _latency},
+    set_up="ten workers side by side; for latency, the caller polls every millisecond",
     journals=False,
     started="no, only that its job was taken",
     fsync="yes",

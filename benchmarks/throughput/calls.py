@@ -43,7 +43,7 @@ def _counted(effects: int) -> Counter[str]:
     sys.setprofile(count)
     try:
         with tempfile.TemporaryDirectory() as folder:
-            asyncio.run(side_by_side(f"{folder}/calls.db", _RUNS, effects, 100))
+            asyncio.run(side_by_side(f"{folder}/calls.db", _RUNS, effects))
     finally:
         sys.setprofile(None)
         threading.setprofile(None)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-import time
+import asyncio
 import timeit
+from dataclasses import replace
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.throughput import floor
 from benchmarks.throughput.figures import Figure, Pair, Rate, spread
-from benchmarks.throughput.work import few, few_sync, many, times, trivial_sync
+from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS, LongRun, Stopwatch, by_callers
+from benchmarks.throughput.work import few, few_sync, long_runs, many, trivial_sync
 from effectlog import EffectLog
 
 if TYPE_CHECKING:
@@ -18,52 +20,59 @@ if TYPE_CHECKING:
 
 
 async def side_by_side(
-    store: str, runs: int, effects: int, concurrency: int, task: Task[..., int, Any] = few
+    store: str, runs: int, effects: int = EFFECTS, task: Task[..., int, Any] = few
 ) -> Rate:
-    """From the worker's start to the last run's end; the runs were enqueued before."""
+    """From one enqueue of all runs until the caller has every result."""
     async with EffectLog(store) as log:
+        watch = Stopwatch()
         handles = await log.enqueue_many(task, [(effects,)] * runs)
-        began, cpu, commits = time.perf_counter(), time.process_time(), log._engine.commits  # noqa: SLF001 - counted there
-        async with log.worker(concurrency=concurrency):
-            await handles[-1].result()
-        seconds, cpu = time.perf_counter() - began, time.process_time() - cpu
-        commits = log._engine.commits - commits  # noqa: SLF001 - as above
-        assert len(await log.list_runs(state="succeeded", limit=runs + 1)) == runs
-    return Rate(runs * effects, seconds, cpu, commits)
+        async with log.worker(concurrency=AT_A_TIME):
+            results = await asyncio.gather(*(run.result() for run in handles))
+            rate = watch.rate(runs * effects)
+    assert results == [effects] * runs
+    return rate
+
+
+async def one_by_one(store: str, runs: int) -> Rate:
+    """The same, but several callers enqueue the runs one by one while the worker executes them."""
+    async with EffectLog(store) as log, log.worker(concurrency=AT_A_TIME):
+        watch = Stopwatch()
+        handles = await by_callers([lambda: log.enqueue(few, EFFECTS)] * CALLERS, runs)
+        results = await asyncio.gather(*(run.result() for run in handles))
+        rate = watch.rate(runs * EFFECTS)
+    assert results == [EFFECTS] * runs
+    return rate
 
 
 async def in_sequence(store: str, effects: int) -> Rate:
     """The effects of one run, one after the other."""
-    async with EffectLog(store) as log:
-        before = log._engine.commits  # noqa: SLF001 - counted there
-        await log.run(many, effects, twice=False)
-        commits = log._engine.commits - before  # noqa: SLF001 - as above
-    wall, cpu, wall_end, cpu_end = times[1]
-    return Rate(effects, wall_end - wall, cpu_end - cpu, commits)
+    timed = LongRun(effects)
+    commits = await _execute(store, timed)
+    return replace(timed.last_attempt(), commits=commits)
 
 
-async def replay(store: str, effects: int) -> Rate:
+async def replayed(store: str, effects: int) -> LongRun:
     """The same effects in a second attempt, answered from the journal."""
-    async with EffectLog(store) as log:
-        await log.run(many, effects, twice=True)
-    wall, cpu, wall_end, cpu_end = times[2]
-    return Rate(effects, wall_end - wall, cpu_end - cpu)
+    timed = LongRun(effects, twice=True)
+    await _execute(store, timed)
+    return timed
 
 
-async def commits(place: Place, count: int) -> Rate:
-    """One record for each commit, one after the other, through the driver alone."""
-    async with place.bare(await place.url()) as bare:
-        began, cpu = time.perf_counter(), time.process_time()
-        for number in range(count):
-            await bare.commit(number)
-        return Rate(count, time.perf_counter() - began, time.process_time() - cpu, count)
+async def _execute(store: str, timed: LongRun) -> int:
+    """Has a worker execute the run, and returns the number of commits."""
+    long_runs.append(timed)
+    async with EffectLog(store) as log, log.worker():
+        before = log._engine.commits  # noqa: SLF001 - counted there
+        run = await log.enqueue(many)
+        await run.result()
+        return log._engine.commits - before  # noqa: SLF001 - as above
 
 
 async def measure_side_by_side(place: Place, repetitions: int, runs: int) -> Figure:
     pair = Pair()
     for _ in range(repetitions):
-        pair.floor.append(await floor.group_commit(place.folder, runs, 5, 100))
-        pair.ours.append(await side_by_side(await place.url(), runs, 5, 100))
+        pair.floor.append(floor.side_by_side(await place.url(), runs))
+        pair.ours.append(await side_by_side(await place.url(), runs))
     name = f"{runs:,} runs of 5 effects, 100 at a time"
     return pair.figure(name, "effects/s", "150 µs of CPU")
 
@@ -71,15 +80,15 @@ async def measure_side_by_side(place: Place, repetitions: int, runs: int) -> Fig
 async def measure_threads(place: Place, repetitions: int, runs: int) -> Figure:
     pair = Pair()
     for _ in range(repetitions):
-        pair.floor.append(await side_by_side(await place.url(), runs, 5, 100))
-        pair.ours.append(await side_by_side(await place.url(), runs, 5, 100, few_sync))
+        pair.floor.append(await side_by_side(await place.url(), runs))
+        pair.ours.append(await side_by_side(await place.url(), runs, task=few_sync))
     return pair.figure(f"the same in threads (`def`), beside `async def`, {runs:,} runs", "effects/s", "50 %")
 
 
 async def measure_sequence(place: Place, repetitions: int, effects: int) -> list[Figure]:
     pair = Pair()
     for _ in range(repetitions):
-        pair.floor.append(await commits(place, effects))
+        pair.floor.append(floor.in_sequence(await place.url(), effects))
         pair.ours.append(await in_sequence(await place.url(), effects))
     each = median(rate.commits or 0 for rate in pair.ours) / effects
     name = f"{place.name}: {effects:,} effects in sequence, {each:.3f} durable commits each"
@@ -87,11 +96,11 @@ async def measure_sequence(place: Place, repetitions: int, effects: int) -> list
 
 
 async def measure_replay(place: Place, repetitions: int, effects: int) -> Figure:
-    rates = [await replay(await place.url(), effects) for _ in range(repetitions)]
+    rates = [(await replayed(await place.url(), effects)).last_attempt() for _ in range(repetitions)]
     each = [rate.seconds / rate.count * 1e6 for rate in rates]
     cpu = f"{median(rate.cpu_us for rate in rates):.1f} / -"
     return Figure(
-        f"replay of {effects:,} recorded effects",
+        f"replay of {effects:,} recorded effects, inside the task",
         spread(each, "µs an effect", 1),
         cpu_us=cpu,
         aim="20 µs",

@@ -30,6 +30,10 @@ class Rate:
         return self.count / self.seconds
 
     @property
+    def ms(self) -> float:
+        return self.seconds * 1000
+
+    @property
     def cpu_us(self) -> float:
         return self.cpu / self.count * 1e6
 

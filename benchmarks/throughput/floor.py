@@ -1,115 +1,105 @@
-"""The store's own limit: the same rows through the same driver with the same durability, and nothing else.
+"""The store's own limit: a bare loop that commits records with the same durability, and does nothing else.
 
-One hop to the connection's thread for each transaction, as in effectlog's own store, so that this is the
-least that a journal of *started* and *completed* records over aiosqlite can cost.
+It has one blocking connection and one narrow table. It keeps no runs, checks no fences and needs no event
+loop, so no library can reach it.
 """
 
 from __future__ import annotations
 
-import asyncio
-import time
-from typing import TYPE_CHECKING, Any
+import contextlib
+import itertools
+import sqlite3
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
 
-import aiosqlite
-
-from benchmarks.throughput.figures import Rate
+from benchmarks.throughput.timing import EFFECTS, Stopwatch, p50_sync
 
 if TYPE_CHECKING:
-    import sqlite3
-    from pathlib import Path
+    from benchmarks.throughput.figures import Rate
 
-_SCHEMA = """
-PRAGMA journal_mode = WAL;
-PRAGMA synchronous = FULL;
-CREATE TABLE effects (run TEXT, key TEXT, operation TEXT, state TEXT, result TEXT, PRIMARY KEY (run, key)) WITHOUT ROWID;
-"""
-_OPERATION = "0d3c7db4-c864-506f-91ea-e49bc9ce83f2"
+GROUP = 100
+"""Records in one commit, side by side."""
+BESIDE_EFFECTS = 3
+"""Commits of a run beside those of its effects: enqueue, claim, end."""
 
-Row = tuple[str, str]
+_TABLE = "CREATE TABLE floor (run text, key text, state text, operation text, PRIMARY KEY (run, key))"
+_OPERATION = "'0d3c7db4-c864-506f-91ea-e49bc9ce83f2'"
+_WRITE = "INSERT INTO floor {} ON CONFLICT (run, key) DO UPDATE SET state = excluded.state"
+
+Record = tuple[str, str, str]
+"""Run, effect key and state."""
+Commit = Callable[[Sequence[Record]], None]
 
 
-def _write(connection: sqlite3.Connection, started: list[Row], completed: list[Row]) -> None:
-    connection.execute("BEGIN IMMEDIATE")
-    if started:
-        rows = [(run, key, _OPERATION) for run, key in started]
-        connection.executemany(
-            "INSERT INTO effects (run, key, operation, state) VALUES (?, ?, ?, 'started')", rows
+def side_by_side(store: str, runs: int, effects: int = EFFECTS) -> Rate:
+    """Two records an effect, *started* and *completed*, in groups of a hundred records."""
+    groups = [
+        [(f"run-{run}", f"effect:{number}", state) for run in range(first, min(first + GROUP, runs))]
+        for first in range(0, runs, GROUP)
+        for number in range(effects)
+        for state in ("started", "completed")
+    ]
+    return _committed(store, groups, runs * effects)
+
+
+def in_sequence(store: str, effects: int) -> Rate:
+    """One record a commit, and one commit an effect."""
+    return _committed(store, [[("run", f"effect:{n}", "started")] for n in range(effects)], effects)
+
+
+def latency(store: str, samples: int, effects: int = EFFECTS) -> Rate:
+    """The commits of one run, one after the other, on an idle store."""
+    numbers = itertools.count()
+    with _opened(store) as commit:
+
+        def run() -> None:
+            for _ in range(BESIDE_EFFECTS + effects):
+                commit([("run", f"effect:{next(numbers)}", "started")])
+
+        return p50_sync(run, samples)
+
+
+def _committed(store: str, groups: Sequence[Sequence[Record]], effects: int) -> Rate:
+    with _opened(store) as commit:
+        watch = Stopwatch()
+        for group in groups:
+            commit(group)
+        return watch.rate(effects, commits=len(groups))
+
+
+def _opened(store: str) -> contextlib.AbstractContextManager[Commit]:
+    return _postgres(store) if "://" in store else _sqlite(store)
+
+
+@contextlib.contextmanager
+def _sqlite(path: str) -> Iterator[Commit]:
+    write = _WRITE.format(f"VALUES (?, ?, ?, {_OPERATION})")
+    with contextlib.closing(sqlite3.connect(path)) as connection:
+        connection.executescript(
+            f"PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {_TABLE} WITHOUT ROWID"
         )
-    if completed:
-        done = "UPDATE effects SET state = 'completed', result = '1' WHERE run = ? AND key = ?"
-        connection.executemany(done, completed)
-    connection.execute("COMMIT")
+
+        def commit(records: Sequence[Record]) -> None:
+            connection.executemany(write, records)
+            connection.commit()
+
+        yield commit
 
 
-class _Journal:
-    """Whatever waits goes into the next transaction."""
+@contextlib.contextmanager
+def _postgres(url: str) -> Iterator[Commit]:
+    """Each commit is one prepared statement in one round trip."""
+    import psycopg  # noqa: PLC0415 - only this store needs it
 
-    def __init__(self, connection: aiosqlite.Connection) -> None:
-        self.commits = 0
-        self._connection = connection
-        self._started: list[Row] = []
-        self._completed: list[Row] = []
-        self._waiters: list[asyncio.Future[None]] = []
-        self._work = asyncio.Event()
+    one = _WRITE.format(f"VALUES (%s, %s, %s, {_OPERATION})")
+    many = _WRITE.format(f"SELECT *, {_OPERATION} FROM unnest(%b::text[], %b::text[], %b::text[])")
+    with psycopg.connect(url, autocommit=True, prepare_threshold=0) as connection:
+        cursor = connection.execute(_TABLE)
 
-    async def start(self, row: Row) -> None:
-        """Durable on return."""
-        waiter = asyncio.get_running_loop().create_future()
-        self._started.append(row)
-        self._waiters.append(waiter)
-        self._work.set()
-        await waiter
+        def commit(records: Sequence[Record]) -> None:
+            if len(records) == 1:
+                cursor.execute(one, records[0])
+            else:
+                cursor.execute(many, [list(column) for column in zip(*records, strict=True)])
 
-    def complete(self, row: Row) -> None:
-        """Part of the next transaction."""
-        self._completed.append(row)
-
-    async def commit_forever(self) -> None:
-        while True:
-            await self._work.wait()
-            self._work.clear()
-            started, self._started = self._started, []
-            completed, self._completed = self._completed, []
-            waiters, self._waiters = self._waiters, []
-            await commit(self._connection, started, completed)
-            self.commits += 1
-            for waiter in waiters:
-                waiter.set_result(None)
-
-
-async def commit(connection: aiosqlite.Connection, started: list[Row], completed: list[Row]) -> None:
-    raw: Any = connection._conn  # noqa: SLF001 - a transaction in one hop, as effectlog's store does it
-    await connection._execute(_write, raw, started, completed)  # type: ignore[no-untyped-call]  # noqa: SLF001 - as above
-
-
-async def opened(folder: Path) -> aiosqlite.Connection:
-    path = folder / "floor.db"
-    for leftover in folder.glob("floor.db*"):
-        leftover.unlink()
-    connection = await aiosqlite.connect(path, isolation_level=None)
-    await connection.executescript(_SCHEMA)
-    return connection
-
-
-async def group_commit(folder: Path, runs: int, effects: int, concurrency: int) -> Rate:
-    """So many producers side by side: *started* durable before each effect, *completed* with the next
-    commit."""
-    connection = await opened(folder)
-    journal = _Journal(connection)
-    committing = asyncio.create_task(journal.commit_forever())
-    todo = iter(range(runs))
-
-    async def produce() -> None:
-        for run in todo:
-            for number in range(effects):
-                row = (f"run-{run}", f"effect:{number}")
-                await journal.start(row)
-                journal.complete(row)
-
-    began, cpu = time.perf_counter(), time.process_time()
-    await asyncio.gather(*(produce() for _ in range(concurrency)))
-    await commit(connection, [], journal._completed)  # noqa: SLF001 - what the last producers left
-    rate = Rate(runs * effects, time.perf_counter() - began, time.process_time() - cpu, journal.commits + 1)
-    committing.cancel()
-    await connection.close()
-    return rate
+        yield commit

@@ -1,4 +1,4 @@
-"""Where the stores of a measurement are, and the least that one read and one commit cost there."""
+"""Where the stores of a measurement are, and the least that one read costs there."""
 
 from __future__ import annotations
 
@@ -10,21 +10,11 @@ from urllib.parse import urlsplit
 
 import aiosqlite
 
-from benchmarks.throughput import floor
-
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
     from pathlib import Path
 
 _COLUMNS = "state, result, error_type, error_message, error_traceback"
-
-
-@dataclass(frozen=True, slots=True)
-class Bare:
-    """One row read, and one committed, through the driver and nothing else."""
-
-    read: Callable[[str], Awaitable[Any]]
-    commit: Callable[[int], Awaitable[Any]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,30 +37,23 @@ class Place:
             await connection.execute(f"CREATE DATABASE {name}")
         return urlsplit(self.server)._replace(path=f"/{name}").geturl()
 
+    async def drop(self, url: str) -> None:
+        """Removes a store from the server, which would otherwise vacuum it during a later measurement."""
+        if self.server is not None:
+            async with _connection(self.server) as connection:
+                await connection.execute(f"DROP DATABASE {urlsplit(url).path[1:]} WITH (FORCE)")
+
     @contextlib.asynccontextmanager
-    async def bare(self, url: str) -> AsyncIterator[Bare]:
-        """The runs of the store at ``url``, and a table of its own for commits."""
+    async def bare_read(self, url: str) -> AsyncIterator[Callable[[str], Awaitable[Any]]]:
+        """Reads one run of the store at ``url`` through the driver and nothing else."""
         if self.server is None:
-            reader = await aiosqlite.connect(url, isolation_level=None)
-            writer = await floor.opened(self.folder)
             query = f"SELECT {_COLUMNS} FROM effectlog_runs WHERE id = ?"
-            try:
-                yield Bare(
-                    lambda run_id: reader.execute_fetchall(query, (run_id,)),
-                    lambda number: floor.commit(writer, [(url, str(number))], []),
-                )
-            finally:
-                await reader.close()
-                await writer.close()
-            return
-        async with _connection(url) as connection:
-            await connection.execute("CREATE TABLE floor (key text PRIMARY KEY, state text)")
+            async with aiosqlite.connect(url, isolation_level=None) as reader:
+                yield lambda run_id: reader.execute_fetchall(query, (run_id,))
+        else:
             query = f"SELECT {_COLUMNS} FROM effectlog.runs WHERE id = $1"
-            insert = "INSERT INTO floor VALUES ($1, 'started')"
-            yield Bare(
-                lambda run_id: connection.fetch(query, run_id),
-                lambda number: connection.execute(insert, str(number)),
-            )
+            async with _connection(url) as connection:
+                yield lambda run_id: connection.fetch(query, run_id)
 
 
 @contextlib.asynccontextmanager

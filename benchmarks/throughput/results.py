@@ -7,14 +7,15 @@ driver, or as many durable commits, one after the other, as the run makes.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from statistics import median
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.throughput import floor
-from benchmarks.throughput.figures import Figure, spread
+from benchmarks.throughput.embedded import side_by_side
+from benchmarks.throughput.figures import Figure, Pair, Rate, spread
 from benchmarks.throughput.processes import served
+from benchmarks.throughput.timing import EFFECTS, p50
 from benchmarks.throughput.work import few
 from effectlog import EffectLog
 
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
     from benchmarks.throughput.place import Place
     from effectlog import Run
 
-_BESIDE_A_RUN = 3
-"""Commits of a run beside those of its effects: enqueue, claim, end."""
+_TURN = 50
+"""Samples of a latency before it is the bare store's turn."""
 _WAITERS = 10_000
 
 
@@ -49,29 +50,17 @@ def _beside(name: str, ours: Sequence[float], bare: Sequence[float], what: str, 
 async def measure_ended(place: Place, runs: int) -> list[Figure]:
     """Results of runs that have ended: fetched as they end, one by one, and all at a time."""
     url = await place.url()
-    async with EffectLog(url) as log, place.bare(url) as bare:
-        handles = await log.enqueue_many(few, [(5,)] * runs)
-        began, cpu = time.perf_counter(), time.process_time()
-        async with log.worker():
-            await asyncio.gather(*(run.result() for run in handles))
-        seconds, cpu = time.perf_counter() - began, time.process_time() - cpu
-        limit = None if place.server else await floor.group_commit(place.folder, runs, 5, 100)
+    pair = Pair([await side_by_side(url, runs)], [floor.side_by_side(await place.url(), runs)])
+    async with EffectLog(url) as log, place.bare_read(url) as read:
+        handles = [await log.get_run(run.id) for run in await log.list_runs(limit=runs)]
         ours, alone = [], []
         for run in handles[:300]:  # In turns.
-            alone.append(await _ms(bare.read(run.id)))
+            alone.append(await _ms(read(run.id)))
             ours.append(await _ms(run.result()))
         together = [await _ms(asyncio.gather(*(run.result() for run in handles))) / runs for _ in range(5)]
-    rate = runs * 5 / seconds
+    name = f"{place.name}: {runs:,} runs of 5 effects, every result fetched"
     return [
-        Figure(
-            f"{place.name}: {runs:,} runs of 5 effects, every result fetched",
-            f"{rate:,.0f} effects/s",
-            f"{limit.per_second:,.0f}" if limit else "",
-            f"{rate / limit.per_second:.0%}" if limit else "",
-            f"{cpu / runs / 5 * 1e6:,.0f} / {limit.cpu_us:,.0f}" if limit else f"{cpu / runs / 5 * 1e6:,.0f}",
-            "8,000 effects/s" if limit else "",
-            [rate],
-        ),
+        pair.figure(name, "effects/s", "" if place.server else "8,000 effects/s"),
         _beside(f"{place.name}: result() of an ended run", ours, alone, "a bare read", "2 x a bare read"),
         _beside(
             f"{place.name}: result() of {runs:,} ended runs in one gather, each",
@@ -90,26 +79,19 @@ async def measure_latency(place: Place, times: int) -> list[Figure]:
     ]
 
 
+async def latency(store: str, samples: int, effects: int = EFFECTS, *, across: bool = False) -> Rate:
+    """The median from enqueue to result; ``across``: the worker is another process."""
+    async with EffectLog(store) as log, served(store) if across else log.worker():
+        return await p50(lambda: _enqueue(log, effects), samples)
+
+
 async def _latency(place: Place, times: int, effects: int, *, across: bool) -> Figure:
-    url = await place.url()
-    async with contextlib.AsyncExitStack() as stack:
-        log = await stack.enter_async_context(EffectLog(url))
-        if across:
-            await stack.enter_async_context(served(url))
-        else:
-            await stack.enter_async_context(log.worker())
-        bare = await stack.enter_async_context(place.bare(url))
-        commits = _BESIDE_A_RUN + effects
-
-        async def commit_all(turn: int) -> None:
-            for number in range(commits):
-                await bare.commit(turn * commits + number)
-
-        ours, alone = [], []
-        for turn in range(times):
-            await asyncio.sleep(0.05)  # Till the worker is idle.
-            ours.append(await _ms(_enqueue(log, effects)))
-            alone.append(await _ms(commit_all(turn)))
+    ours, alone = [], []
+    for _ in range(max(1, times // _TURN)):
+        samples = min(times, _TURN)
+        ours.append((await latency(await place.url(), samples, effects, across=across)).ms)
+        alone.append(floor.latency(await place.url(), samples, effects).ms)
+    commits = floor.BESIDE_EFFECTS + effects
     aims = {(False, 1): (5, 9), (True, 1): (12, 15), (False, 5): (9, 9), (True, 5): (17, 17)}
     aim = aims[across, effects][place.server is not None]
     where = "across processes" if across else "in one process"

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import time
+from typing import TYPE_CHECKING
 
-from effectlog import Retry, current_attempt, durable_task, effect
+from effectlog import Retry, durable_task, effect
+
+if TYPE_CHECKING:
+    from benchmarks.throughput.timing import LongRun
 
 
 @effect(key="effect:{number}")
@@ -35,21 +39,15 @@ def few_sync(effects: int) -> int:
     return effects
 
 
-times: dict[int, tuple[float, float, float, float]] = {}
-"""By attempt number: wall and processor clocks when its effects began and ended."""
+long_runs: list[LongRun] = []
+"""The last one times ``many``, whose worker must be in this process."""
 
 
 @durable_task(retry=Retry(max_attempts=2, delay=0.0))
-async def many(effects: int, *, twice: bool) -> int:
-    """A run of many effects; ``twice``: the first attempt fails at the end, so that the second replays."""
-    attempt = current_attempt().number
-    begin = time.perf_counter(), time.process_time()
-    for number in range(effects):
+async def many() -> None:
+    """A run of many effects, timed from inside."""
+    for number in long_runs[-1].attempt():
         await trivial(number)
-    times[attempt] = (*begin, time.perf_counter(), time.process_time())
-    if twice and attempt == 1:
-        raise RuntimeError("once more")
-    return effects
 
 
 @durable_task
