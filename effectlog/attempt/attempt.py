@@ -150,7 +150,7 @@ class Attempt:
         self._in_flight: dict[str, InFlight] = {}
         self._left_behind: set[asyncio.Task[Any]] = set()
         """The asyncio tasks that finish effect calls whose callers were cancelled."""
-        self._quiet: list[Callable[[], None]] = []
+        self._quiet: tuple[Callable[[], None], ...] = ()
         self._returned_at: dict[str, float] = {}
         self._answered: set[str] = set()
         self._warned: set[str] = set()
@@ -348,10 +348,11 @@ class Attempt:
     def leave(self, key: str) -> None:
         """Free a key and wake its waiters. If no calls remain, run the ``when_quiet`` callbacks."""
         with self._lock:
-            mine = self._in_flight.pop(key)
+            over = self._in_flight.pop(key).finish()
             self.moved_at = time.monotonic()
-            callbacks, self._quiet = (self._quiet, []) if not self._in_flight else ([], self._quiet)
-        mine.finish()
+            callbacks, self._quiet = ((), self._quiet) if self._in_flight else (self._quiet, ())
+        if over is not None:
+            over.set_result(None)
         for callback in callbacks:
             callback()
 
@@ -360,7 +361,7 @@ class Attempt:
         with self._lock:
             if not self._in_flight:
                 return True
-            self._quiet.append(callback)
+            self._quiet += (callback,)
             return False
 
     def cancel_requests(self) -> None:
@@ -432,7 +433,9 @@ class Attempt:
     def _take_over(self, effect: EffectRow) -> None:
         """Adopt a row. If an earlier owner's request has returned, assume that it was only just sent."""
         known, self.journal[effect.key] = self.journal.get(effect.key), effect
-        if known is not None and {*known.executing} - {*effect.executing, self.fence.attempt}:
+        if known is None or not known.executing:
+            return
+        if {*known.executing} - {*effect.executing, self.fence.attempt}:
             self._returned_at[effect.key] = time.monotonic()
 
     def relearn(self, key: str, effect: EffectRow | None) -> None:

@@ -12,6 +12,8 @@ import weakref
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec import Struct
+
 from effectlog.errors import ConfigurationError
 from effectlog.model import MarkKind
 
@@ -24,21 +26,18 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow, RunEnd
 
 
-class InFlight:
+class InFlight(Struct, eq=False):
     """An active effect call that other calls with the same key can wait for."""
 
-    __slots__ = ("_done", "_lock", "_over", "due_at", "left_behind", "task")
-
-    def __init__(self, lock: threading.RLock, task: asyncio.Task[Any] | None) -> None:
-        """``task`` is the asyncio task that makes the call or its request, or None for a sync call."""
-        self.task = task
-        self._lock = lock
-        self._done = False
-        self._over: Future[None] | None = None
-        self.due_at: float | None = None
-        """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
-        self.left_behind = False
-        """Whether the caller was cancelled, in which case the request is not retried."""
+    _lock: threading.RLock
+    task: asyncio.Task[Any] | None
+    """The asyncio task that makes the call or its request, or None for a sync call."""
+    due_at: float | None = None
+    """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
+    left_behind: bool = False
+    """Whether the caller was cancelled, in which case the request is not retried."""
+    _done: bool = False
+    _over: Future[None] | None = None
 
     def over(self) -> Future[None]:
         """Return a future that completes when the call ends. The future is created on first use."""
@@ -55,12 +54,10 @@ class InFlight:
             with contextlib.suppress(RuntimeError):  # The task's event loop is closed.
                 self.task.get_loop().call_soon_threadsafe(self.task.cancel)
 
-    def finish(self) -> None:
-        with self._lock:
-            self._done = True
-            over = self._over
-        if over is not None:
-            over.set_result(None)
+    def finish(self) -> Future[None] | None:
+        """Mark the call as ended. Requires the lock. Return the future to complete after releasing it."""
+        self._done = True
+        return self._over
 
 
 def retrieve_exception(task: asyncio.Task[Any]) -> None:
@@ -134,9 +131,10 @@ class Resting:
 
     def close(self, key: str) -> None:
         """Remove a call whose question or doubt is settled, so that it can be sent or fail."""
-        self.leave(key)
-        self.doubts.pop(key, None)
-        self.questions.discard(key)
+        if self._calls or self.doubts or self.questions:
+            self.leave(key)
+            self.doubts.pop(key, None)
+            self.questions.discard(key)
 
     def others_bind(self, key: str | None) -> bool:
         """Whether any call other than ``key`` forbids its caller to run a fallback."""
@@ -231,14 +229,24 @@ class Waits:
 
     # --- other work ----------------------------------------------------------------------------
 
+    async def run_body(self, body: Coroutine[Any, Any, Any]) -> Any:
+        """Run an async body, and record the current asyncio task as the body's task.
+
+        The task records itself because an eager task starts running before ``create_task`` returns.
+        """
+        self.body = asyncio.current_task()
+        return await contained(body, "task")
+
     def note_caller(self) -> asyncio.Task[Any] | None:
         """Return the running asyncio task, if any, and register it so that parking never abandons it."""
         try:
             task = asyncio.current_task()
         except RuntimeError:  # This thread runs no event loop.
             task = None
-        self.side_by_side |= self.body != (threading.get_ident() if task is None else task)
-        if task is not None and task is not self.body:
+        if task is None:
+            self.side_by_side |= self.body != threading.get_ident()
+        elif task is not self.body:
+            self.side_by_side = True
             if self._callers is None:
                 self._callers = weakref.WeakSet()
             self._callers.add(task)
@@ -292,11 +300,12 @@ _STARTS_LOOP = {
 def _beneath_wait_for() -> bool:
     """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
 
-    The timeout of ``wait_for`` would restart each time a parked run resumes.
+    The timeout of ``wait_for`` would restart each time a parked run resumes. Only the body's frames count.
     """
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - ``inspect`` uses it too
-    while frame is not None:
-        if frame.f_code is asyncio.wait_for.__code__:
+    wait_for, body = asyncio.wait_for.__code__, Waits.run_body.__code__
+    frame: FrameType | None = sys._getframe(3)  # noqa: SLF001 - skips ``in_body`` and the code that reads it
+    while frame is not None and (code := frame.f_code) is not body:
+        if code is wait_for:
             return True
         frame = frame.f_back
     return False

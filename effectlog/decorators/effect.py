@@ -209,7 +209,7 @@ class _Caller:
             # Python 3.13's classmethod passes the class as an ordinary first argument.
             instance, args = args[0], args[1:]
             wrapped = partial(wrapped, instance)
-        arguments = self._binder.bind(args, kwargs)
+        arguments = self._binder.named(*args, **kwargs)
         given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
         named = arguments if owner is None else {owner: instance, **arguments}
         key = self._template.render(named, args, kwargs)

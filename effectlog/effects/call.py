@@ -102,7 +102,8 @@ class Call(CallState):
         finally:
             if attempt.stop_reason is None:
                 attempt.resting.close(key)
-            attempt.resting.leave(key)
+            else:
+                attempt.resting.leave(key)
             attempt.leave(key)
 
     async def _rest_in_doubt(self, reason: str) -> None:
@@ -113,44 +114,46 @@ class Call(CallState):
         attempt.resting.close(key)
 
     async def _result(self) -> Any:
+        attempt, spec, key = self.attempt, self.spec, self.call.key
         while True:
-            if self.attempt.stop_reason is StopReason.HELD and self._next_step(self.effect) is NextStep.SEND:
+            if attempt.stop_reason is StopReason.HELD and self._next_step(self.effect) is NextStep.SEND:
                 await ask_first(self)  # Concurrent calls all ask for approval in one attempt.
-            self.attempt.check_open(self.spec.name if self.in_time else None)
-            effect, again = self.effect, False
-            if effect is not None and not effect.unsettled:
-                self.attempt.resting.close(effect.key)
-            match NextStep.SEND if effect is None else self._next_step(effect):
-                case NextStep.REPLAY if effect is not None:
-                    if effect.resolved_by is not None and await take_back_unfit(self, effect):
-                        continue
-                    self.attempt.warn_repeated(self.call)
-                    self.attempt.observer.replayed(effect)
-                    return replay(self.attempt, self.call, effect)
-                case NextStep.RERAISE if effect is not None:
-                    error = effect.error or ErrorInfo("", "it failed permanently")
-                    self.attempt.observer.replayed(effect)
-                    raise declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key)
-                case NextStep.DOUBT if effect is not None:
-                    self.attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
-                    if not await self._handle_doubt(effect):
-                        if self.effect is not None and self.effect.unsettled:
-                            await reread_effect(self, effect)
-                        continue
-                    again = True
-            if self.spec.destination is not None:
-                check_task(self.attempt.task, self.spec)
-            if self.spec.transactional:
-                check_fits(self.spec, self.attempt.engine.store)
-            self.attempt.check_way(self.call.key)
-            if self.spec.approval is not None or self.unapproved or self.attempt.waits.asked:
+            attempt.check_open(spec.name if self.in_time else None)
+            effect, again = attempt.journal.get(key), False
+            if effect is not None:
+                if not effect.unsettled:
+                    attempt.resting.close(key)
+                match self._next_step(effect):
+                    case NextStep.REPLAY:
+                        if effect.resolved_by is not None and await take_back_unfit(self, effect):
+                            continue
+                        attempt.warn_repeated(self.call)
+                        attempt.observer.replayed(effect)
+                        return replay(attempt, self.call, effect)
+                    case NextStep.RERAISE:
+                        error = effect.error or ErrorInfo("", "it failed permanently")
+                        attempt.observer.replayed(effect)
+                        raise declared_failure(error, spec.final, attempt.run_id, key)
+                    case NextStep.DOUBT:
+                        attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
+                        if not await self._handle_doubt(effect):
+                            if self.effect is not None and self.effect.unsettled:
+                                await reread_effect(self, effect)
+                            continue
+                        again = True
+            if spec.destination is not None:
+                check_task(attempt.task, spec)
+            if spec.transactional:
+                check_fits(spec, attempt.engine.store)
+            attempt.check_way(key)
+            if spec.approval is not None or self.unapproved or attempt.waits.asked:
                 await ask_first(self)
-            if self.spec.timeout is not None:
-                await self._fit_lease(self.spec.timeout)
+            if spec.timeout is not None:
+                await self._fit_lease(spec.timeout)
             reserved_at = time.monotonic()
             if not await self._start():
                 continue
-            if self.spec.destination is not None and is_stale(self, reserved_at):
+            if spec.destination is not None and is_stale(self, reserved_at):
                 self._take_back("this process was suspended, and others have used its rate limit slot")
                 continue
             if again and effect is not None:
@@ -260,55 +263,56 @@ class Call(CallState):
             self.finish(c.RequestOutcome.NOT_MADE, ErrorInfo("", why))
 
     def _start_command(self, effect: EffectRow | None) -> c.StartEffect:
+        attempt, spec, key = self.attempt, self.spec, self.call.key
         generation = effect.generation if effect else 0
-        clock = self.attempt.engine.store.clock
+        clock = attempt.engine.store.clock
         return c.StartEffect(
-            self.attempt.fence,
-            self.call.key,
+            attempt.fence,
+            key,
             seen=effect.version if effect else 0,
-            name=self.spec.name,
-            operation_id=operation_id(self.attempt.run_id, self.call.key, generation),
+            name=spec.name,
+            operation_id=operation_id(attempt.run_id, key, generation),
             generation=generation,
-            fingerprints=self.attempt.runtime.seals.seal(self.call.fingerprints, self.attempt.run_id),
-            policy=self.spec.policy,
+            fingerprints=attempt.runtime.seals.seal(self.call.fingerprints, attempt.run_id),
+            policy=spec.policy,
             clock=RequestClock(clock.wall(), clock.boot(), clock.identity),
-            destination=self.spec.destination_json,
+            destination=spec.destination_json,
             question=self.question,
-            limit=None if self.spec.destination is None else limit_of(self, self.spec.destination),
+            limit=None if spec.destination is None else limit_of(self, spec.destination),
         )
 
     async def _request(self) -> tuple[bool, Any]:
         """Call the function once. Return (True, result), or (False, None) to check the journal again."""
-        effect = self.effect
-        assert effect is not None  # noqa: S101 - it was started just now
+        attempt, spec, key = self.attempt, self.spec, self.call.key
+        effect = attempt.journal[key]
         try:
             self._check_still_allowed(effect)
         except BaseException as error:
             self._not_called(error)
             raise
         self.tries += 1
-        self.attempt.resting.close(self.call.key)
+        attempt.resting.close(key)
         scope = self.request_scope(effect)
-        self.attempt.begin_request(self.call.key, self.spec.timeout)
+        attempt.begin_request(key, spec.timeout)
         try:
             invoke = Invoke(
-                self.attempt,
+                attempt,
                 scope,
                 self.call.function,
                 self.call.args,
                 self.call.kwargs,
-                self.spec.timeout,
-                self.spec.name,
-                self.attempt.observer.request(self.call, effect),
+                spec.timeout,
+                spec.name,
+                attempt.observer.request(self.call, effect),
             )
-            value = returned(await (InvokeWithin(self, invoke) if self.spec.transactional else invoke))
-            if scope.refused is not None and not self.spec.transactional:
+            value = returned(await (InvokeWithin(self, invoke) if spec.transactional else invoke))
+            if scope.refused is not None and not spec.transactional:
                 raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
-            if self.spec.transactional:
+            if spec.transactional:
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
-        return True, value if self.spec.transactional else self.complete(value)
+        return True, value if spec.transactional else self.complete(value)
 
     def _check_still_allowed(self, effect: EffectRow) -> None:
         """Recheck just before sending: the process may have been suspended since the *started* record."""

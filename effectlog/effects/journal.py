@@ -71,7 +71,7 @@ def next_step(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYE
 
 def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     """Raise EffectConflict if the record belongs to a different function or different arguments."""
-    if not is_same_function(effect.name, call.spec.name):
+    if effect.name != call.spec.name and not is_same_function(effect.name, call.spec.name):
         raise EffectConflict(
             f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
             f"{call.spec.name}, which was not called. Give {call.spec.name} a key of its own and leave the other's "
@@ -112,8 +112,9 @@ def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
     """Return the effect's recorded result as the declared return type, without sending a request."""
     if effect.result is None:
         raise _unstorable(attempt.run_id, call.key, effect.result_error or "")
+    returns = call.spec.returns.value
     try:
-        value = attempt.runtime.codec.decode(effect.result, call.spec.returns.value)
+        value = attempt.runtime.codec.decode(effect.result, returns)
     except DecodingError as error:
         if error.damaged:
             raise DecodingError(
@@ -128,7 +129,7 @@ def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
             f"{error}; the type occurs in the recorded result of effect {call.key!r}, so only a process "
             "that knows it can resume the run",
         ) from error
-    return _as_declared(attempt, call, effect, value)
+    return _as_declared(attempt, call, effect, value, returns)
 
 
 def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
@@ -152,12 +153,11 @@ def _released(attempt: Attempt, reason: str) -> EffectLogControl:
     return attempt.signal()
 
 
-def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any) -> Any:
+def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any, returns: Any) -> Any:
     """Return the value if it matches the effect's current return type. Otherwise release the run.
 
     A value supplied by resolving the effect is converted first: its author may not have had the code.
     """
-    returns = call.spec.returns.value
     if effect.resolved_by is None:
         # If the value didn't match the type when it was recorded, the caller accepted it then. Accept it now.
         found = None if effect.result_error is not None else misfit(value, returns)
@@ -212,36 +212,38 @@ class NeedsDecision(EffectHeld):
 class CallState:
     """The state of one effect call. An attempt has at most one active call per effect key."""
 
+    # Few calls change these, so a call starts with the class's values.
+    tries = 0
+    exists = False
+    """Whether the destination has reported that it already has the operation."""
+    in_flight = 0
+    in_flight_since: float | None = None
+    look_ups = 0
+    # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
+    sent_since: float | None = None
+    """The time by which all of the effect's requests had been sent."""
+    looking_since: float | None = None
+    unknown_since: float | None = None
+    """When the look-up first returned ``Unknown``."""
+    dead_since: float | None = None
+    """When all earlier owners that might have been sending a request were found dead."""
+    look_up_error: ErrorInfo | None = None
+    """The error raised by the last look-up, if any."""
+    question: Question | None = None
+    """The question that a person must approve before this call is sent."""
+    unapproved = False
+    """Whether the store requires an approval, even if the running code declares none."""
+    lane: int | None = None
+    """The lane of the rate limit's queue in which this call waited for its slot."""
+    stale = 0
+    """How many rate limit slots this call was granted but could not use in time."""
+
     def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
         self.attempt = attempt
         self.in_time = in_time
         """Whether the call was made before the attempt began to stop."""
         self.call = call
         self.spec = call.spec
-        self.tries = 0
-        self.exists = False
-        """Whether the destination has reported that it already has the operation."""
-        self.in_flight = 0
-        self.in_flight_since: float | None = None
-        self.look_ups = 0
-        # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
-        self.sent_since: float | None = None
-        """The time by which all of the effect's requests had been sent."""
-        self.looking_since: float | None = None
-        self.unknown_since: float | None = None
-        """When the look-up first returned ``Unknown``."""
-        self.dead_since: float | None = None
-        """When all earlier owners that might have been sending a request were found dead."""
-        self.look_up_error: ErrorInfo | None = None
-        """The error raised by the last look-up, if any."""
-        self.question: Question | None = None
-        """The question that a person must approve before this call is sent."""
-        self.unapproved = False
-        """Whether the store requires an approval, even if the running code declares none."""
-        self.lane: int | None = None
-        """The lane of the rate limit's queue in which this call waited for its slot."""
-        self.stale = 0
-        """How many rate limit slots this call was granted but could not use in time."""
 
     @property
     def extra(self) -> dict[str, Any]:

@@ -26,7 +26,7 @@ from effectlog.store import commands as c
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator
+    from collections.abc import Awaitable, Callable, Coroutine, Generator
     from contextlib import AbstractContextManager
 
     from effectlog.attempt.attempt import Attempt
@@ -47,7 +47,7 @@ class Operation(Struct, Generic[T]):
     def block(self) -> T:
         raise NotImplementedError
 
-    async def wait(self) -> T:
+    def wait(self) -> Awaitable[T]:
         raise NotImplementedError
 
     def __await__(self) -> Generator[Operation[T], T, T]:
@@ -253,10 +253,10 @@ class Invoke(UserCode):
             place.reset(token)
             self._report_overrun(time.monotonic() - began)
 
-    async def wait(self) -> Any:
+    def wait(self) -> Awaitable[Any]:
         if self.attempt.waits.in_body:
-            return await self.call()
-        return await result_of(self.attempt, self.request.key, self.call())
+            return self.call()
+        return result_of(self.attempt, self.request.key, self.call())
 
     async def call(self) -> Any:
         """Call the function in the running task, which can be cancelled."""
@@ -269,7 +269,12 @@ class Invoke(UserCode):
         finally:
             place.reset(token)
 
-    async def _function(self) -> Any:
+    def _function(self) -> Any:
+        if self.attempt.runtime.around_request is None:
+            return self.function(*self.args, **self.kwargs)
+        return self._hooked_function()
+
+    async def _hooked_function(self) -> Any:
         with self._around():
             return await self.function(*self.args, **self.kwargs)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import time
+from functools import partial
 from hashlib import blake2b, sha1
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
@@ -38,15 +39,16 @@ class Binder:
         bound = declared[1:] if self.first else declared
         self.parameters = tuple(parameter.name for parameter in bound)
         self.defaults = {p.name: p.default for p in bound if p.default is not _Parameter.empty}
-        self._leading: tuple[None, ...] = (None,) if self.first else ()
-        self._bind = _stand_in(function, signature, self.parameters)
+        stand_in = _stand_in(function, signature, self.parameters)
+        self.named = partial(stand_in, None) if self.first else stand_in
+        """Like ``bind``, but takes the arguments as the function does."""
 
     def bind(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         """Map parameter names to values, with defaults. ``*args`` becomes a tuple, ``**kwargs`` a dict.
 
         ``args`` does not include ``self`` or ``cls``. Invalid arguments raise Python's usual ``TypeError``.
         """
-        return self._bind(*self._leading, *args, **kwargs)
+        return self.named(*args, **kwargs)
 
     def require(self, names: Iterable[str], option: str, owner: str) -> None:
         """Raise ``ConfigurationError`` if ``option`` names a parameter that the function doesn't have."""
@@ -224,12 +226,11 @@ class Seals:
                 "tuple of the new secret and the old one",
                 run_id=run_id,
             )
-        of_run = (self._whole if whole else self._hashes)[name].copy()
-        of_run.update(run_id.encode())
+        seal = (self._whole if whole else self._hashes)[name]
         sealed = {SEALED_BY: name}
         for parameter, bare in prints.items():
-            mixed = of_run.copy()
-            mixed.update(f"\0{parameter}\0{bare}".encode())
+            mixed = seal.copy()
+            mixed.update(f"{run_id}\0{parameter}\0{bare}".encode())
             sealed[parameter] = mixed.hexdigest()
         return sealed
 

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from effectlog import context as here
 from effectlog import telemetry
 from effectlog.attempt.attempt import Attempt, StopReason
-from effectlog.attempt.calls import contained
 from effectlog.attempt.lease import trusted_until
 from effectlog.context import publish_task_status
 from effectlog.decorators.task import call_arguments
@@ -42,7 +41,7 @@ from effectlog.worker.outcome import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from effectlog.decorators.spec import TaskSpec
     from effectlog.engine.engine import Runtime
@@ -143,20 +142,12 @@ class AttemptExecutor:
         context.run(here.place.set, self.attempt)
         function = self.attempt.task.function
         if self.attempt.task.is_async:
-            body = self._own_task(function(*args, **kwargs))
+            body = self.attempt.waits.run_body(function(*args, **kwargs))
             self.body = self._loop.create_task(body, context=context)
         else:
             self.body = self._start_thread(lambda: context.run(function, *args, **kwargs))
         await self._wait_for_body()
         return self._body_end()
-
-    async def _own_task(self, body: Coroutine[Any, Any, Any]) -> Any:
-        """Run an async body, and record the current asyncio task as the body's task.
-
-        The task records itself because an eager task starts running before ``create_task`` returns.
-        """
-        self.attempt.waits.body = asyncio.current_task()
-        return await contained(body, "task")
 
     def _start_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
         """Run a sync body on its own daemon thread, so that a hung body can't block process exit."""
