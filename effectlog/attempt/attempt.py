@@ -13,6 +13,7 @@ import logging
 import math
 import threading
 import time
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import timedelta
 from enum import StrEnum
 from functools import partial
@@ -36,9 +37,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
     from effectlog.decorators.spec import EffectCall, TaskSpec, WaitCall
-    from effectlog.engine.engine import Runtime
+    from effectlog.engine.engine import Engine, Runtime
     from effectlog.errors import StoreError
-    from effectlog.store.rows import EffectRow, StoredRun
+    from effectlog.store.rows import EffectRow, RunRow, StoredRun
     from effectlog.telemetry import Observer
 
 logger = logging.getLogger("effectlog")
@@ -86,85 +87,116 @@ class LeaseOwner(Protocol):
     async def notice_pause(self) -> None: ...
 
 
+class _Foresight(threading.local):
+    """Predicts a stored row by applying the store's rule to the local row.
+
+    A working set has dozens of containers, so the attempts of a thread share one.
+    """
+
+    def __init__(self) -> None:
+        self._rows = WorkingSet(now=0.0, lease_now=0.0, lease_clock="")
+
+    def apply(self, run: RunRow, effect: EffectRow, command: c.FinishEffect) -> None:
+        rows = self._rows
+        rows.now = time.time()
+        note_outcome(rows, run, effect, command)
+        rows.effects.clear()
+        rows.changed_effects.clear()
+
+
+_foresight = _Foresight()
+
+
+def _no_body(_: StopReason) -> None:
+    """Interrupt nothing, because no body is executing."""
+
+
+# Without slots, CPython can't cache attribute look-ups across objects that have this many attributes.
+@dataclass(slots=True, weakref_slot=True, eq=False, repr=False)
 class Attempt:
     """The state of one claimed execution."""
 
-    unreadable_here = False
-    """Whether a recorded value has a class that this process does not know."""
-    moved_at = 0.0
+    runtime: Runtime
+    run: StoredRun
+    task: TaskSpec
+    _: KW_ONLY
+    owner: LeaseOwner
+    others: Callable[[], int]
+    """Returns how many other attempts are running on the same event loop."""
+    lease_until: float
+    """Monotonic time at which this owner stops trusting its lease. Each renewal extends it."""
+    make_call: Callable[[Attempt, EffectCall | WaitCall], Any]
+
+    engine: Engine = field(init=False)
+    run_id: str = field(init=False)
+    fence: c.Fence = field(init=False)
+    journal: dict[str, EffectRow] = field(init=False)
+    waits: Waits = field(init=False)
+    view: CurrentAttempt = field(init=False)
+    chain: c.Chain = field(default_factory=c.Chain)
+    observer: Observer = SILENT
+    _lock: threading.RLock = field(default_factory=threading.RLock)
+
+    began: float = field(init=False)
+    moved_at: float = 0.0
     """When an effect call last began or ended (monotonic)."""
-    _lost_in_time = False
-    """Whether the lease was lost before it had expired by this owner's clock."""
-    lost_to_store = False
+    paused_for: float = 0.0
+    """Seconds the process was suspended during the attempt."""
+    pause_credit: float = 0.0
+    """The part of ``paused_for`` that timers have seen."""
+    not_before: float = 0.0
+    """The earliest retry time (monotonic) that a destination requested. It still applies after a release."""
+
+    stop_reason: StopReason | None = None
+    reason: str = ""
+    back_in: float = 0.0
+    interrupt: Callable[[StopReason], None] = _no_body
+    """Interrupts the body. The executor sets it."""
+    interrupted: bool = False
+    """Whether the body and its requests have been interrupted, regardless of ``stop_reason``."""
+    refused: bool = False
+    """Whether an effect tried to start while the attempt was stopping."""
+    drained: bool = False
+    """Whether the attempt's worker is shutting down."""
+    unreadable_here: bool = False
+    """Whether a recorded value has a class that this process does not know."""
+    lost_to_store: bool = False
     """Whether a store outage cost the lease. Such losses are logged together when the store recovers."""
     shut_out: StoreError | None = None
     """The error set when an open transaction in this process, perhaps the body's, blocked an effect."""
-    not_before = 0.0
-    """The earliest retry time (monotonic) that a destination requested. It still applies after a release."""
+    _lost_in_time: bool = False
+    """Whether the lease was lost before it had expired by this owner's clock."""
+    _unrenewed: str = ""
+    _stop_signal: threading.Event | None = None
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        run: StoredRun,
-        task: TaskSpec,
-        *,
-        owner: LeaseOwner,
-        others: Callable[[], int],
-        lease_until: float,
-        call_effect: Callable[[Attempt, EffectCall | WaitCall], Any],
-    ) -> None:
-        self.runtime = runtime
-        self.engine = runtime.engine
-        self.run = run
+    called: set[str] = field(default_factory=set)
+    """The keys of all effects that this attempt has called."""
+    cut_off: set[str] = field(default_factory=set)
+    """The names of effects that the body called but that could not start before the body ended."""
+    resting: Resting = field(default_factory=Resting)
+    unawaited: dict[int, tuple[str, Any]] = field(default_factory=dict)
+    _in_flight: dict[str, InFlight] = field(default_factory=dict)
+    _left_behind: set[asyncio.Task[Any]] = field(default_factory=set)
+    """The asyncio tasks that finish effect calls whose callers were cancelled."""
+    _quiet: tuple[Callable[[], None], ...] = ()
+    _returned_at: dict[str, float] = field(default_factory=dict)
+    _answered: set[str] = field(default_factory=set)
+    _warned: set[str] = field(default_factory=set)
+
+    def __post_init__(self) -> None:
+        run, task = self.run, self.task
+        self.engine = self.runtime.engine
         self.run_id = run.row.id
-        self.task = task
-        self.owner = owner
-        self._call_effect = call_effect
-        self.lease_until = lease_until
-        """Monotonic time at which this owner stops trusting its lease. Each renewal extends it."""
         self.began = time.monotonic()
-        self.paused_for = self.pause_credit = 0.0
-        """Seconds the process was suspended during the attempt: in total, and as seen by timers."""
         self.fence = c.Fence(run.row.id, run.row.attempt)
-        self.chain = c.Chain()
-        self.journal: dict[str, EffectRow] = {effect.key: effect for effect in run.effects}
+        self.journal = {effect.key: effect for effect in run.effects}
         self.waits = Waits(run.marks)
-        self.stop_reason: StopReason | None = None
-        self.reason, self._unrenewed, self.back_in = "", "", 0.0
-        self.interrupted = False
-        """Whether the body and its requests have been interrupted, regardless of ``stop_reason``."""
-        self.refused = False
-        """Whether an effect tried to start while the attempt was stopping."""
-        self.drained = False
-        """Whether the attempt's worker is shutting down."""
-        self.cut_off: set[str] = set()
-        """The names of effects that the body called but that could not start before the body ended."""
-        self.resting = Resting()
-        self.called: set[str] = set()
-        """The keys of all effects that this attempt has called."""
-        self.unawaited: dict[int, tuple[str, Any]] = {}
-        self.interrupt: Callable[[StopReason], None] = lambda _: None
-        """Interrupts the body. The executor sets it."""
-        self.others = others
-        """Returns how many other attempts are running on the same event loop."""
-        self._in_flight: dict[str, InFlight] = {}
-        self._left_behind: set[asyncio.Task[Any]] = set()
-        """The asyncio tasks that finish effect calls whose callers were cancelled."""
-        self._quiet: tuple[Callable[[], None], ...] = ()
-        self._returned_at: dict[str, float] = {}
-        self._answered: set[str] = set()
-        self._warned: set[str] = set()
-        self._lock = threading.RLock()
-        self._stop_signal: threading.Event | None = None
-        # Applying the store's rules to local rows predicts the stored state before an outcome is committed.
-        self._foreseen = WorkingSet(now=0.0, lease_now=0.0, lease_clock="")
         deadline = (
             None
             if task.timeout is None
-            else utc(runtime.store.clock.wall()) + timedelta(seconds=task.timeout)
+            else utc(self.engine.store.clock.wall()) + timedelta(seconds=task.timeout)
         )
-        self.observer: Observer = SILENT
-        self.view = CurrentAttempt(run.row.id, run.row.attempt, task.name, owner.name, deadline)
+        self.view = CurrentAttempt(run.row.id, run.row.attempt, task.name, self.owner.name, deadline)
 
     @property
     def extra(self) -> dict[str, Any]:
@@ -196,7 +228,7 @@ class Attempt:
 
     def call_effect(self, call: EffectCall | WaitCall) -> Any:
         """Run an effect call or a wait with ``make`` of ``effects/call.py``, which the worker passes in."""
-        return self._call_effect(self, call)
+        return self.make_call(self, call)
 
     # --- stopping ------------------------------------------------------------------------------
 
@@ -450,8 +482,7 @@ class Attempt:
         """Submit an outcome to the engine, and return the row that the store is predicted to hold."""
         with self._lock:
             foreseen = self.journal[command.key]
-            self._foreseen.now = time.time()
-            note_outcome(self._foreseen, self.run.row, foreseen, command)
+            _foresight.apply(self.run.row, foreseen, command)
             self._returned_at[command.key] = time.monotonic()
             if command.outcome is c.RequestOutcome.COMPLETED and not self.is_left_behind(command.key):
                 self._answered.add(command.key)
@@ -535,7 +566,7 @@ class Attempt:
         A pooled connection that the body opened keeps a reference to the context in which it was created.
         That context keeps the attempt alive for as long as the connection exists.
         """
-        self.interrupt = lambda _: None  # Break the reference cycle, so memory is freed immediately.
+        self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())

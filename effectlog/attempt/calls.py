@@ -171,32 +171,35 @@ class Resting:
 class Waits:
     """One attempt's view of its run's marks, and the wait that the run is parked for."""
 
+    asked = False
+    """Whether a person has been asked about any effect of the run."""
+    parked: c.Wait | None = None
+    look_up_in = 0.0
+    """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
+    why: ErrorInfo | None = None
+    """The error of the last look-up, if the run is parked for an effect in doubt."""
+    body: asyncio.Future[Any] | int | None = None
+    """The asyncio task that runs the body, or the ident of the body's thread."""
+    recorded = False
+    """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
+    unfit: Exception | None = None
+    """The error for a signal of the wrong type, kept until the body's next write."""
+    slowed = False
+    """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
+    side_by_side = False
+    """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
+    bound_calls = 0
+    """The number of active calls to functions wrapped by ``current_attempt().bind``."""
+    _callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
+    """The asyncio tasks, other than the body's, that have called an effect or a wait."""
+
     def __init__(self, marks: Iterable[MarkRow]) -> None:
-        self.marks: dict[tuple[MarkKind, str], MarkRow] = {(mark.kind, mark.key): mark for mark in marks}
-        self.asked = any(kind is MarkKind.QUESTION for kind, _ in self.marks)
-        """Whether a person has been asked about any effect of the run."""
-        self.parked: c.Wait | None = None
-        self.look_up_in = 0.0
-        """Seconds until a held run resumes to look up another effect, or 0 if no look-up is pending."""
-        self.why: ErrorInfo | None = None
-        """The error of the last look-up, if the run is parked for an effect in doubt."""
-        self.body: asyncio.Future[Any] | int | None = None
-        """The asyncio task that runs the body, or the ident of the body's thread."""
-        self.recorded = False
-        """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
+        self.marks: dict[tuple[MarkKind, str], MarkRow] = {}
+        for mark in marks:
+            self.learn(mark)
         self.failures: list[c.Mark] = []
         """Failures of awaited runs that are not recorded yet, because the body has not acted on them."""
-        self.unfit: Exception | None = None
-        """The error for a signal of the wrong type, kept until the body's next write."""
-        self.slowed = False
-        """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
-        self.side_by_side = False
-        """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
-        self.bound_calls = 0
-        """The number of active calls to functions wrapped by ``current_attempt().bind``."""
         self._reached: set[tuple[MarkKind, str]] = set()
-        self._callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
-        """The asyncio tasks, other than the body's, that have called an effect or a wait."""
 
     def learn(self, mark: MarkRow) -> None:
         self.marks.setdefault((mark.kind, mark.key), mark)
@@ -224,8 +227,7 @@ class Waits:
 
     def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
         """Return the marks of these kinds that this attempt has not reached yet."""
-        recorded = [mark for identity, mark in self.marks.items() if identity not in self._reached]
-        return [mark for mark in recorded if mark.kind in kinds]
+        return [mark for key, mark in self.marks.items() if mark.kind in kinds and key not in self._reached]
 
     # --- other work ----------------------------------------------------------------------------
 

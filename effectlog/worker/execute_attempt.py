@@ -9,6 +9,7 @@ import inspect
 import logging
 import threading
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from effectlog import context as here
@@ -131,8 +132,9 @@ class AttemptExecutor:
         if body.error is None and attempt.stop_reason is StopReason.OVER:
             report_left_behind(attempt)
             report_unclaimed(attempt)
-            report_unused_marks(attempt)
-            report_unused_signals(attempt)
+            if attempt.waits.marks:
+                report_unused_marks(attempt)
+                report_unused_signals(attempt)
         return end_of(attempt, body)
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> BodyResult:
@@ -145,7 +147,7 @@ class AttemptExecutor:
             body = self.attempt.waits.run_body(function(*args, **kwargs))
             self.body = self._loop.create_task(body, context=context)
         else:
-            self.body = self._start_thread(lambda: context.run(function, *args, **kwargs))
+            self.body = self._start_thread(partial(context.run, function, *args, **kwargs))
         await self._wait_for_body()
         return self._body_end()
 
@@ -184,7 +186,7 @@ class AttemptExecutor:
         assert self.body is not None  # noqa: S101 - just made
         timeout = self.attempt.task.timeout
         timer = None if timeout is None else self.attempt.timer(timeout, self._time_out)
-        self.body.add_done_callback(lambda _: _set_done(self._over))
+        self.body.add_done_callback(self._body_done)
         try:
             # Avoid asyncio.wait, which costs as much as a whole effect call.
             while not self.body.done():
@@ -201,6 +203,9 @@ class AttemptExecutor:
                 timer.cancel()
             if self._lingers is not None:
                 self._lingers.cancel()
+
+    def _body_done(self, _: object) -> None:
+        _set_done(self._over)
 
     def _time_out(self) -> None:
         if self.body is not None and not self.body.done():
@@ -373,9 +378,9 @@ class RunningAttempts:
             run,
             task,
             owner=self.owner,
-            others=lambda: len(self._executions) - 1,
+            others=self._others,
             lease_until=trusted_until(sent, self._runtime.lease),
-            call_effect=call.make,
+            make_call=call.make,
         )
         execution = AttemptExecutor(attempt)
         self.owner.add(attempt)
@@ -386,6 +391,9 @@ class RunningAttempts:
         if self._effects_ended:
             attempt.drain()
         return running
+
+    def _others(self) -> int:
+        return len(self._executions) - 1
 
     def _ended(self, running: asyncio.Task[c.Outcome | None]) -> None:
         execution = self._executions.pop(running)

@@ -480,6 +480,11 @@ class Owners:
 _INTERRUPTING = (StopReason.CANCELLED, StopReason.RELEASED, StopReason.TIMED_OUT)
 
 
+class _SilentAttempt(Attempt):
+    def warn(self, about: str, message: str) -> None:
+        """Drop the warning, which would be repeated for every history."""
+
+
 class _Driven:
     """One run of an owner through its history."""
 
@@ -491,21 +496,20 @@ class _Driven:
         row.waited = waited
         rows = Rows(astuple(row), None, attempts, effects, marks=marks, now=self.claimed_at)
         runtime = Runtime(self.engine, JsonCodec(), Seals(), 1 << 20, lease=30.0, heartbeat=10.0)  # type: ignore[arg-type]
-        self.attempt = Attempt(
+        self.attempt = _SilentAttempt(
             runtime,
             rows.whole(),
             owners.task,
             owner=FakeOwner(),
             others=lambda: 0,
             lease_until=float("inf"),
-            call_effect=lambda *_: None,
+            make_call=lambda *_: None,
         )
         self.interrupted = False
         self.attempt.interrupt = self._interrupt
         self.attempt.waits.body = threading.get_ident()
         self.beside = Beside(self.attempt) if owners.case.beside else None
         self.left = self.left_behind = self.free = self.cancelled = False
-        self.attempt.warn = lambda *_: None  # type: ignore[method-assign]
         self.program = self._body(owners)
         self.op: Any = None
         self.over = False

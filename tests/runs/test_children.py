@@ -112,9 +112,9 @@ async def test_a_fenced_out_attempt_makes_no_child(log: EffectLog) -> None:
         # By way of the store alone, so that the attempt does not know of it.
         (attempt,) = attempts_at(run.id)
         attempt.interrupt = lambda _: None
-        ended, attempt.end = attempt.end, lambda *_: None  # type: ignore[method-assign]
-        await other.run_service.retry(run.id, force=True)
-        attempt.end = ended  # type: ignore[method-assign]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("effectlog.worker.lease_renewal.attempts_at", lambda _: [])
+            await other.run_service.retry(run.id, force=True)
         go.set()
         await run.result(10)
     assert len(signals) == 1
