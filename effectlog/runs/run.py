@@ -86,13 +86,19 @@ class Run(Generic[R_co]):
             (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
             return self._outcome(end)
         limit = timeout_seconds(timeout, "result(timeout")
+        check = _WorkerCheck(self._log, self.id, _waiting_line.get() or users_line())
         try:
-            with _warn_if_unserved(self._log, self.id, users_line()):
-                async with asyncio.timeout(limit):
-                    end = await self._end()
+            end = await (self._end() if limit is None else self._end_within(limit))
+        finally:
+            check.cancel()
+        return self._outcome(end)
+
+    async def _end_within(self, limit: float) -> RunEnd:
+        try:
+            async with asyncio.timeout(limit):
+                return await self._end()
         except TimeoutError:
             raise TimeoutError(f"run {self.id} has not ended within {limit:g} s; it continues") from None
-        return self._outcome(end)
 
     async def _end(self) -> RunEnd:
         """Wait until the run has ended. Raises RunHeld if it is still held when re-read, or RunNotFound."""
@@ -303,34 +309,31 @@ def waiting_at(line: tuple[str, int]) -> Iterator[None]:
         _waiting_line.reset(token)
 
 
-@contextlib.contextmanager
-def _warn_if_unserved(log: RunService, run_id: str, line: tuple[str, int]) -> Iterator[None]:
-    """If the block lasts ``AFTER`` seconds, check for a live worker, and warn at ``line`` if none exists."""
-    looking: list[asyncio.Task[None]] = []
-    line = _waiting_line.get() or line
-    loop = asyncio.get_running_loop()
-    timer: asyncio.TimerHandle
-    has_turn = False
+class _WorkerCheck:
+    """Checks for a live worker after ``AFTER`` seconds, and warns at ``line`` if none exists."""
 
-    def take_turn() -> None:
-        nonlocal timer, has_turn
-        has_turn = True
-        turn = max(log.next_look, time.monotonic())
-        log.next_look = turn + _BETWEEN
-        timer = loop.call_later(turn - time.monotonic(), look)
+    __slots__ = ("_has_turn", "_line", "_log", "_next", "_run_id")
 
-    def look() -> None:
-        looking.append(loop.create_task(_check_for_worker(log, run_id, line)))
+    def __init__(self, log: RunService, run_id: str, line: tuple[str, int]) -> None:
+        self._log, self._run_id, self._line = log, run_id, line
+        self._has_turn = False
+        self._next: asyncio.TimerHandle | asyncio.Task[None]
+        self._next = asyncio.get_running_loop().call_later(AFTER, self._take_turn)
 
-    timer = loop.call_later(AFTER, take_turn)
-    try:
-        yield
-    finally:
-        timer.cancel()
-        if has_turn and not looking:
-            log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
-        for task in looking:
-            task.cancel()
+    def cancel(self) -> None:
+        self._next.cancel()
+        if self._has_turn:
+            self._log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
+
+    def _take_turn(self) -> None:
+        self._has_turn = True
+        turn = max(self._log.next_look, time.monotonic())
+        self._log.next_look = turn + _BETWEEN
+        self._next = asyncio.get_running_loop().call_later(turn - time.monotonic(), self._look)
+
+    def _look(self) -> None:
+        self._has_turn = False
+        self._next = asyncio.create_task(_check_for_worker(self._log, self._run_id, self._line))
 
 
 async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int]) -> None:
