@@ -439,7 +439,8 @@ def spec_of(task: Any) -> TaskSpec:
     """Return the task's declaration. Raise ConfigurationError if the argument is not a task."""
     found = _unbound(task)
     if isinstance(found, _Options):
-        refuse_subclass(task)
+        # Bypass the task's ``__getattr__``, which would build an error message for a missing ``__self__``.
+        refuse_subclass(task.__wrapped__ if type(task) is Task else task)
         return found.spec
     raise no_task(found)
 
