@@ -6,12 +6,15 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import sys
+import threading
 import time
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from effectlog.store import commands as c
+from effectlog.store.rows import NewRun
 from effectlog.store.sqlite import connection as change_watch
 from effectlog.store.sqlite import connection as inotify
 from effectlog.store.sqlite.store import SqliteStore
@@ -132,3 +135,107 @@ async def test_closing_waits_for_no_watch(store: SqliteStore) -> None:
     begun = time.monotonic()
     await store.close()
     assert time.monotonic() - begun < SOON
+
+
+linux_only = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports writes")
+
+
+def _progress(number: int) -> list[c.Command]:
+    return [c.ReportWorker(f"owner {number}", "worker", "host", 1, 1, tasks=("task",), claimed_at=None)]
+
+
+def _news(number: int) -> list[c.Command]:
+    return [c.CreateRuns((NewRun(f"run {number}", "task", b"{}"),), "task")]
+
+
+@pytest.fixture
+async def other(store: SqliteStore) -> AsyncIterator[SqliteStore]:
+    other = SqliteStore(store._path)
+    await other.open()
+    yield other
+    await other.close()
+
+
+@linux_only
+async def test_a_new_run_is_noticed_without_polling(
+    store: SqliteStore, other: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("_FIRST_PAUSE", "_SECOND_LOOK", "_BUSY_PAUSE", "SILENCE"):
+        monkeypatch.setattr(change_watch, name, 20.0)
+    monkeypatch.setattr(change_watch, "POLL_INTERVAL", 30.0)
+    await store.changed()
+    async with asyncio.timeout(10):
+        for number in range(5):
+            await other.apply(_news(number))
+            await store.changed()
+
+
+@linux_only
+async def test_only_commits_that_others_wait_for_are_announced(store: SqliteStore) -> None:
+    writes = inotify.watch_writes(f"{store._path}-wal")
+    assert writes is not None
+    with closing(writes):
+        assert not writes.wait(0, muted=True)
+        await store.apply(_progress(1))
+        assert not writes.any()
+        await store.apply(_news(1))
+        assert writes.any()
+        with closing(sqlite3.connect(store._path)) as callers:
+            await store.apply_within(callers, _news(2))
+            assert writes.any()
+
+
+async def test_a_commit_succeeds_and_is_noticed_if_it_cannot_be_announced(
+    store: SqliteStore, other: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(_: str) -> None:
+        raise PermissionError
+
+    await store.changed()
+    with monkeypatch.context() as patch:
+        patch.setattr("os.utime", refuse)
+        await other.apply(_news(1))
+    async with asyncio.timeout(10):
+        await store.changed()
+
+
+async def test_own_commits_cause_no_polls_and_hide_no_other_commit(
+    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_watch, "_FRESH", 30.0)
+    monkeypatch.setattr(change_watch, "SILENCE", 30.0)
+    await store.apply(_progress(0))
+    await store.changed()
+    await store.apply(_progress(1))
+    threads = []
+    really = change_watch.data_version
+
+    def counted(connection: Any) -> int:
+        threads.append(threading.current_thread().name)
+        return really(connection)
+
+    monkeypatch.setattr(change_watch, "data_version", counted)
+    waiting = asyncio.ensure_future(store.changed())
+    for number in range(50):
+        await store.apply(_progress(number))
+    assert "effectlog-sqlite-watch" not in threads
+    assert not waiting.done()
+    _commit(store)
+    async with asyncio.timeout(10):
+        while not waiting.done():
+            await store.apply(_progress(0))
+
+
+@linux_only
+async def test_a_flood_of_announcements_is_reported_in_groups(
+    store: SqliteStore, other: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_watch, "_BURST", 0)
+    monkeypatch.setattr(change_watch, "_SECOND_LOOK", change_watch._BUSY_PAUSE)
+    await store.changed()
+    reports: list[None] = []
+    monkeypatch.setattr(store._watcher, "notify", lambda: reports.append(None))
+    begun = time.monotonic()
+    for number in range(100):
+        await other.apply(_news(number))
+    assert len(reports) <= 5 + 2 * (time.monotonic() - begun) / change_watch._SPACING

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import select
 import sqlite3
@@ -211,28 +212,46 @@ def _settle_soon(future: asyncio.Future[T], settle: Callable[[Any], None], value
 # --- Watching writes with inotify ---------------------------------------------------------------------------
 # A wake-up is only a hint. On other systems ``watch_writes`` returns None, and some file systems report no
 # events. In both cases the caller has to poll. See https://man7.org/linux/man-pages/man7/inotify.7.html.
+#
+# The system reports a commit's writes before they are synced, and nothing when the commit becomes visible.
+# The committing process therefore *announces* that moment by touching the WAL, which is a separate event.
 
 _IN_MODIFY = 0x2
+_IN_ATTRIB = 0x4
 _EVENTS = 4096
 """Read buffer size in bytes. An event takes 16 bytes, and the kernel merges consecutive equal events."""
 
 
 class FileWrites:
-    """An inotify watch for writes to one file."""
+    """An inotify watch for writes and announcements on one file. ``choose`` sets the watch's event mask."""
 
-    def __init__(self, watch: int) -> None:
+    def __init__(self, watch: int, choose: Callable[[int], int]) -> None:
         self._watch = watch
+        self._choose = choose
+        self._muted = False
         self._stop = os.eventfd(0, os.EFD_CLOEXEC)
         self._poll = select.poll()
         self._poll.register(self._watch, select.POLLIN)
         self._poll.register(self._stop, select.POLLIN)
 
-    def wait(self, seconds: float) -> None:
-        """Block until the file is written to, ``seconds`` have passed, or ``stop`` is called."""
-        self._poll.poll(seconds * 1000)
+    def wait(self, seconds: float, *, muted: bool = False) -> bool:
+        """Block until an event, the timeout or ``stop``. Return whether there was an event.
+
+        With ``muted``, only announcements count. An event mutes the watch, because more writes will follow.
+        """
+        self._mute(muted)
+        if not self._poll.poll(seconds * 1000):
+            return False
+        self._mute(True)
+        return self.any()
+
+    def _mute(self, muted: bool) -> None:
+        if muted != self._muted:
+            self._muted = muted
+            self._choose(_IN_ATTRIB if muted else _IN_ATTRIB | _IN_MODIFY)
 
     def any(self) -> bool:
-        """Whether there were writes since the last call."""
+        """Consume the pending events, and return whether there were any."""
         with contextlib.suppress(BlockingIOError):
             return bool(os.read(self._watch, _EVENTS))
         return False
@@ -257,42 +276,62 @@ def watch_writes(path: str) -> FileWrites | None:
     watch = libc.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)
     if watch < 0:
         return None
-    if libc.inotify_add_watch(watch, os.fsencode(path), _IN_MODIFY) < 0:
+    choose = partial(libc.inotify_add_watch, watch, os.fsencode(path))
+    if choose(_IN_ATTRIB | _IN_MODIFY) < 0:
         os.close(watch)
         return None
-    return FileWrites(watch)
+    return FileWrites(watch, choose)
 
 
 # --- Detecting others' commits ------------------------------------------------------------------------------
 # Checks read no tables and run on a dedicated thread, where they cost half as much as on an event loop. If
 # the operating system reports writes to the WAL, those reports trigger the checks. If reports are unavailable
 # or prove unreliable, the thread polls. Every commit is detected within ``SILENCE`` seconds.
+# Commits that aren't announced, such as those of earlier builds, are found by polling after their writes.
 
 POLL_INTERVAL = 0.025
-"""Seconds between checks for commits while writes are frequent or the system doesn't report them."""
+"""Seconds between checks for commits after a write, or if the system doesn't report writes."""
 SILENCE = 1.0
 """Maximum seconds between checks for commits, and how long polling continues after a reported write."""
 _FIRST_PAUSE = 0.001
+_SECOND_LOOK = 0.004
+_BUSY_PAUSE = POLL_INTERVAL / 2
+"""Seconds between checks for unannounced commits while every check finds a commit."""
+_FRESH = 0.004
+"""Seconds for which the check within one of the store's own transactions replaces a poll."""
+_SPACING = 0.007
+"""Minimum average seconds between reports of events, so that a busy process can't keep idle ones busy."""
+_BURST = 10
+"""The number of reports allowed in quick succession before ``_SPACING`` applies."""
 
 
 class ChangeWatch:
-    """Watches for commits from the first ``changed`` call until ``stop``, using a cross-thread connection."""
+    """Watches for other connections' commits from the first ``changed`` call until ``stop``.
 
-    def __init__(self, connection: sqlite3.Connection, wal: str) -> None:
+    The watch's cross-thread ``connection`` sees every commit. The ``writer`` then checks whether any came
+    from another connection, because its own commits don't change its ``data_version``.
+    """
+
+    def __init__(self, connection: sqlite3.Connection, writer: ConnectionThread, wal: str) -> None:
         self._connection = connection
+        self._writer = writer
         self._wal = wal
         self._seen = -1
+        self._reported = -1
+        """The writer's ``data_version`` at the last report."""
+        self._fresh_until = self._paused_until = 0.0
+        self._own_since = math.inf
+        """The time of the store's first own commit since the last report."""
         self._stopping = False
         self._writes: FileWrites | None = None
         self._changed = asyncio.Event()
-        self._notified = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
-    async def changed(self) -> bool:
-        """Wait until another connection has committed since the last call, and return False.
+    async def changed(self) -> None:
+        """Wait until another connection has committed since the last call, or ``notify`` was called.
 
-        Return True instead if ``notify`` was called.
+        The store's own commits are reported together, after ``SILENCE`` seconds.
         """
         if self._thread is None:
             self._loop = asyncio.get_running_loop()
@@ -301,15 +340,22 @@ class ChangeWatch:
             self._thread.start()
         await self._changed.wait()
         self._changed.clear()
-        notified, self._notified = self._notified, False
-        return notified
+
+    def writing(self, version: int | None) -> None:
+        """Note that the store is writing, and the ``data_version`` that its latest transaction read."""
+        now = time.monotonic()
+        self._own_since = min(self._own_since, now)
+        self._fresh_until = now + _FRESH if version == self._reported else 0.0
+
+    def announce(self) -> None:
+        """Make other processes check for commits now."""
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError):  # They still find the commit by polling.
+                os.utime(self._wal)
 
     def notify(self) -> None:
-        """Make ``changed`` return True without a commit. Thread-safe."""
-        self._notified = True
-        self._wake()
-
-    def _wake(self) -> None:
+        """Make ``changed`` return. Thread-safe."""
+        self._own_since = math.inf
         if self._loop is not None:
             with contextlib.suppress(RuntimeError):  # The event loop is already closed.
                 self._loop.call_soon_threadsafe(self._changed.set)
@@ -326,6 +372,10 @@ class ChangeWatch:
         self._connection.close()
 
     def _watch(self) -> None:
+        if self._writes is not None:
+            # As root, SQLite sets the WAL's owner at a connection's first read. That is no announcement.
+            at_work(data_version, self._connection)
+            self._writes.any()
         self._look()
         listening = self._writes is not None
         while not self._stopping:
@@ -338,8 +388,7 @@ class ChangeWatch:
 
     def _listen(self, writes: FileWrites) -> bool:
         """Wait for a write and check for its commit. Return False if a commit went unreported."""
-        writes.wait(SILENCE)
-        if writes.any():
+        if writes.wait(SILENCE):
             self._look_for_commits(writes)
             return True
         # Writes precede their commit, so a commit with no reported write means that reports are unreliable. A
@@ -348,25 +397,41 @@ class ChangeWatch:
 
     def _look_for_commits(self, writes: FileWrites) -> None:
         """Poll until the writes stop, because any write may belong to a commit that isn't visible yet."""
-        pause, written = _FIRST_PAUSE, time.monotonic()
-        while not self._stopping and time.monotonic() - written < SILENCE:
-            self._look()
-            if pause < POLL_INTERVAL:
-                time.sleep(pause)
-                pause *= 2
-                continue
-            writes.wait(POLL_INTERVAL)
-            if writes.any():
+        pause, written, event = POLL_INTERVAL, time.monotonic(), True
+        while not self._stopping:
+            if (early := self._paused_until - time.monotonic()) > 0:
+                time.sleep(min(early, POLL_INTERVAL))
+            if self._look(event=event):
+                # The event may belong to a later commit than the one just found, so check again soon.
+                pause, written = _SECOND_LOOK if event else _BUSY_PAUSE, time.monotonic()
+            elif event:
                 pause, written = _FIRST_PAUSE, time.monotonic()
+            elif pause < POLL_INTERVAL:
+                pause = min(2 * pause, POLL_INTERVAL)
+            elif time.monotonic() - written >= SILENCE:
+                return
+            event = writes.wait(pause, muted=pause < POLL_INTERVAL)
 
-    def _look(self) -> bool:
-        """Check ``data_version`` once. If it changed, wake the waiting caller and return True."""
-        version = at_work(data_version, self._connection)
-        if version == self._seen:
-            return False
-        self._seen = version
-        self._wake()
+    def _look(self, *, event: bool = False) -> bool:
+        """Check for commits, after an ``event`` or as a poll. Return whether any connection has made one."""
+        now = time.monotonic()
+        if now - self._own_since >= SILENCE:
+            self.notify()
+        if now >= self._fresh_until:
+            seen, self._seen = self._seen, at_work(data_version, self._connection)
+            if seen == self._seen:
+                return False
+        elif not event:
+            return True
+        self._writer.hand_over(partial(self._report_others, _SPACING if event else 0.0))
         return True
+
+    def _report_others(self, spacing: float, writer: sqlite3.Connection) -> None:
+        version = at_work(data_version, writer)
+        if version != self._reported:
+            self._reported = version
+            self._paused_until = max(self._paused_until, time.monotonic() - _BURST * _SPACING) + spacing
+            self.notify()
 
 
 def data_version(connection: sqlite3.Connection) -> int:

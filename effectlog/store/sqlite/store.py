@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.clock import Clock, SystemClock, TellsOfMoves
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError, StoreRefused
+from effectlog.store import commands as c
 from effectlog.store.caller_transactions import (
     driver_connection,
     no_connection,
@@ -28,7 +29,7 @@ from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
 from effectlog.store.sql.transaction import check_commands
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite import transaction as transactions
-from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, data_version, translated
+from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, translated
 from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
 from effectlog.store.sqlite.transaction import (
@@ -55,7 +56,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _SOON = 1.0
-"""Seconds by which ``changed`` delays its return after a commit made by this store itself."""
+"""Seconds after which ``changed`` returns for a store in memory."""
+_PROGRESS = frozenset({c.StartEffect, c.FinishEffect, c.Claim, c.Renew, c.NoteTrace, c.ReportWorker})
+"""Commands that other processes rarely wait for. A commit with any other command is announced to them."""
 _DRIVER_ERRORS = (sqlite3.Error, ValueError, OverflowError)
 _inherited: list[object] = []
 
@@ -90,8 +93,6 @@ class SqliteStore(SqlReads):
         self._watcher: ChangeWatch | None = None
         self.migrated: tuple[str, ...] = ()
         """The names of the migrations that ``open`` applied."""
-        self._seen = -1
-        """The writer connection's last ``data_version``, which its own commits don't change."""
         self._lent = 0
         """The number of transactions that effects currently have open."""
         self._pid = os.getpid()
@@ -131,7 +132,8 @@ class SqliteStore(SqlReads):
                 await self._call(self._reader, database_file.make_reader)
                 share_folder(self._path)
                 await self._call(self._writer, lambda _, guard: guard.hold(), self._guard)
-                self._watcher = ChangeWatch(self._connection(check_same_thread=False), f"{self._path}-wal")
+                watching = self._connection(check_same_thread=False)
+                self._watcher = ChangeWatch(watching, self._writer, f"{self._path}-wal")
                 if isinstance(self._clock, TellsOfMoves):
                     self._clock.on_move(self._watcher.notify)
         except BaseException as error:
@@ -201,13 +203,20 @@ class SqliteStore(SqlReads):
         return await self._call(self._writer, self._apply, commands)
 
     def _apply(self, connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
-        guard = self._guard
+        guard, watcher = self._guard, self._watcher
         if guard is not None:
             guard.check()
+        if watcher is not None:
+            watcher.writing(self._live.version)
         outcomes = apply_batch(connection, self._clock, self._live, guard, commands)
         if guard is not None:
             guard.check()  # Don't report success for a write to a file that has been deleted or replaced.
+        self._announce(commands)
         return outcomes
+
+    def _announce(self, commands: Sequence[Command]) -> None:
+        if (watcher := self._watcher) is not None and not _PROGRESS.issuperset(map(type, commands)):
+            watcher.announce()
 
     def hand_over(self, work: Callable[[Apply], None]) -> None:
         """Queue ``work`` on the writer's thread. ``work`` receives a blocking ``apply`` function."""
@@ -264,7 +273,7 @@ class SqliteStore(SqlReads):
 
     def _apply_borrowed(self, connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
         try:
-            return at_work(transactions.apply_within, connection, self._path, self._clock, commands)
+            outcomes = at_work(transactions.apply_within, connection, self._path, self._clock, commands)
         except sqlite3.Error as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
                 raise StoreError(
@@ -273,6 +282,8 @@ class SqliteStore(SqlReads):
                     transient=True,
                 ) from error
             raise translated(error, self.name) from error
+        self._announce(commands)  # The caller's commit usually follows at once, so the watches poll for it.
+        return outcomes
 
     @contextlib.contextmanager
     def transaction_sync(self) -> Iterator[transactions.OpenTransaction]:
@@ -319,18 +330,8 @@ class SqliteStore(SqlReads):
         self._check_process()
         if self._watcher is None:
             await asyncio.sleep(_SOON)
-        elif not await self._others_wrote(self._watcher):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_SOON):
-                    while not await self._others_wrote(self._watcher):
-                        pass
-
-    async def _others_wrote(self, watcher: ChangeWatch) -> bool:
-        """Wait for the next commit, and return whether another connection may have made it."""
-        if await watcher.changed():
-            return True
-        seen, self._seen = self._seen, await self._call(self._writer, data_version)
-        return self._seen != seen
+        else:
+            await self._watcher.changed()
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
         """Copy a consistent snapshot of the store to a new file, without blocking writers.

@@ -264,14 +264,15 @@ class RunningRuns:
 
     def __init__(self) -> None:
         self._runs: dict[str, _Live] = {}
-        self._version: int | None = None
+        self.version: int | None = None
+        """The ``data_version`` that the latest transaction read."""
 
     def check(self, connection: sqlite3.Connection) -> None:
         """Clear the cache if another connection has committed. Call this inside the transaction."""
         (version,) = connection.execute("PRAGMA data_version").fetchone()
-        if version != self._version:
+        if version != self.version:
             self._runs.clear()
-            self._version = version
+            self.version = version
 
     def forget(self) -> None:
         """Clear the cache, which may contain changes that were never committed."""
