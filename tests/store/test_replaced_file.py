@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, Retry, StoreError, StoreRefused, durable_task, effect
+from effectlog.store.sqlite import file_guard
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -108,3 +109,13 @@ def test_the_name_of_a_file_may_hold_what_urls_may_not(tmp_path: Path) -> None:
         log.sync.run(sends_twice, False, "")
     with EffectLog(f"sqlite:///{tmp_path}/100%25%20%C3%BC%3F%23.db") as log:
         assert len(log.sync.list_runs()) == 1
+
+
+@pytest.mark.parametrize("statx", [None, lambda _: None], ids=["missing", "refused"])
+def test_without_statx(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statx: object) -> None:
+    with EffectLog(tmp_path / "log.db") as log:
+        monkeypatch.setattr(file_guard, "_statx", lambda: statx)
+        log.sync.enqueue(sends_twice, False, "")
+        replaced(tmp_path / "log.db")
+        with pytest.raises(StoreError, match="was deleted, moved or replaced"):
+            log.sync.enqueue(sends_twice, False, "")

@@ -26,13 +26,14 @@ import struct
 import sys
 import threading
 import time
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from effectlog.errors import StoreError, StoreRefused, StoreTrouble
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
 if sys.platform != "win32":
     import fcntl
@@ -185,6 +186,7 @@ class FileGuard:
     def __init__(self, path: str) -> None:
         """Open or create the file. Raises OSError, or StoreRefused if it has several hard links."""
         self._path = path
+        self._database_name, self._wal_name = os.fsencode(path), os.fsencode(f"{path}-wal")
         self._database = _held_files.take(path, create=True)
         self._index: _HeldFile | None = None
         self._wal: tuple[int, int] | None = None
@@ -192,13 +194,14 @@ class FileGuard:
         self.broken = False
         """Whether one of the store's files was deleted, moved or replaced after it was opened."""
         try:
-            self._check_regular_file()
+            found = os.fstat(self._database.descriptor)
+            self._held = found.st_dev, found.st_ino
+            self._check_regular_file(found)
         except BaseException:
             self.release()
             raise
 
-    def _check_regular_file(self) -> None:
-        found = os.fstat(self._database.descriptor)
+    def _check_regular_file(self, found: os.stat_result) -> None:
         if not stat.S_ISREG(found.st_mode):
             raise StoreRefused(f"{self._path} is not a regular file; choose another path")
         names = found.st_nlink
@@ -236,17 +239,16 @@ class FileGuard:
         except FileNotFoundError:
             raise self._gone(f"{self._path}-shm") from None
         self._index.lock(*_INDEX_IN_USE)
-        (self._wal,) = _identities(f"{self._path}-wal")
+        self._wal = _identity(self._wal_name)
         if self._wal is None:
             raise self._gone(f"{self._path}-wal")
         self.check()
 
     def check(self) -> None:
         """Raise StoreError if the database or WAL was removed or replaced. Called around every commit."""
-        at_path, held, wal = _identities(self._path, self._database.descriptor, f"{self._path}-wal")
-        if at_path != held:
+        if _identity(self._database_name) != self._held:
             raise self._gone(self._path)
-        if wal != self._wal:
+        if _identity(self._wal_name) != self._wal:
             raise self._gone(f"{self._path}-wal")
 
     def written_here(self) -> bytes | None:
@@ -324,16 +326,45 @@ def _any_transaction() -> bool:
     return False
 
 
-def _identities(*files: str | int) -> list[tuple[int, int] | None]:
-    """Return the device and inode of each path or descriptor, or None if the file is missing."""
-    identities: list[tuple[int, int] | None] = []
-    for file in files:
-        try:
-            found = os.stat(file)  # noqa: PTH116 - runs for every commit; Path.stat takes twice as long
-            identities.append((found.st_dev, found.st_ino))
-        except OSError:
-            identities.append(None)
-    return identities
+def _identity(path: bytes) -> tuple[int, int] | None:
+    """Return the file's device and inode, or None if the file is missing."""
+    if (statx := _statx()) is not None and (identity := statx(path)) is not None:
+        return identity
+    try:
+        found = os.stat(path)  # noqa: PTH116 - runs for every commit; Path.stat takes twice as long
+    except OSError:
+        return None
+    return found.st_dev, found.st_ino
+
+
+_AT_FDCWD, _STATX_INO = -100, 0x100
+_STATX = struct.Struct("=I 28x Q 96x II 112x")
+"""Four fields of Linux's ``struct statx``: the mask, the inode, and the device's major and minor number."""
+
+
+@cache
+def _statx() -> Callable[[bytes], tuple[int, int] | None] | None:
+    """Return a function that reads a file's identity but not its timestamps, if the system has one.
+
+    Once the WAL's timestamps were read, recent kernels update its inode at the next write, and that slows
+    down the commit. The function also keeps the GIL, which takes milliseconds to regain from a busy thread.
+    """
+    if sys.platform != "linux":
+        return None
+    try:
+        import ctypes  # noqa: PLC0415 - takes milliseconds to import
+
+        call, buffer = ctypes.PyDLL(None).statx, ctypes.c_char * _STATX.size
+    except (ImportError, OSError, AttributeError):
+        return None
+
+    def statx(path: bytes) -> tuple[int, int] | None:
+        found = buffer()
+        failed = call(_AT_FDCWD, path, 0, _STATX_INO, found)
+        mask, inode, major, minor = _STATX.unpack(found)
+        return None if failed or not mask & _STATX_INO else (os.makedev(major, minor), inode)
+
+    return statx
 
 
 def real_path(path: str | os.PathLike[str]) -> str:
