@@ -14,6 +14,7 @@ import pytest
 from effectlog.store.sql.statements import statements
 from effectlog.store.sqlite.database_file import let_time_pass
 from effectlog.store.sqlite.store import SqliteStore
+from effectlog.store.sqlite.transaction import _for_rows
 from effectlog.testing.clock import MovableClock
 from effectlog.testing.conformance import check_store
 
@@ -78,7 +79,9 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     assert not await store.keys_like("R-1", " ")  # As --key does.
     await store.close()
     let_time_pass(str(tmp_path / "strict.db"), 1.0)  # As crash_matrix does.
-    unseen = {name for name, one in SQL.items() if parameters_of(one) and one not in Strict.seen}
+    unseen = {
+        name for name, one in SQL.items() if parameters_of(one) and _for_rows(one, 1)[0] not in Strict.seen
+    }
     # They need a damaged file, a later migration, a clock that was set back and a decision that is traced.
     # See test_damaged_rows, tests/released/migrations, tests/faults and tests/telemetry.
     assert unseen == {"fail_damaged", "use_migration", "go_by_clock_set_back", "note_decider"}

@@ -44,6 +44,8 @@ _CLOCKS_DIFFER = 1.0
 _CHUNKS = (64, 32, 16, 8, 4, 2, 1)
 """Row counts per statement. There are few sizes, so that the prepared statements stay cached."""
 _ROW = re.compile(r"VALUES (\((?:\?|, |[^()?])*\))")
+_NEW_COLUMN = re.compile(r"new\.column(\d+)")
+_JOINED = re.compile(r"FROM \(VALUES \([?, ]+\)\) AS new")
 
 
 def apply_batch(
@@ -96,7 +98,8 @@ class Batch(SqlBatch):
         for size in _CHUNKS:
             while len(rows) - at >= size:
                 values = tuple(chain.from_iterable(rows[at : at + size]))
-                self._connection.execute(_for_rows(SQL[statement], size), values)
+                query, arranged = _for_rows(SQL[statement], size)
+                self._connection.execute(query, arranged(values))
                 at += size
 
     async def write_pending(self, statement: str, rows: Sequence[Any]) -> None:
@@ -221,8 +224,14 @@ def run_now(steps: Awaitable[T]) -> T:
 
 
 @cache
-def _for_rows(statement: str, rows: int) -> str:
-    return _ROW.sub(lambda row: "VALUES " + ", ".join([row[1]] * rows), statement, count=1)
+def _for_rows(statement: str, rows: int) -> tuple[str, Callable[[Columns], Columns]]:
+    """Return the SQL for this many rows, and a function that puts their values in its parameters' order."""
+    if rows == 1 and _JOINED.search(statement):
+        # A join makes SQLite build temporary tables, which cost more than updating the row.
+        # Numbered parameters would keep the order, but they warn in Python 3.12.0 to 3.12.3.
+        order = [int(number) - 1 for number in _NEW_COLUMN.findall(statement)]
+        return _NEW_COLUMN.sub("?", _JOINED.sub("", statement)), lambda row: tuple(row[at] for at in order)
+    return _ROW.sub(lambda row: "VALUES " + ", ".join([row[1]] * rows), statement, count=1), tuple
 
 
 @contextlib.contextmanager
