@@ -7,10 +7,10 @@ store's lease clock, which ``lease_clock`` identifies.
 from __future__ import annotations
 
 import math
-from copy import copy
 from itertools import takewhile
 
 from msgspec import Struct, field, json
+from msgspec.structs import replace
 
 from effectlog.errors import ConfigurationError
 from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
@@ -46,7 +46,7 @@ class RunRow(Struct):
     """The rate wait that the current claim ended. Never written to the store."""
 
     def copy(self) -> RunRow:
-        return copy(self)
+        return replace(self)
 
     @property
     def waits_for_doubt(self) -> bool:
@@ -282,7 +282,7 @@ class EffectRow(Struct):
         return self.state is EffectState.COMPLETED and self.result is None
 
     def copy(self) -> EffectRow:
-        return copy(self)
+        return replace(self)
 
     @property
     def settled_for_good(self) -> bool:

@@ -98,7 +98,7 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     effect.finished_at = None
     effect.error = None
     working_set.change_effect(effect)
-    return c.EffectStored(copy(effect))
+    return c.EffectStored(effect.copy())
 
 
 def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
@@ -112,7 +112,7 @@ def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:
     if run is None or effect is None:
         return c.Refused(c.Refusal.NOT_FOUND)
     late = note_outcome(working_set, run, effect, command)
-    return c.EffectStored(copy(effect), late=late)
+    return c.EffectStored(effect.copy(), late=late)
 
 
 def note_outcome(working_set: WorkingSet, run: RunRow, effect: EffectRow, command: c.FinishEffect) -> bool:
@@ -243,7 +243,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
     working_set.change_effect(effect)
     working_set.note_decider(run, "resolved", command.key, command.trace)
     resume_if_decided(working_set, run)
-    return c.EffectStored(copy(effect))
+    return c.EffectStored(effect.copy())
 
 
 def _settle_refusal(
@@ -299,7 +299,7 @@ def look_again(working_set: WorkingSet, command: c.LookAgain) -> c.Outcome:
     if run.state is RunState.HELD or run.waits_for_doubt:
         run.crashes = 0
         resume(working_set, run)
-    return c.EffectStored(copy(effect))
+    return c.EffectStored(effect.copy())
 
 
 def is_decided(effect: EffectRow) -> bool:
@@ -339,7 +339,7 @@ def reopen(working_set: WorkingSet, command: c.ReopenEffect) -> c.Outcome:
         effect.finished_at = None
         effect.error = command.error
     working_set.change_effect(effect)
-    return c.EffectStored(copy(effect))
+    return c.EffectStored(effect.copy())
 
 
 def _missing_before(effect: EffectRow) -> str | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from functools import wraps
+from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -48,6 +48,9 @@ _fingerprints = msgspec.json.Decoder(dict[str, str]).decode
 _attempts = msgspec.json.Decoder(tuple[int, ...]).decode
 _keys = msgspec.json.Decoder(tuple[str, ...]).decode
 _wait = msgspec.json.Decoder(WaitRow).decode
+# Calling an enum runs Python code, and a cache hit doesn't.
+_policy: Callable[[str], Policy] = cache(Policy)
+_effect_state: Callable[[str], EffectState] = cache(EffectState)
 _STATES = frozenset(state.value for state in RunState)
 _OUTCOMES = frozenset(outcome.value for outcome in AttemptOutcome)
 
@@ -174,42 +177,45 @@ def _attempt_end(row: AttemptRow) -> Columns:
 
 @_reading("an effect")
 def effect_from(row: Sequence[Any]) -> EffectRow:
+    version, generation, requests, open_requests = row[7:11]
+    finished_at, final, result, result_error = row[17:21]
+    state = row[6]
+    # Pass the fields by position: matching 25 keywords takes longer than the rest, for every replayed effect.
     effect = EffectRow(
-        run_id=row[0],
-        key=row[1],
-        name=row[2],
-        operation_id=row[3],
-        fingerprints=_fingerprints(row[4]),
-        policy=Policy(row[5]),
-        state=EffectState(row[6]),
-        version=row[7],
-        generation=row[8],
-        requests=row[9],
-        open_requests=row[10],
-        executing=_attempts(row[11]),
-        attempt=row[12],
-        first_request=_request_clock(*row[13:16]),
-        started_at=row[16],
-        finished_at=row[17],
-        final=bool(row[18]),
-        result=row[19],
-        result_error=row[20],
-        error=_error_from(row[21:24]),
-        destination=row[24],
-        resolved_by=row[25],
-        evidence=row[26],
-        late_result=row[27],
-        late_attempt=row[28],
+        row[0],  # run_id
+        row[1],  # key
+        row[2],  # name
+        row[3],  # operation_id
+        _fingerprints(row[4]),
+        _policy(row[5]),
+        _effect_state(state),
+        version,
+        generation,
+        requests,
+        open_requests,
+        _attempts(row[11]),  # executing
+        row[12],  # attempt
+        _request_clock(row[13], row[14], row[15]),
+        row[16],  # started_at
+        finished_at,
+        bool(final),
+        result,
+        result_error,
+        _error_from(row[21:24]),
+        row[24],  # destination
+        row[25],  # resolved_by
+        row[26],  # evidence
+        row[27],  # late_result
+        row[28],  # late_attempt
     )
     # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
     consistent = (
-        effect.version > 0
-        and effect.generation >= 0
-        and 0 <= effect.open_requests <= effect.requests
-        and effect.unsettled == (effect.finished_at is None) == (effect.open_requests > 0)
-        and (effect.state is EffectState.COMPLETED)
-        == (effect.result is not None or effect.result_error is not None)
-        and (effect.state is EffectState.FAILED or not effect.final)
+        version > 0
+        and generation >= 0
+        and 0 <= open_requests <= requests
+        and (state == "started") == (finished_at is None) == (open_requests > 0)
+        and (state == "completed") == (result is not None or result_error is not None)
+        and (state == "failed" or not final)
     )
     if not consistent:
         raise ValueError("its state, its counts and its outcome contradict each other")
