@@ -32,15 +32,7 @@ from effectlog.store.sqlite import transaction as transactions
 from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, translated
 from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
-from effectlog.store.sqlite.transaction import (
-    SQL,
-    Batch,
-    RunningRuns,
-    apply_batch,
-    fetch_rows,
-    read_on,
-    run_now,
-)
+from effectlog.store.sqlite.transaction import SQL, Batch, RunningRuns, apply_batch, fetch_rows, read_on
 from effectlog.validation import seconds
 
 if TYPE_CHECKING:
@@ -233,7 +225,7 @@ class SqliteStore(SqlReads):
         """Run ``use`` in a transaction that holds the file's write lock and is then rolled back."""
 
         def perform(connection: sqlite3.Connection, commands: Sequence[Command]) -> list[Outcome]:
-            return run_now(Batch(connection, self._clock, RunningRuns()).apply(commands))
+            return without_waiting(Batch(connection, self._clock, RunningRuns()).apply(commands))
 
         def call(function: Callable[..., Any], *args: Any) -> Awaitable[Any]:
             return self._call(self._writer, function, *args)

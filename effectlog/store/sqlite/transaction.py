@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog.clock import WALL_CLOCK
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import RunState
-from effectlog.store.caller_transactions import is_stale, no_transaction
+from effectlog.store.caller_transactions import is_stale, no_transaction, without_waiting
 from effectlog.store.rules import claims
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
@@ -59,7 +59,7 @@ def apply_batch(
     connection.execute("BEGIN IMMEDIATE")
     try:
         with guard.blocking_checkpoints() if guard else contextlib.nullcontext():
-            outcomes = run_now(Batch(connection, clock, live).apply(commands))
+            outcomes = without_waiting(Batch(connection, clock, live).apply(commands))
             connection.execute("COMMIT")
     except BaseException:
         live.forget()
@@ -210,17 +210,10 @@ def read_on(connection: sqlite3.Connection, read: Callable[..., Awaitable[T]], *
     async def fetch(statement: str, *values: Any, **named: Any) -> list[Any]:
         return fetch_rows(connection, statement, *values, **named)
 
-    return run_now(read(fetch, *args))
+    async def steps() -> T:
+        return await read(fetch, *args)
 
-
-def run_now(steps: Awaitable[T]) -> T:
-    """Run steps that await only SQLite statements, which block and never suspend."""
-    try:
-        next(steps.__await__())
-    except StopIteration as done:
-        result: T = done.value
-        return result
-    raise AssertionError  # The steps awaited something else.
+    return without_waiting(steps())
 
 
 @cache
@@ -343,7 +336,7 @@ def apply_within(
     try:
         _check_joinable(connection, path)
         with _savepoint(connection) as undo:
-            outcomes = run_now(Batch(connection, clock, RunningRuns()).apply(commands))
+            outcomes = without_waiting(Batch(connection, clock, RunningRuns()).apply(commands))
             if any(map(is_stale, outcomes)):
                 undo()
             return outcomes
