@@ -69,7 +69,6 @@ class Engine:
     def __init__(self, store: Store) -> None:
         self.store = store
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._wake: asyncio.Event | None = None
         self._thread: threading.Thread | None = None
         self._started = False
         self.forgotten: Callable[[], object] = lambda: None
@@ -84,6 +83,7 @@ class Engine:
         """Reset the state at each start: a forked child may inherit held locks and queued entries."""
         self._pid = os.getpid()
         self._signalled = False
+        self._wake = asyncio.Event()  # Exists before the loop does, so that an early signal isn't lost.
         self._watched = False
         self._queue = SubmissionQueue()
         self._pending = PendingFutures()
@@ -210,7 +210,6 @@ class Engine:
             self._ends.waiters.close(self.closed_error)
 
     async def _serve(self, opened: Future[None]) -> None:
-        self._wake = asyncio.Event()
         try:
             await self.store.open()
         except BaseException as error:
@@ -389,11 +388,7 @@ class Engine:
         if not self._signalled and self._loop is not None:
             self._signalled = True
             with contextlib.suppress(RuntimeError):  # The loop has closed meanwhile.
-                self._loop.call_soon_threadsafe(self._signal)
-
-    def _signal(self) -> None:
-        if self._wake is not None:
-            self._wake.set()
+                self._loop.call_soon_threadsafe(self._wake.set)
 
     # --- committing ----------------------------------------------------------------------------
 
@@ -430,7 +425,6 @@ class Engine:
 
     async def _woken(self, seconds: float | None = None) -> None:
         """Wait until the loop is signalled that there is work, or until ``seconds`` have passed."""
-        assert self._wake is not None  # noqa: S101 - runs on the loop
         await woken(self._wake, seconds)
         self._signalled = False
 
