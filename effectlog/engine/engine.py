@@ -24,7 +24,7 @@ import weakref
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from effectlog import telemetry
 from effectlog.codec import encode_as
@@ -47,13 +47,13 @@ from effectlog.user_warnings import guard_logger, users_line
 from effectlog.validation import checked_size
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Sequence
     from contextlib import AbstractContextManager
 
     from effectlog.codec import Codec
     from effectlog.context import Request
     from effectlog.keys import Seals
-    from effectlog.store.commands import Chain, Command, Outcome, Renew
+    from effectlog.store.commands import Chain, Command, CreateRuns, Outcome, Renew
     from effectlog.store.protocol import Store
     from effectlog.store.rows import RunEnd
 
@@ -61,6 +61,14 @@ T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 _BACKOFF = (0.02, 1.0)
+
+
+class LocalWorker(Protocol):
+    """A worker that claims runs through this engine. Its methods may be called from any event loop."""
+
+    def claim_with(self, commands: Sequence[CreateRuns], created: asyncio.Future[list[Outcome]]) -> bool:
+        """Submit a claim behind these commands if it could take one of their runs. Return whether it did."""
+        ...
 
 
 class Engine:
@@ -97,6 +105,7 @@ class Engine:
         )
         self._calls: set[asyncio.Task[Any]] = set()
         self._calls_cancelled = False
+        self.workers: set[LocalWorker] = set()
         self._ends = EndWatch(self.store, self.changes, soon=self._soon, note=self.note)
         self._batches.report_ends = self._ends.waiters.committed
 
@@ -274,6 +283,19 @@ class Engine:
         future: asyncio.Future[list[Outcome]] = asyncio.get_running_loop().create_future()
         self._push(Submission(commands, chain, future=future, until=until, insist=insist))
         return future
+
+    def submit_runs(self, *commands: CreateRuns, chain: Chain | None) -> asyncio.Future[list[Outcome]]:
+        """Like ``submit``, but let a local worker claim in the same transaction, which saves a commit.
+
+        The claim is a separate submission, so it outlives a cancelled caller and can be refused alone.
+        """
+        self._check_process()
+        with self._queue.lock:  # No batch begins between the two submissions.
+            created = self.submit(*commands, chain=chain)
+            for worker in self.workers.copy():
+                if worker.claim_with(commands, created):
+                    break
+        return created
 
     def commit_sync(
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None

@@ -333,7 +333,7 @@ class _ByEngine:
                 "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
             )
         before_children(attempt)
-        return await self._engine.commit(*commands, chain=None if attempt is None else attempt.chain)
+        return await self._engine.submit_runs(*commands, chain=None if attempt is None else attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return await self._engine.read(coroutine)

@@ -2,30 +2,35 @@
 
 The claim loop runs on the worker's event loop. It polls when the store changes, when a run becomes due, and
 at short intervals. It never claims more than the worker's capacity, and every claimed run is executed.
+An enqueue on the same event loop may send the claim itself. Only one claim is in flight at a time.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import math
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from effectlog.engine.run_ends import woken
 from effectlog.engine.store_outage import log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.features.children.wait import wake_parents
 from effectlog.store import commands as c
+from effectlog.store.protocol import Concurrent
+from effectlog.store.rules.claims import limited_names
 from effectlog.worker.execute_attempt import task_limits
 from effectlog.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from effectlog.decorators.spec import TaskSpec
     from effectlog.engine.engine import Runtime
+    from effectlog.store.rows import StoredRun
     from effectlog.worker.execute_attempt import RunningAttempts
     from effectlog.worker.takeover import Abandoned
 
@@ -44,6 +49,15 @@ CLAIM_LIMIT = 100
 _NEXT_LOOK = 0.01
 """Seconds until the next poll after a claim that took every due run."""
 _LONGEST_PAUSE = 5.0
+
+
+class _Sent(NamedTuple):
+    """A claim in flight."""
+
+    outcomes: asyncio.Future[list[c.Outcome]]
+    tasks: Mapping[str, TaskSpec]
+    limit: int
+    at: float
 
 
 class ClaimLoop:
@@ -76,6 +90,18 @@ class ClaimLoop:
         self._poked = True
         self._plenty = False
         """Whether to claim without polling first: the last claim was full, or a run was just created."""
+        self._sent: _Sent | None = None
+        self._failure: Exception | None = None
+        """The error of a claim, until the loop has reported it."""
+        self._shares = True
+        """Whether an enqueue may send the next claim: the last one succeeded and took at most one run.
+
+        Under load, a claim that waits for the next batch takes more runs, and so fewer claims are needed.
+        """
+        self._locks_limits = isinstance(runtime.store, Concurrent)
+        """Whether claiming a task with a concurrency limit may wait for a lock that no enqueue needs."""
+        self._context = contextvars.copy_context()
+        """The context that attempts inherit, even if an enqueue sent their claim."""
         self._owners: dict[str, str] = {}
         self._owners_changed = True
         self._owners_at = self._leases_at = self._claim_at = 0.0
@@ -86,6 +112,7 @@ class ClaimLoop:
         runtime.engine.changes.listen(self.poke)
         runtime.engine.changes.listen(self.look_around, others=True)
         self._running = self._loop.create_task(self._run())
+        runtime.engine.workers.add(self)
 
     @property
     def limits(self) -> dict[str, int | None]:
@@ -102,7 +129,10 @@ class ClaimLoop:
         self._wake.set()
         self._engine.changes.unlisten(self.poke)
         self._engine.changes.unlisten(self.look_around)
+        self._engine.workers.discard(self)
         await asyncio.wait({self._running})
+        if self._sent is not None:
+            await asyncio.wait({self._sent.outcomes})
         self._takeovers.stop()
 
     def look_around(self, _: bool = False) -> None:
@@ -214,10 +244,10 @@ class ClaimLoop:
         names = list(tasks)
         next_in = IDLE_INTERVAL
         while not self._stopping.is_set():
-            free = self._executor.room(self._concurrency)
+            await self._received()
             wakes = time.monotonic() >= self._wake_at
             polls = wakes or not self._plenty
-            if polls and (wakes or free > 0):
+            if polls and (wakes or self._executor.room(self._concurrency) > 0):
                 due = await self._engine.read(
                     self._engine.outage.tracked_quick(self._engine.store.due, names)
                 )
@@ -229,13 +259,15 @@ class ClaimLoop:
                         continue
                 if not due.now:
                     break
-            if free <= 0:
+            if self._sent is not None:  # An enqueue has sent a claim meanwhile.
+                next_in = _NEXT_LOOK
                 break
-            limit = min(free, CLAIM_LIMIT)
-            claimed = await self._claim_some(tasks, limit)
-            self._plenty = claimed == limit
+            if (claim := self._next_claim(tasks)) is None:
+                break
+            outcomes = self._send(claim, tasks)
+            await self._received()
             # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
-            if polls and claimed == 0:
+            if polls and not _runs_of(outcomes.result()):
                 break
             if not self._plenty:
                 next_in = _NEXT_LOOK  # Start the claimed runs now rather than after another poll.
@@ -248,20 +280,77 @@ class ClaimLoop:
         self._wake_at = 0.0  # Another run may await this run, or this run may now await others.
         self.poke()
 
-    async def _claim_some(self, tasks: Mapping[str, TaskSpec], limit: int) -> int:
-        owner = self._executor.owner
-        suspects = not self._executor.has_suspect
-        sent = time.monotonic()
-        claim = c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects)
-        (outcome,) = await self._engine.commit(claim)
-        if not isinstance(outcome, c.Claimed):
-            return 0
-        declared = self._tasks() if outcome.runs else {}  # A task may have been redeclared meanwhile.
-        for run in outcome.runs:
-            task = declared.get(run.row.task) or tasks[run.row.task]
-            execution = self._executor.start(run, task, sent)
-            execution.add_done_callback(self._executed)
-        return len(outcome.runs)
+    # --- one claim -----------------------------------------------------------------------------
+
+    def claim_with(self, commands: Sequence[c.CreateRuns], created: asyncio.Future[list[c.Outcome]]) -> bool:
+        """Send a claim in an enqueue's transaction. Like any claim, it takes the longest overdue runs.
+
+        Only an enqueue on the worker's own loop qualifies: it proves that the loop isn't blocked or closed.
+        """
+        if created.get_loop() is not self._loop or self._sent is not None or not self._shares:
+            return False
+        if not self.at_work or self._executor.room(self._concurrency) <= 0:
+            return False
+        tasks = self._tasks()
+        if not any(run.due_at_once and run.task in tasks for command in commands for run in command.runs):
+            return False
+        claim = self._next_claim(tasks)
+        if claim is None or (self._locks_limits and limited_names([claim])):
+            return False
+        self._send(claim, tasks)
+        # Start the attempts, and so their heartbeat, before the enqueuer resumes and can block the loop.
+        created.add_done_callback(self._receive, context=self._context)
+        return True
+
+    def _next_claim(self, tasks: Mapping[str, TaskSpec]) -> c.Claim | None:
+        """Return a claim for the free capacity, or None if the worker is full or stopping."""
+        limit = min(self._executor.room(self._concurrency), CLAIM_LIMIT)
+        if limit <= 0 or self._stopping.is_set():
+            return None
+        owner, suspects = self._executor.owner, not self._executor.has_suspect
+        return c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects)
+
+    def _send(self, claim: c.Claim, tasks: Mapping[str, TaskSpec]) -> asyncio.Future[list[c.Outcome]]:
+        at = time.monotonic()
+        outcomes = self._engine.submit(claim)
+        self._sent = _Sent(outcomes, tasks, claim.limit, at)
+        outcomes.add_done_callback(self._receive, context=self._context)
+        return outcomes
+
+    def _receive(self, _: object) -> None:
+        """Start the runs of the claim in flight, if it has returned."""
+        sent = self._sent
+        if sent is None or not sent.outcomes.done():
+            return
+        self._sent = None
+        if sent.outcomes.cancelled():  # The event loop is shutting down.
+            return
+        try:
+            runs = _runs_of(sent.outcomes.result())
+            declared = self._tasks() if runs else {}  # A task may have been redeclared meanwhile.
+            for run in runs:
+                task = declared.get(run.row.task) or sent.tasks[run.row.task]
+                self._executor.start(run, task, sent.at).add_done_callback(self._executed)
+        except Exception as error:
+            self._failure, self._shares = error, False
+            self.poke()
+        else:
+            self._shares = len(runs) <= 1
+            self._plenty = len(runs) == sent.limit
+
+    async def _received(self) -> None:
+        """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""
+        if self._sent is not None:
+            with contextlib.suppress(EffectLogError):
+                await self._sent.outcomes
+            self._receive(None)  # Awaiting a finished future doesn't wait for its callbacks.
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+
+
+def _runs_of(outcomes: Sequence[c.Outcome]) -> Sequence[StoredRun]:
+    return outcomes[0].runs if isinstance(outcomes[0], c.Claimed) else ()
 
 
 async def is_set_within(event: asyncio.Event, seconds: float) -> bool:

@@ -60,9 +60,9 @@ async def test_a_ring_whose_workers_died_before_they_saw_it_is_named(
     with monkeypatch.context() as killed:
         killed.setattr(wait, "ring_of", sees_none)
         killed.setattr(execute_attempt, "break_ring", sees_none)
-        async with EffectLog(url) as log, log.worker():
+        async with EffectLog(url) as log:
             first, second = await ring(log, "AB")
-            async with asyncio.timeout(20):
+            async with log.worker(), asyncio.timeout(20):
                 while {(await run.record()).state for run in (first, second)} != {RunState.WAITING}:
                     await asyncio.sleep(0.01)
     async with EffectLog(url) as log:

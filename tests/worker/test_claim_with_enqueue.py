@@ -1,0 +1,190 @@
+"""An enqueue on the loop of a worker with room shares its transaction with that worker's claim."""
+
+import asyncio
+import contextvars
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.dict_store import DictStore
+from support.failing_store import FailingStore, holds
+
+from effectlog import EffectLog, StoreError, Worker, durable_task
+from effectlog.worker.lease_renewal import attempts_at
+
+SHARED = ["CreateRuns", "Claim"]
+request_id = contextvars.ContextVar("request_id", default="unset")
+begun: list[int] = []
+gates: dict[int, asyncio.Event] = {}
+
+
+@durable_task
+async def short(n: int) -> str:
+    begun.append(n)
+    if n in gates:
+        await gates[n].wait()
+    return request_id.get()
+
+
+@durable_task(concurrency=1)
+async def one_at_a_time() -> None:
+    pass
+
+
+@pytest.fixture
+def store(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
+    return {
+        "sqlite": lambda: FailingStore(str(tmp_path / "runs.db")),
+        "postgres": lambda: request.getfixturevalue("postgres_database"),
+        "third party": lambda: DictStore([]),
+    }[getattr(request, "param", "sqlite")]()
+
+
+@pytest.fixture
+async def log(store: Any) -> AsyncIterator[EffectLog]:
+    begun.clear()
+    gates.clear()
+    log = EffectLog(store, check_store=False)
+    log._engine.store.changed = asyncio.Event().wait  # Only its own commits wake this log.
+    async with log:
+        yield log
+
+
+@pytest.fixture(autouse=True)
+def _no_periodic_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("effectlog.worker.claim_loop.IDLE_INTERVAL", 600.0)
+
+
+@pytest.fixture
+def batches(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> list[list[str]]:
+    """The enqueues and claims of each batch that has any."""
+    seen: list[list[str]] = []
+    take = log._engine._queue.take
+
+    def noting() -> Any:
+        batch = take()
+        names = [type(command).__name__ for entry in batch for command in entry.commands]
+        if names := [name for name in names if name in SHARED]:
+            seen.append(names)
+        return batch
+
+    monkeypatch.setattr(log._engine._queue, "take", noting)
+    return seen
+
+
+@asynccontextmanager
+async def idle(log: EffectLog, *more: Any, concurrency: int = 100) -> AsyncIterator[Worker]:
+    async with log.worker(tasks=[short, *more], concurrency=concurrency) as worker:
+        await worker._claim_loop.looked.wait()
+        yield worker
+
+
+@pytest.mark.parametrize("store", ["sqlite", "postgres", "third party"], indirect=True)
+async def test_one_commit_creates_and_claims(log: EffectLog, batches: list[list[str]]) -> None:
+    request_id.set("the worker's")
+    async with idle(log):
+        request_id.set("the enqueuer's")
+        run = await log.enqueue(short, 1)
+        assert attempts_at(run.id), "its lease is renewed even if the enqueuer blocks the loop now"
+        assert await run.result() == "the worker's"
+    assert batches[0] == SHARED
+
+
+async def test_a_sync_enqueue_and_a_sync_worker(log: EffectLog, batches: list[list[str]]) -> None:
+    def without_a_loop() -> None:
+        with log.sync.worker(tasks=[short]):
+            request_id.set("the enqueuer's")
+            assert log.sync.enqueue(short, 1).result() == "unset"
+
+    await asyncio.to_thread(without_a_loop)
+    assert batches[0] == SHARED
+
+
+async def test_an_older_run_goes_first(log: EffectLog, batches: list[list[str]]) -> None:
+    async with idle(log, concurrency=1), EffectLog(log._engine.store.name, check_store=False) as other:
+        await other.enqueue(short, 1)
+        await (await log.enqueue(short, 2)).result()
+    assert begun == [1, 2]
+
+
+async def test_many_enqueues_share_one_claim_within_the_capacity(
+    log: EffectLog, batches: list[list[str]]
+) -> None:
+    gates.update(dict.fromkeys(range(16), asyncio.Event()))
+    async with idle(log, concurrency=3) as worker:
+        runs = await asyncio.gather(*(log.enqueue(short, n) for n in range(16)))
+        assert 1 <= len(worker._executor) <= 3
+        gates[0].set()
+        await asyncio.gather(*(run.result() for run in runs))
+    assert begun == list(range(16))
+    assert max(batch.count("Claim") for batch in batches) == 1
+
+
+async def test_a_drain_executes_the_claim_of_a_cancelled_enqueuer(log: EffectLog) -> None:
+    store = log._engine.store
+    async with idle(log) as worker:
+        store.gate.clear()
+        enqueuing = asyncio.create_task(log.enqueue(short, 1))
+        await asyncio.sleep(0)
+        enqueuing.cancel()
+        asyncio.get_running_loop().call_later(0.02, store.gate.set)
+        await worker.drain()
+        assert holds(store.applied, "EndAttempt:succeeded")
+        assert (await (await log.enqueue(short, 2)).record()).state == "pending"
+
+
+async def test_no_claim_that_could_not_start_the_run(log: EffectLog, batches: list[list[str]]) -> None:
+    async with idle(log):
+        await log.enqueue(short.with_options(delay=600), 1)
+        await log.enqueue(one_at_a_time)
+        assert batches[:2] == [["CreateRuns"]] * 2
+
+
+async def test_no_claim_for_a_worker_on_another_loop(log: EffectLog, batches: list[list[str]]) -> None:
+    async with idle(log):
+        await asyncio.to_thread(lambda: log.sync.enqueue(short, 1).result())
+    assert batches[0] == ["CreateRuns"]
+
+
+@pytest.mark.parametrize(
+    ("store", "first"), [("sqlite", SHARED), ("postgres", SHARED[:1])], indirect=["store"]
+)
+async def test_an_enqueue_waits_for_no_lock_of_a_limit(
+    log: EffectLog, batches: list[list[str]], first: list[str]
+) -> None:
+    async with idle(log, one_at_a_time):
+        await (await log.enqueue(short, 1)).result()
+    assert batches[0] == first
+
+
+async def test_under_load_the_claim_follows_the_enqueue(log: EffectLog, batches: list[list[str]]) -> None:
+    await log.enqueue_many(short, [(1,), (2,)])
+    async with idle(log) as worker:
+        await (await log.enqueue(short, 3)).result()
+        assert worker._claim_loop._shares, "the load is over"
+    assert batches[1:4] == [["Claim"], ["CreateRuns"], ["Claim"]]
+
+
+async def test_a_repeated_key_starts_nothing(log: EffectLog) -> None:
+    async with idle(log):
+        for created in (True, False):
+            run = await log.enqueue(short.with_options(idempotency_key="once"), 1)
+            assert run.created is created
+            await run.result()
+    assert begun == [1]
+
+
+async def test_a_failing_claim_fails_alone(log: EffectLog, batches: list[list[str]]) -> None:
+    store = log._engine.store
+    async with idle(log) as worker:
+        store.fail = lambda commands: StoreError("no claims") if holds(commands, "Claim") else None
+        runs = [await log.enqueue(short, 1)]
+        while worker._claim_loop._shares:
+            await asyncio.sleep(0)
+        runs.append(await log.enqueue(short, 2))
+        store.fail = lambda _: None
+        await asyncio.gather(*(run.result() for run in runs))
+    assert batches[:2] == [SHARED, ["CreateRuns"]]
+    assert begun == [1, 2]
