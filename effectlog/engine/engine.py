@@ -70,6 +70,10 @@ class LocalWorker(Protocol):
         """Submit a claim behind these commands if it could take one of their runs. Return whether it did."""
         ...
 
+    def executes(self, run_id: str) -> bool:
+        """Whether the worker has an attempt at this run that hasn't begun to end."""
+        ...
+
 
 class Engine:
     """Owns the store on a dedicated thread, which runs from ``start`` until ``close``."""
@@ -372,7 +376,8 @@ class Engine:
     async def end_of(self, run_id: str) -> RunEnd | None:
         """Wait until the run has ended or is held, in any process. Return None if it is not stored."""
         self._check_process()
-        return await self._ends.end_of(run_id)
+        here = any(worker.executes(run_id) for worker in self.workers.copy())
+        return await self._ends.end_of(run_id, executing_here=here)
 
     def _soon(self, function: Callable[[], None]) -> None:
         """Call a function on the engine's loop."""

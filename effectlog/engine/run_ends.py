@@ -29,6 +29,8 @@ _SHARE = 1 / 16
 _CREDIT = 0.05
 """Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
 _PAUSE_AFTER_FAILURE = 0.25
+_OWN_END_WITHIN = 0.05
+"""Seconds before the first read of a run that executes here. A short run's commit reports its end sooner."""
 
 
 class Changes:
@@ -221,20 +223,33 @@ class EndWatch:
         self._spent = 0.0
         self._spent_at = 0.0
 
-    async def end_of(self, run_id: str) -> RunEnd | None:
+    async def end_of(self, run_id: str, *, executing_here: bool) -> RunEnd | None:
         """Wait, on any event loop, until the run has ended or is held. Return None if it is not stored.
 
-        The run may already have been restarted by the time this returns.
+        The run may already have been restarted by the time this returns. ``executing_here`` only postpones
+        the first read, because the attempt may have ended or lost its run meanwhile.
         """
-        future: asyncio.Future[RunEnd | None] = asyncio.get_running_loop().create_future()
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[RunEnd | None] = loop.create_future()
         waiter = self.waiters.add(run_id, future)
+        timer = loop.call_later(_OWN_END_WITHIN, self._signal_if_open) if executing_here else None
         try:
-            if not self._signalled:
-                self._signalled = True
-                self._soon(self._begin)
+            if timer is None:
+                self._signal()
             return await future
         finally:
             self.waiters.discard(waiter)
+            if timer is not None:
+                timer.cancel()
+
+    def _signal(self) -> None:
+        if not self._signalled:
+            self._signalled = True
+            self._soon(self._begin)
+
+    def _signal_if_open(self) -> None:
+        with contextlib.suppress(StoreError):  # Closing the engine fails every waiter.
+            self._signal()
 
     async def end(self, error: Callable[[], StoreClosed]) -> None:
         """Stop reading and fail all waiters with ``error``, because the store is about to be closed."""

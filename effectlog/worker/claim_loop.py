@@ -123,6 +123,11 @@ class ClaimLoop:
     def at_work(self) -> bool:
         return not (self._stopping.is_set() or self._running.done())
 
+    def executes(self, run_id: str) -> bool:
+        """Whether the worker has an attempt at this run that hasn't begun to end. Thread-safe."""
+        attempt = self._executor.owner.attempt_of(run_id)
+        return attempt is not None and attempt.stop_reason is None
+
     async def stop(self) -> None:
         """Stop after the current round, because any runs that the round claims must be executed."""
         self._stopping.set()

@@ -58,7 +58,7 @@ async def test_one_read_serves_all_that_waited(log: EffectLog, store: Counting) 
     results[0].append(2)
     assert results[1:] == [[1]] * (len(results) - 1), "one waiter's change shows in another's result"
     # They are told by the commit; the reads are those of when they came, shared by all that came meanwhile.
-    assert 1 <= store.reads <= WAITERS / 10
+    assert store.reads <= WAITERS / 10
 
 
 async def test_a_failure_and_a_run_that_is_not_there_reach_every_waiter(log: EffectLog) -> None:

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from support.dict_store import DictStore
@@ -188,3 +189,28 @@ async def test_a_failing_claim_fails_alone(log: EffectLog, batches: list[list[st
         await asyncio.gather(*(run.result() for run in runs))
     assert batches[:2] == [SHARED, ["CreateRuns"]]
     assert begun == [1, 2]
+
+
+# --- What the scheduler reads -------------------------------------------------------------------------------
+
+
+def calls_of(log: EffectLog, read: str) -> AsyncMock:
+    counting = AsyncMock(wraps=getattr(log._engine.store, read))
+    setattr(log._engine.store, read, counting)
+    return counting
+
+
+async def test_the_end_of_a_short_run_is_not_read(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("effectlog.engine.run_ends._OWN_END_WITHIN", 600.0)
+    ends = calls_of(log, "ends")
+    async with idle(log):
+        await (await log.enqueue(short, 1)).result()
+    assert ends.call_count == 0
+
+
+async def test_an_end_that_no_commit_reports_is_read_later(log: EffectLog) -> None:
+    async with idle(log) as worker:
+        run = await log.enqueue(short, 1)
+        await run.result()
+        worker._claim_loop.executes = lambda _: True
+        assert await run.result(timeout=30) == "unset"
