@@ -142,6 +142,8 @@ class ClaimLoop:
 
     def look_around(self, _: bool = False) -> None:
         """Note that another process changed the store and may now own runs. Thread-safe."""
+        if not self._watching:
+            self._owners_at = time.monotonic()  # Claim first: a new owner was alive a moment ago.
         self._owners_changed = True
         self.poke()
 
@@ -177,6 +179,8 @@ class ClaimLoop:
             else:
                 pause = LIVENESS_INTERVAL
                 await woken(self._wake, max(0.0, next_in))
+                # An attempt frees its capacity a turn after its last commit is reported. Poll once for both.
+                await asyncio.sleep(0)
 
     async def _round(self) -> float:
         """Take over abandoned runs, tick schedules and claim. Return the seconds until the next round."""

@@ -214,3 +214,30 @@ async def test_an_end_that_no_commit_reports_is_read_later(log: EffectLog) -> No
         await run.result()
         worker._claim_loop.executes = lambda _: True
         assert await run.result(timeout=30) == "unset"
+
+
+async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("effectlog.worker.claim_loop._NEXT_LOOK", 600.0)
+    gates.update({n: asyncio.Event() for n in range(10)})
+    runs = await log.enqueue_many(short, [(n,) for n in gates])
+    async with idle(log) as worker:
+        due, looked = calls_of(log, "due"), worker._claim_loop.looked
+        for gate, run in zip(gates.values(), runs, strict=True):
+            looked.clear()
+            gate.set()
+            await looked.wait()
+            await run.result()
+    assert due.call_count < 15  # The store's thread may report an end after the poll has begun.
+
+
+async def test_another_process_s_run_is_claimed_before_owners_are_read(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("effectlog.worker.claim_loop.LIVENESS_INTERVAL", 600.0)
+    async with idle(log) as worker, EffectLog(log._engine.store.name, check_store=False) as other:
+        owners = calls_of(log, "owners")
+        worker._claim_loop._owners_at -= 600.0
+        run = await other.enqueue(short, 1)
+        worker._claim_loop.look_around()
+        await run.result()
+        assert owners.call_count == 0
