@@ -11,7 +11,7 @@ import os
 import threading
 import time
 from collections import deque
-from itertools import compress
+from itertools import compress, starmap
 from typing import TYPE_CHECKING, Any, NamedTuple
 from weakref import WeakSet
 
@@ -315,8 +315,9 @@ class Batches:
             self.outage.answered("write")
         if any(map(_is_news, commands, outcomes)):
             self.report_ends(commands, outcomes)
-            self._news = True
-            self._due = self._due or any(map(_is_due, commands, outcomes))
+            rest = _without_claimed(commands, outcomes)
+            self._news = self._news or any(starmap(_is_news, rest))
+            self._due = self._due or any(starmap(_is_due, rest))
         done: list[Delivery] = []
         busy: list[Submission] = []
         some_refused = c.Refused in map(type, outcomes)
@@ -394,6 +395,16 @@ def _is_news(command: Command, outcome: Outcome) -> bool:
         in_time = type(outcome) is c.EffectStored and not outcome.late and outcome.effect.resolved_by is None
         return not (in_time and command.outcome is c.RequestOutcome.COMPLETED)
     return type(command) not in (c.StartEffect, c.Renew, c.Claim)
+
+
+def _without_claimed(commands: list[Command], outcomes: list[Outcome]) -> list[tuple[Command, Outcome]]:
+    """Pair commands with outcomes. Omit enqueues whose runs the batch also claimed: they leave no work."""
+    claimed = {run.row.id for outcome in outcomes if type(outcome) is c.Claimed for run in outcome.runs}
+    return [
+        (command, outcome)
+        for command, outcome in zip(commands, outcomes, strict=True)
+        if not (type(outcome) is c.Created and claimed.issuperset(outcome.run_ids))
+    ]
 
 
 def _is_due(command: Command, outcome: Outcome) -> bool:

@@ -241,3 +241,11 @@ async def test_another_process_s_run_is_claimed_before_owners_are_read(
         worker._claim_loop.look_around()
         await run.result()
         assert owners.call_count == 0
+
+
+async def test_a_run_that_is_claimed_at_once_wakes_no_listener(log: EffectLog) -> None:
+    due: list[bool] = []
+    async with idle(log):
+        log._engine.changes.listen(due.append)
+        await (await log.enqueue(short, 1)).result()
+    assert not any(due)
