@@ -351,7 +351,8 @@ class Batches:
     async def after(self, failure: Failure) -> list[Submission]:
         """Handle a failed batch. Return the entries to retry after a delay."""
         batch, error = failure
-        if len(batch) > 1 and not error.transient:
+        # A batch whose outcome is unknown may be stored, and a second try's error would hide that.
+        if len(batch) > 1 and not error.transient and error.reason is not StoreTrouble.OUTCOME_UNKNOWN:
             return await self._apply_apart(batch)
         now = time.monotonic()
         # A store that is closed or gone never recovers.

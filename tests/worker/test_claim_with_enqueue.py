@@ -13,6 +13,7 @@ from support.dict_store import DictStore
 from support.failing_store import FailingStore, holds
 
 from effectlog import EffectLog, StoreError, Worker, durable_task
+from effectlog.errors import StoreTrouble
 from effectlog.worker.lease_renewal import attempts_at
 
 SHARED = ["CreateRuns", "Claim"]
@@ -189,6 +190,14 @@ async def test_a_failing_claim_fails_alone(log: EffectLog, batches: list[list[st
         await asyncio.gather(*(run.result() for run in runs))
     assert batches[:2] == [SHARED, ["CreateRuns"]]
     assert begun == [1, 2]
+
+
+async def test_an_enqueue_whose_outcome_is_unknown_is_not_applied_again(log: EffectLog) -> None:
+    unknown = StoreError("not known", transient=False, reason=StoreTrouble.OUTCOME_UNKNOWN)
+    async with idle(log):
+        log._engine.store.fail = lambda commands: unknown if holds(commands, "Claim") else None
+        with pytest.raises(StoreError, match="not known"):
+            await log.enqueue(short, 1)
 
 
 # --- What the scheduler reads -------------------------------------------------------------------------------
