@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
+import sys
 from typing import TYPE_CHECKING
 
 import asyncpg
@@ -223,3 +225,32 @@ async def test_an_enqueue_whose_answer_is_lost_made_one_run(
         assert len(await log.list_runs()) == 2
         async with log.worker():
             assert await again.result(10) == "a"
+
+
+FORKS = """
+import os, sys, psycopg
+from effectlog import EffectLog, durable_task
+
+@durable_task(name="forks")
+def task(): ...
+
+def writers():
+    with psycopg.connect(sys.argv[1]) as connection:
+        return set(connection.execute("SELECT id, batch FROM effectlog.writers"))
+
+with EffectLog(sys.argv[1]) as log:
+    for _ in range(3):
+        log.sync.enqueue(task)
+    before = writers()
+    if not os.fork():
+        log.sync.open()
+        log.sync.enqueue(task)
+        os._exit(0)
+    assert os.wait()[1] == 0
+    assert before < writers()
+    log.sync.enqueue(task)
+"""
+
+
+def test_a_forked_child_never_advances_its_parents_writer(postgres_database: str) -> None:
+    subprocess.run([sys.executable, "-c", FORKS, postgres_database], check=True, timeout=30)

@@ -67,6 +67,8 @@ _LONG_READ = 60.0
 """Timeout in seconds for the health queries of ``effectlog doctor``, which are slow on a large store."""
 _OPENED_AGAIN = 2.0
 """Seconds within which a broken liveness session normally reconnects."""
+_inherited: list[object] = []
+"""A forked child keeps its parent's state, because collecting it would close the parent's connections."""
 
 
 class PostgresStore(SqlReads):
@@ -77,8 +79,8 @@ class PostgresStore(SqlReads):
             ``?pooler=transaction`` declares a pooler such as PgBouncer, which is otherwise auto-detected.
             Behind a pooler, the store polls for changes, and a dead worker's runs wait for lease expiry.
         schema: the PostgreSQL schema for all of effectlog's tables.
-        pool_size: connections for transactions and reads. Heartbeats and the liveness session use two more.
-            One of them serves the commit thread. With 1 there is no such thread, and commits are slower.
+        pool_size: connections for transactions and reads, including the commit thread's. With 1 there is no
+            such thread, and commits are slower. Heartbeats and the liveness session use two more.
         patience: seconds to wait for a free connection or an unreachable server before a call fails.
         grace: seconds that a worker on another host must be disconnected before it counts as dead.
         time_limit: seconds after which a transaction is abandoned and retried on another connection.
@@ -103,13 +105,20 @@ class PostgresStore(SqlReads):
         clock: Clock | None = None,
     ) -> None:
         self._url = parse_url(dsn)
-        patience = seconds(patience, "PostgresStore(patience")
-        grace = seconds(grace, "PostgresStore(grace")
-        time_limit = seconds(time_limit, "PostgresStore(time_limit", positive=True)
+        self._patience = seconds(patience, "PostgresStore(patience")
+        self._grace = seconds(grace, "PostgresStore(grace")
+        self._time_limit = seconds(time_limit, "PostgresStore(time_limit", positive=True)
+        self._pool_size = pool_size
         self._schema = checked_schema(schema)
         self._sql = postgres_schema.statements_for(schema)
-        server_clock = ServerClock()
-        self._clock = clock or server_clock
+        self._server_clock = ServerClock()
+        self._clock = clock or self._server_clock
+        self._writes = True
+        self._begin()
+
+    def _begin(self) -> None:
+        """Create the state that belongs to one process."""
+        pool_size, patience, time_limit = self._pool_size, self._patience, self._time_limit
         self._suspicion = TimeoutCounter()
         self._database: Database | None = None
         self._identified_at = 0.0
@@ -132,23 +141,23 @@ class PostgresStore(SqlReads):
         self._confirmation = Confirmation(self._commits, self._users, self._sql, self._url.name)
         self._shield = Shield()
         self._news = asyncio.Event()
-        self._liveness = PostgresLiveness(self._sql, grace=grace, read=self._rows, write=self._write_one)
+        self._liveness = PostgresLiveness(
+            self._sql, grace=self._grace, read=self._rows, write=self._write_one
+        )
         self._applier = Applier(
             self._commits,
             self._users,
             self._beats,
             self._liveness,
             self._sql,
-            schema,
+            self._schema,
             self.name,
-            server_clock,
+            self._server_clock,
             freed=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
         )
         self._session: Session | None = None
         self._thread: CommitThread | None = None
-        self._pool_size = pool_size
         self._pooled = False
-        self._writes = True
         self._open = False
         self._pid = os.getpid()
 
@@ -176,7 +185,10 @@ class PostgresStore(SqlReads):
         Raises StoreRefused for a standby, a server older than 14, a newer schema, a schema that needs
         ``effectlog migrate`` under another role, or a role that lacks a privilege or can't see every row.
         """
-        self._pid = os.getpid()
+        if os.getpid() != self._pid:
+            # With the parent's writer rows, the parent would mistake the child's commits for its own.
+            _inherited.append(vars(self).copy())
+            self._begin()
         try:
             await self._check()
             self._thread = self._start_thread()
