@@ -16,13 +16,14 @@ from psycopg.adapt import AdaptersMap
 from psycopg.types.string import ByteaBinaryLoader
 from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start
 from support.postgres_server import Server, copied_database
+from support.proxy import Proxy
 from support.ways import OnThread
 
 from effectlog import EffectLog, StoreError, durable_task, effect
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store import postgres
-from effectlog.store.postgres import pipeline
+from effectlog.store.postgres import commit_thread, pipeline
 from effectlog.store.postgres.contention import Applier
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, libpq_options
 from effectlog.store.postgres.store import PostgresStore
@@ -127,7 +128,7 @@ async def test_a_thread_that_reaches_another_database_is_not_used(
     with caplog.at_level(logging.INFO, "effectlog"):
         async with EffectLog(postgres_database) as log:
             assert await log.run(steps, 20) == 190
-    assert caplog.text.count("reaches another database") == 1
+    assert caplog.text.count("reach another database") == 1
     assert trips.count("thread") < 5, "it connected again for each batch"
 
 
@@ -181,6 +182,48 @@ async def test_a_commit_that_fails_after_its_statement_is_not_reported_as_stored
         await do(store, start(fence, "second"))
 
 
+async def test_a_plan_follows_a_growing_table(
+    store: PostgresStore, postgres_schema: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(commit_thread, "SIZE_CHECK_INTERVAL", 0.0)
+    fetch = store._thread._pipeline.fetch
+    await fetch(f"ANALYZE {postgres_schema}.runs")
+    await fetch(f"PREPARE probe AS SELECT task FROM {postgres_schema}.runs")
+    small = await fetch("EXPLAIN EXECUTE probe")
+    for more, replanned in ((1, False), (2000, True)):
+        await do(store, create(*(new_run() for _ in range(more))))
+        await do(store, claim())
+        assert (await fetch("EXPLAIN EXECUTE probe") != small) is replanned
+
+
+async def test_half_a_commit_and_then_silence_is_found_out(postgres_database: str) -> None:
+    proxy = Proxy(postgres_database)
+    async with proxy.running() as url:
+        store = OnThread(url, time_limit=0.8)
+        await store.open()
+        proxy.lose = "end"
+        async with asyncio.timeout(20):
+            assert (await do(store, create(new_run()))).created
+        assert (proxy.lost, len((await do(store, claim())).runs)) == (1, 1)
+        await store.close()
+
+
+async def test_the_thread_yields_its_connection_to_a_heartbeat(
+    postgres_database: str, trips: list[str]
+) -> None:
+    proxy = Proxy(postgres_database)
+    async with proxy.running() as url:
+        store = OnThread(url)
+        await store.open()
+        await store._session.wait_up(10)
+        proxy.crowded = 1
+        await store.renew(c.Renew("a", 5.0, ()))
+        trips.clear()
+        await running(store)
+        assert (trips, store._thread._pipeline) == (["loop", "loop"], None)
+        await store.close()
+
+
 # --- The connection -----------------------------------------------------------------------------------------
 
 
@@ -217,19 +260,6 @@ async def test_a_statement_that_an_error_skipped_works_later(connection: Pipelin
     assert await connection.fetch("SELECT 1 / $1::bigint", 1) == [(1,)]
 
 
-async def test_a_plan_follows_a_growing_table(connection: Pipeline, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def plan() -> str:
-        return str(await connection.fetch("EXPLAIN EXECUTE lookup"))
-
-    connection.send("CREATE TEMPORARY TABLE grows (id bigint PRIMARY KEY)")
-    connection.send("ANALYZE grows")
-    await connection.fetch("PREPARE lookup AS SELECT id FROM grows WHERE id = 1")
-    assert "Seq Scan" in await plan()
-    await connection.fetch("INSERT INTO grows SELECT generate_series(1, 5000)")
-    monkeypatch.setattr(pipeline, "REPLAN_AFTER", 0.0)
-    assert "Index" in await plan()
-
-
 async def test_an_applications_loaders_change_no_row(
     request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -245,7 +275,7 @@ async def test_an_applications_loaders_change_no_row(
         ("postgresql://a:p%40+w@db:1/shop", {"user": "a", "password": "p@+w", "port": "1", "dbname": "shop"}),
         ("postgres://db/shop?password=a%20b&host=other", {"password": "a b", "host": "db"}),
         ("postgresql://a@/?host=/run/pg&port=2&database=x", {"host": "/run/pg", "port": "2", "dbname": "x"}),
-        ("postgresql:///shop", {"dbname": "shop"}),
+        ("postgresql:///shop", {"dbname": "shop", "user": "ann"}),
         (
             "postgresql://[::1]:1,b:2/x",
             {"host": "::1,b", "port": "1,2", "target_session_attrs": "read-write"},
@@ -254,5 +284,9 @@ async def test_an_applications_loaders_change_no_row(
         ("postgresql://db?role=a%20b&options=-cjit%3Don", {"options": r"-cjit=on -crole=a\ b"}),
     ],
 )
-def test_libpq_reads_a_url_as_asyncpg_does(url: str, expected: dict[str, str]) -> None:
+def test_libpq_reads_a_url_as_asyncpg_does(
+    url: str, expected: dict[str, str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv("PGUSER", raising=False)
+    monkeypatch.setenv("LOGNAME", "ann")
     assert libpq_options(parse_url(url)).items() >= expected.items()

@@ -21,7 +21,7 @@ class Proxy:
 
     ``"answer"``: a COMMIT reaches the server, its answer never reaches the client, the connection breaks.
     ``"message"``: the COMMIT itself is lost with the connection. ``"late"``: as that, but the COMMIT is
-    kept, and reaches the server at ``deliver``.
+    kept, and reaches the server at ``deliver``. ``"end"``: its last bytes are lost, and silence follows.
     """
 
     def __init__(self, url: str) -> None:
@@ -96,6 +96,9 @@ class Proxy:
             if self._commits(data) and self.lose is not None:
                 how, self.lose = self.lose, None
                 self.lost += 1
+                if how == "end":
+                    server_out.write(data[:-12])
+                    return
                 doomed.set()
                 if how == "answer":
                     server_out.write(data)

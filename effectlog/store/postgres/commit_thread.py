@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
-from effectlog.store.postgres.connection import IDLE_LIFETIME, is_lost
+from effectlog.store.postgres.connection import IDLE_LIFETIME, is_lost, sqlstate
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, UnencodableError
 from effectlog.store.postgres.transaction import Batch, SetAside, is_news
 
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
+SIZE_CHECK_INTERVAL = 0.25
+"""Minimum seconds between checks of whether the tables have outgrown the session's plans."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 600.0
 """Seconds for which the loop commits alone after the thread has failed to connect."""
 
@@ -59,7 +61,7 @@ class CommitThread:
         self._on_loop = on_loop
         # The session has no other user, so each transaction's settings can be made once for all.
         self._begin, *self._settings = commits.begin.replace("SET LOCAL", "SET").split(";")
-        self._settings += sql["thread_settings"].split(";")
+        self._settings += [*sql["thread_settings"].split(";\n"), sql["replan_if_grown"]]
         self._count, self._commit = sql["commit"].format(writer="$1::bigint", batch="$2::bigint").split(";")
         self._pipeline: Pipeline | None = None
         self._timeouts = 0
@@ -67,8 +69,10 @@ class CommitThread:
         self._reachable = False
         """Whether the loop has applied a batch since the last failure, so that connecting won't hang."""
         self._connect_at, self._pause = 0.0, _FIRST_PAUSE
+        self._sizes_checked_at = 0.0
         self._work: SimpleQueue[Callable[[Apply], None] | None] = SimpleQueue()
         self.put = self._work.put
+        pool.suspicion.on_crowded = lambda: self.put(self._make_room)
         self._ended: Future[None] = Future()
         # The loop's context keeps the store's own statements out of the application's traces.
         serve = partial(contextvars.copy_context().run, self._serve)
@@ -125,6 +129,8 @@ class CommitThread:
         if decided is None:
             return None
         pipeline.deadline = time.monotonic() + self._pool.limit
+        if decided.working_set.changed_runs:  # Effects alone are written by key, whatever the plan.
+            self._replan_if_grown(pipeline)
         rows: list[Any] = []
         pipeline.send(self._sql[decided.statement], (writer.id, writer.batch + 1, *decided.args), rows)
         if not self._lands(pipeline, writer, rows):
@@ -140,6 +146,7 @@ class CommitThread:
             return None  # Its search needs a plan for its own conditions; see ``thread_settings``.
         batch = PipelinedBatch(pipeline, self._sql, self._schema)
         pipeline.deadline = time.monotonic() + self._applier.time_limit(self._pool, commands)
+        self._replan_if_grown(pipeline)
         pipeline.send(self._begin)
         try:
             outcomes = without_waiting(self._applier.perform(batch, commands))
@@ -158,6 +165,12 @@ class CommitThread:
         if self._applier.may_have_skipped(outcomes):
             self._on_loop(self._applier.free_skipped_runs())
         return outcomes
+
+    def _replan_if_grown(self, pipeline: Pipeline) -> None:
+        now = time.monotonic()
+        if now - self._sizes_checked_at >= SIZE_CHECK_INTERVAL:
+            self._sizes_checked_at = now
+            pipeline.send(self._sql["replan_if_grown"])
 
     def _lands(self, pipeline: Pipeline, writer: Writer, counted: list[Any]) -> bool:
         """Send the queued commit and return whether it is durable. Raise StoreError if that stays unknown.
@@ -178,7 +191,7 @@ class CommitThread:
 
     def _roll_back(self, pipeline: Pipeline, error: Exception | None = None) -> None:
         if error is not None:
-            logger.debug("effectlog: the commit thread gives up a try: %s", type(error).__name__)
+            logger.debug("effectlog: the commit thread gives up a try: %s", sqlstate(error) or type(error))
         if error is None or not is_lost(error):
             try:
                 return pipeline.roll_back()
@@ -219,7 +232,12 @@ class CommitThread:
             pipeline.send(setting)
         # libpq reads variables that asyncpg ignores. Only the store's own database has this writer's row.
         if without_waiting(pipeline.fetch(self._sql["read_batch"], writer.id)) != [(writer.batch,)]:
-            raise ConnectionError("it reaches another database than asyncpg; check PGHOSTADDR and PGSERVICE")
+            raise ConnectionError("it seems to reach another database; check PGHOSTADDR and PGSERVICE")
+
+    def _make_room(self, _: Apply) -> None:
+        """Give up the connection for a while, because the server has refused one that a pool needs."""
+        self._disconnect()
+        self._connect_at = time.monotonic() + IDLE_LIFETIME
 
     def _disconnect(self, error: Exception | None = None) -> None:
         if isinstance(error, TimeoutError):

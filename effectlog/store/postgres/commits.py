@@ -258,6 +258,10 @@ class Transactions:
         while time.monotonic() < deadline:
             try:
                 async with pool.lend() as connection:
+                    if waits and not self.pooled:
+                        with contextlib.suppress(asyncpg.PostgresError):  # The role may lack the privilege.
+                            end = self._sql["end_silent_backend"]
+                            await connection.fetch(end, writer.backend, APPLICATION)
                     landed = await self._check_committed(connection, writer.id, batch)
             except Exception as error:  # After any error the outcome is still unknown, so retry.
                 waits = sqlstate(error) == LOCK_TIMEOUT

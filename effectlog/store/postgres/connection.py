@@ -278,6 +278,8 @@ class TimeoutCounter:
     def __init__(self) -> None:
         self.raised = 0
         """The number of timeouts. Threads update it without a lock; a lost increment is harmless."""
+        self.on_crowded: Callable[[], None] = lambda: None
+        """Called from any thread when the server has no connection left for a pool."""
 
     def record_timeout(self) -> None:
         """Record that a connection timed out."""
@@ -403,6 +405,10 @@ class Pool:
                 transient=True,
                 reason=StoreTrouble.POOL_EXHAUSTED,
             ) from error
+        except asyncpg.PostgresError as error:
+            if _is_crowded(error):
+                self.suspicion.on_crowded()
+            raise
 
 
 class Shield:

@@ -6,7 +6,9 @@ times as much CPU time as the rest of a commit.
 
 from __future__ import annotations
 
+import getpass
 import itertools
+import os
 import re
 import selectors
 import struct
@@ -37,8 +39,6 @@ _BINARY = int(pq.Format.BINARY)
 _ROWS, _FAILED, _LAST = pq.ExecStatus.TUPLES_OK, pq.ExecStatus.FATAL_ERROR, pq.ExecStatus.PIPELINE_SYNC
 _LONGEST_WAIT = 86400.0
 """Seconds. ``poll`` refuses timeouts of several weeks."""
-REPLAN_AFTER = 0.5
-"""Seconds of work after which the server plans anew. A plan for a small table is slow once it has grown."""
 _numbers = itertools.count()
 
 
@@ -73,8 +73,6 @@ class Pipeline:
         self._statement = cache(_Statement)
         self._queued: list[tuple[str, Sequence[Any], list[Any] | None]] = []
         self._wait_cancelled = False
-        self._worked = 0.0
-        """Seconds spent in round trips since the server last discarded its plans."""
         self.backend = self._pq.backend_pid
         self.deadline = time.monotonic() + CONNECT_TIMEOUT
         """The monotonic time after which waiting for the server raises TimeoutError."""
@@ -109,12 +107,9 @@ class Pipeline:
     def roll_back(self) -> None:
         """Discard the queued statements, and roll back the open transaction if there is one."""
         self._queued.clear()
-        if self._in_transaction():
+        if self._pq.transaction_status != pq.TransactionStatus.IDLE:
             self.send("ROLLBACK")
             self.round_trip()
-
-    def _in_transaction(self) -> bool:
-        return self._pq.transaction_status != pq.TransactionStatus.IDLE
 
     def round_trip(self) -> None:
         """Send the queued statements and wait for all results. Outside a transaction, they commit together.
@@ -123,16 +118,11 @@ class Pipeline:
         executed the statements.
         """
         queued, self._queued = self._queued, []
-        if self._worked > REPLAN_AFTER and not self._in_transaction():
-            self._worked = 0.0
-            queued.insert(0, ("DISCARD PLANS", (), None))
         encoded = [(one := self._statement(query), one.encoded(args), rows) for query, args, rows in queued]
-        began = time.monotonic()
         try:
             self._receive(self._transmit(encoded))
         except psycopg.Error as error:
             raise ConnectionError(str(error)) from error
-        self._worked += time.monotonic() - began
         if self._wait_cancelled:
             raise WaitCancelledError("the wait for the synchronous standby was cancelled")
 
@@ -231,6 +221,10 @@ def libpq_options(url: PostgresUrl) -> dict[str, Any]:
     if "host" in given and not given["host"].startswith("/"):  # asyncpg accepts ports in this list.
         options |= conninfo_to_dict(f"postgresql://{given['host']}")
     options |= conninfo_to_dict("postgresql://" + re.sub(r"^\w+:(//)?", "", address))
+    if "service" not in options:  # asyncpg's defaults; libpq would ignore USER, and PGPORT in a host list.
+        options["user"] = options.get("user") or os.environ.get("PGUSER") or getpass.getuser()
+        if not options.get("port", "").strip(","):
+            options.pop("port", None)
     # asyncpg passes unknown options to the server as settings, and ignores PGOPTIONS.
     settings = [re.sub(r"[\s\\]", r"\\\g<0>", f"-c{key}={given[key]}") for key in given if key not in known]
     return options | {

@@ -202,6 +202,19 @@ SET enable_seqscan TO off;
 SET enable_bitmapscan TO off;
 SET jit TO off;
 
+-- name: replan_if_grown
+-- A plan made for a small table may scan all of it. Discards the session's plans when a table's size doubles.
+DO $$ DECLARE sizes text := ARRAY(
+    SELECT pg_catalog.floor(pg_catalog.ln(pg_catalog.pg_relation_size(('{schema}.' || name)::regclass) + 70000)
+                            / pg_catalog.ln(2))
+    FROM pg_catalog.unnest(ARRAY['runs', 'attempts', 'effects', 'idempotency_keys', 'marks', 'waits']) AS name);
+BEGIN
+    IF sizes IS DISTINCT FROM pg_catalog.current_setting('effectlog.sizes', true) THEN
+        DISCARD PLANS;
+        PERFORM pg_catalog.set_config('effectlog.sizes', sizes, false);
+    END IF;
+END $$;
+
 -- name: standby_names_length
 -- The result is greater than 0 if commits wait for a standby.
 SELECT pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names'));
@@ -216,6 +229,12 @@ SELECT pg_catalog.set_config('synchronous_commit',
 -- name: end_backend
 SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
 WHERE pid = $1::integer AND application_name = $2::text AND usename = current_user;
+
+-- name: end_silent_backend
+-- A backend that has received only part of a commit keeps its locks, and no server timeout covers it.
+SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
+WHERE pid = $1::integer AND application_name = $2::text AND usename = current_user
+  AND xact_start IS NOT NULL AND wait_event = 'ClientRead';
 
 -- name: count_standby_waits
 SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity

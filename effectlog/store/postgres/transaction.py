@@ -25,6 +25,7 @@ from effectlog.store.rules.claims import limited_names
 from effectlog.store.rules.execute import needs
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
+from effectlog.store.sql.statements import columns_in
 from effectlog.store.sql.transaction import SqlBatch, marked_run
 from effectlog.store.working_set import WorkingSet
 
@@ -37,6 +38,9 @@ if TYPE_CHECKING:
 
 LEASE_CLOCK = "server"
 """Leases use the server's wall clock, which stays valid after a restart or a standby's promotion."""
+_CANDIDATE, _RUN, _PAYLOAD = slice(1, 5), slice(5, 24), slice(24, None)
+"""The parts of a row of ``claimable``."""
+_ATTEMPT = columns_in("postgres", "run_columns").index("attempt")
 _TAKEN_ONCE = {"insert_key": "an idempotency key", "insert_schedule": "a schedule's name"}
 
 
@@ -250,9 +254,9 @@ class Batch(SqlBatch):
     async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
         rows = await self.fetch("claimable", list(query.names), query.limit, int(query.suspects))
         self.working_set.now = self.working_set.lease_now = rows[0][0]
-        found = [(row[1:5], row[5:24], row[24:]) for row in rows if row[1] is not None]
+        found = [(row[_CANDIDATE], row[_RUN], row[_PAYLOAD]) for row in rows if row[1] is not None]
         # The scan sees marks as they were before it locked the run, and an attempt may have added some since.
-        self._new.update((run[0], (run, payload)) for _, run, payload in found if run[4] == 0)
+        self._new.update((run[0], (run, payload)) for _, run, payload in found if run[_ATTEMPT] == 0)
         return [candidate for candidate, _, _ in found]
 
     async def load_candidates(self, run_ids: set[str]) -> None:

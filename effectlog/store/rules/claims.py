@@ -124,7 +124,7 @@ def _due_within_limits(command: c.Claim, task: c.TaskLimit) -> Search[list[Row]]
 
 
 def _due(command: c.Claim, names: tuple[str, ...], limit: int) -> Search[list[Row]]:
-    """Return the first ``limit`` due runs overall. The query returns up to ``limit`` for each task."""
+    """Return the first ``limit`` due runs overall. The query may return ``limit`` for each task."""
     if not names or limit <= 0:
         return []
     found = yield FindDue(names, limit, command.suspects)
