@@ -38,7 +38,7 @@ from effectlog.engine.batches import (
     fail,
     settle,
 )
-from effectlog.engine.run_ends import Changes, EndWatch, woken
+from effectlog.engine.run_ends import OWN_END_WITHIN, Changes, EndWatch, woken
 from effectlog.engine.store_outage import OwnTransactions
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError
 from effectlog.store.optional_reads import OptionalReads
@@ -70,8 +70,8 @@ class LocalWorker(Protocol):
         """Submit a claim behind these commands if it could take one of their runs. Return whether it did."""
         ...
 
-    def executes(self, run_id: str) -> bool:
-        """Whether the worker has an attempt at this run that hasn't begun to end."""
+    def began_within(self, run_id: str, seconds: float) -> bool:
+        """Whether the worker began to execute this run that recently, and still does."""
         ...
 
 
@@ -291,7 +291,7 @@ class Engine:
     def submit_runs(self, *commands: CreateRuns, chain: Chain | None) -> asyncio.Future[list[Outcome]]:
         """Like ``submit``, but let a local worker claim in the same transaction, which saves a commit.
 
-        The claim is a separate submission, so it outlives a cancelled caller and can be refused alone.
+        The claim is a separate submission, so it outlives a cancelled caller. A transient error fails both.
         """
         self._check_process()
         with self._queue.lock:  # No batch begins between the two submissions.
@@ -376,7 +376,7 @@ class Engine:
     async def end_of(self, run_id: str) -> RunEnd | None:
         """Wait until the run has ended or is held, in any process. Return None if it is not stored."""
         self._check_process()
-        here = any(worker.executes(run_id) for worker in self.workers.copy())
+        here = any(worker.began_within(run_id, OWN_END_WITHIN) for worker in self.workers.copy())
         return await self._ends.end_of(run_id, executing_here=here)
 
     def _soon(self, function: Callable[[], None]) -> None:

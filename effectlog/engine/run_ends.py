@@ -29,7 +29,7 @@ _SHARE = 1 / 16
 _CREDIT = 0.05
 """Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
 _PAUSE_AFTER_FAILURE = 0.25
-_OWN_END_WITHIN = 0.05
+OWN_END_WITHIN = 0.05
 """Seconds before the first read of a run that executes here. A short run's commit reports its end sooner."""
 
 
@@ -232,7 +232,7 @@ class EndWatch:
         loop = asyncio.get_running_loop()
         future: asyncio.Future[RunEnd | None] = loop.create_future()
         waiter = self.waiters.add(run_id, future)
-        timer = loop.call_later(_OWN_END_WITHIN, self._signal_if_open) if executing_here else None
+        timer = loop.call_later(OWN_END_WITHIN, self._signal_if_open) if executing_here else None
         try:
             if timer is None:
                 self._signal()

@@ -123,10 +123,12 @@ class ClaimLoop:
     def at_work(self) -> bool:
         return not (self._stopping.is_set() or self._running.done())
 
-    def executes(self, run_id: str) -> bool:
-        """Whether the worker has an attempt at this run that hasn't begun to end. Thread-safe."""
+    def began_within(self, run_id: str, seconds: float) -> bool:
+        """Whether the worker began to execute this run that recently, and still does. Thread-safe."""
         attempt = self._executor.owner.attempt_of(run_id)
-        return attempt is not None and attempt.stop_reason is None
+        if attempt is None or attempt.stop_reason is not None:
+            return False
+        return time.monotonic() - attempt.began < seconds
 
     async def stop(self) -> None:
         """Stop after the current round, because any runs that the round claims must be executed."""
@@ -253,7 +255,7 @@ class ClaimLoop:
         names = list(tasks)
         next_in = IDLE_INTERVAL
         while not self._stopping.is_set():
-            await self._received()
+            await self._await_claim()
             wakes = time.monotonic() >= self._wake_at
             polls = wakes or not self._plenty
             if polls and (wakes or self._executor.room(self._concurrency) > 0):
@@ -274,7 +276,7 @@ class ClaimLoop:
             if (claim := self._next_claim(tasks)) is None:
                 break
             outcomes = self._send(claim, tasks)
-            await self._received()
+            await self._await_claim()
             # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
             if polls and not _runs_of(outcomes.result()):
                 break
@@ -308,7 +310,7 @@ class ClaimLoop:
             return False
         self._send(claim, tasks)
         # Start the attempts, and so their heartbeat, before the enqueuer resumes and can block the loop.
-        created.add_done_callback(self._receive, context=self._context)
+        created.add_done_callback(self._start_claimed, context=self._context)
         return True
 
     def _next_claim(self, tasks: Mapping[str, TaskSpec]) -> c.Claim | None:
@@ -323,15 +325,16 @@ class ClaimLoop:
         at = time.monotonic()
         outcomes = self._engine.submit(claim)
         self._sent = _Sent(outcomes, tasks, claim.limit, at)
-        outcomes.add_done_callback(self._receive, context=self._context)
+        outcomes.add_done_callback(self._start_claimed, context=self._context)
         return outcomes
 
-    def _receive(self, _: object) -> None:
+    def _start_claimed(self, _: object) -> None:
         """Start the runs of the claim in flight, if it has returned."""
         sent = self._sent
         if sent is None or not sent.outcomes.done():
             return
-        self._sent = None
+        # An eager task runs before its attempt is counted, so its enqueue must not send another claim.
+        self._sent, self._shares = None, False
         if sent.outcomes.cancelled():  # The event loop is shutting down.
             return
         try:
@@ -341,18 +344,18 @@ class ClaimLoop:
                 task = declared.get(run.row.task) or sent.tasks[run.row.task]
                 self._executor.start(run, task, sent.at).add_done_callback(self._executed)
         except Exception as error:
-            self._failure, self._shares = error, False
+            self._failure = error
             self.poke()
         else:
             self._shares = len(runs) <= 1
             self._plenty = len(runs) == sent.limit
 
-    async def _received(self) -> None:
+    async def _await_claim(self) -> None:
         """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""
         if self._sent is not None:
             with contextlib.suppress(EffectLogError):
                 await self._sent.outcomes
-            self._receive(None)  # Awaiting a finished future doesn't wait for its callbacks.
+            self._start_claimed(None)  # Awaiting a finished future doesn't wait for its callbacks.
         failure, self._failure = self._failure, None
         if failure is not None:
             raise failure

@@ -2,8 +2,9 @@
 
 import asyncio
 import contextvars
+import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -12,8 +13,9 @@ import pytest
 from support.dict_store import DictStore
 from support.failing_store import FailingStore, holds
 
-from effectlog import EffectLog, StoreError, Worker, durable_task
+from effectlog import EffectLog, RunCancelled, StoreError, Worker, durable_task
 from effectlog.errors import StoreTrouble
+from effectlog.store.commands import CancelRun
 from effectlog.worker.lease_renewal import attempts_at
 
 SHARED = ["CreateRuns", "Claim"]
@@ -200,6 +202,18 @@ async def test_an_enqueue_whose_outcome_is_unknown_is_not_applied_again(log: Eff
             await log.enqueue(short, 1)
 
 
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
+async def test_an_eager_body_s_enqueue_keeps_the_worker_s_concurrency(log: EffectLog) -> None:
+    @durable_task(name="enqueues at once")
+    async def parent() -> int:
+        child = await log.enqueue(short.with_options(idempotency_key="child"), 1)
+        return len(attempts_at(child.id))
+
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
+    async with idle(log, parent, concurrency=1):
+        assert await (await log.enqueue(parent)).result() == 0
+
+
 # --- What the scheduler reads -------------------------------------------------------------------------------
 
 
@@ -210,7 +224,8 @@ def calls_of(log: EffectLog, read: str) -> AsyncMock:
 
 
 async def test_the_end_of_a_short_run_is_not_read(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog.engine.run_ends._OWN_END_WITHIN", 600.0)
+    monkeypatch.setattr("effectlog.engine.run_ends.OWN_END_WITHIN", 600.0)
+    monkeypatch.setattr("effectlog.engine.engine.OWN_END_WITHIN", 600.0)
     ends = calls_of(log, "ends")
     async with idle(log):
         await (await log.enqueue(short, 1)).result()
@@ -221,8 +236,25 @@ async def test_an_end_that_no_commit_reports_is_read_later(log: EffectLog) -> No
     async with idle(log) as worker:
         run = await log.enqueue(short, 1)
         await run.result()
-        worker._claim_loop.executes = lambda _: True
+        worker._claim_loop.began_within = lambda *_: True
         assert await run.result(timeout=30) == "unset"
+
+
+async def test_short_polls_see_an_end_by_another_process(log: EffectLog) -> None:
+    async def poll() -> None:
+        for _ in range(100):
+            with suppress(TimeoutError):
+                await run.result(timeout=0.04)
+
+    gates[1] = asyncio.Event()
+    async with idle(log), EffectLog(log._engine.store.name, check_store=False) as other:
+        run = await log.enqueue(short, 1)
+        await other._engine.commit(CancelRun(run.id, force=True))
+        try:
+            with pytest.raises(RunCancelled):
+                await poll()
+        finally:
+            gates[1].set()
 
 
 async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
