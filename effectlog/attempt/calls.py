@@ -305,7 +305,7 @@ def _beneath_wait_for() -> bool:
     The timeout of ``wait_for`` would restart each time a parked run resumes. Only the body's frames count.
     """
     wait_for, body = asyncio.wait_for.__code__, Waits.run_body.__code__
-    frame: FrameType | None = sys._getframe(3)  # noqa: SLF001 - skips ``in_body`` and the code that reads it
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - ``inspect`` uses it too
     while frame is not None and (code := frame.f_code) is not body:
         if code is wait_for:
             return True

@@ -239,3 +239,16 @@ async def test_a_flood_of_announcements_is_reported_in_groups(
     for number in range(100):
         await other.apply(_news(number))
     assert len(reports) <= 5 + 2 * (time.monotonic() - begun) / change_watch._SPACING
+
+
+@linux_only
+async def test_a_transaction_without_writes_is_no_unreported_commit(
+    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(change_watch, "_FRESH", 30.0)
+    await store.apply([])
+    await store.changed()
+    await store.apply([])
+    monkeypatch.setattr(change_watch, "SILENCE", 0.0)
+    with closing(inotify.watch_writes(f"{store._path}-wal")) as writes:
+        assert store._watcher._listen(writes), "it would poll from now on"

@@ -393,7 +393,9 @@ class ChangeWatch:
             return True
         # Writes precede their commit, so a commit with no reported write means that reports are unreliable. A
         # disk slower than SILENCE causes a false alarm, which only costs extra polling.
-        return not self._look() or writes.any()
+        seen = self._seen
+        self._look()
+        return self._seen == seen or writes.any()
 
     def _look_for_commits(self, writes: FileWrites) -> None:
         """Poll until the writes stop, because any write may belong to a commit that isn't visible yet."""
@@ -413,7 +415,7 @@ class ChangeWatch:
             event = writes.wait(pause, muted=pause < POLL_INTERVAL)
 
     def _look(self, *, event: bool = False) -> bool:
-        """Check for commits, after an ``event`` or as a poll. Return whether any connection has made one."""
+        """Check for commits, after an ``event`` or as a poll. Return whether there may have been one."""
         now = time.monotonic()
         if now - self._own_since >= SILENCE:
             self.notify()

@@ -347,14 +347,14 @@ def _statx() -> Callable[[bytes], tuple[int, int] | None] | None:
     """Return a function that reads a file's identity but not its timestamps, if the system has one.
 
     Once the WAL's timestamps were read, recent kernels update its inode at the next write, and that slows
-    down the commit. The function also keeps the GIL, which takes milliseconds to regain from a busy thread.
+    down the commit.
     """
     if sys.platform != "linux":
         return None
     try:
         import ctypes  # noqa: PLC0415 - takes milliseconds to import
 
-        call, buffer = ctypes.PyDLL(None).statx, ctypes.c_char * _STATX.size
+        call, buffer = ctypes.CDLL(None).statx, ctypes.c_char * _STATX.size
     except (ImportError, OSError, AttributeError):
         return None
 
