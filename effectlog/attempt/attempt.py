@@ -27,7 +27,7 @@ from effectlog.attempt.lease import PauseAwareTimer, why_lost
 from effectlog.clock import utc
 from effectlog.context import CurrentAttempt
 from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, LeaseLost, RunCancelling
-from effectlog.model import MarkKind
+from effectlog.model import EffectState, MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import note_outcome
 from effectlog.store.working_set import WorkingSet
@@ -366,6 +366,17 @@ class Attempt:
         return self.pause_credit
 
     # --- active calls --------------------------------------------------------------------------
+
+    def replayable(self, key: str) -> EffectRow | None:
+        """Return the row, and note the call, if a request has completed the effect and its key is free."""
+        effect = self.journal.get(key)
+        if effect is None or effect.state is not EffectState.COMPLETED or effect.resolved_by is not None:
+            return None
+        if key in self._in_flight:  # Checked last: a call frees its key after submitting its outcome.
+            return None
+        self.called.add(key)
+        self.moved_at = time.monotonic()
+        return effect
 
     def enter(self, key: str, task: asyncio.Task[Any] | None) -> InFlight | None:
         """Reserve a key and return None, or return the call that holds it. ``task`` is the async caller."""

@@ -77,6 +77,12 @@ class Call(CallState):
         attempt, key = self.attempt, self.call.key
         attempt.unawaited.pop(id(self.call), None)
         task = attempt.waits.note_caller()
+        if (effect := attempt.replayable(key)) is not None:
+            # Nothing is awaited or written, so the key needs no reservation.
+            attempt.check_open(self.spec.name if self.in_time else None)
+            attempt.resting.close(key)
+            self._next_step(effect)  # Raises if the record belongs to a different call.
+            return self._replay(effect)
         while other := attempt.enter(key, task if self.spec.is_async else None):
             try:
                 await Join(other, key)
@@ -127,9 +133,7 @@ class Call(CallState):
                     case NextStep.REPLAY:
                         if effect.resolved_by is not None and await take_back_unfit(self, effect):
                             continue
-                        attempt.warn_repeated(self.call)
-                        attempt.observer.replayed(effect)
-                        return replay(attempt, self.call, effect)
+                        return self._replay(effect)
                     case NextStep.RERAISE:
                         error = effect.error or ErrorInfo("", "it failed permanently")
                         attempt.observer.replayed(effect)
@@ -161,6 +165,11 @@ class Call(CallState):
             done, value = await self._request()
             if done:
                 return value
+
+    def _replay(self, effect: EffectRow) -> Any:
+        self.attempt.warn_repeated(self.call)
+        self.attempt.observer.replayed(effect)
+        return replay(self.attempt, self.call, effect)
 
     def _next_step(self, effect: EffectRow | None) -> NextStep:
         try:
