@@ -31,7 +31,6 @@ from tests.support.postgres_commands import claim, create, do, finish, new_run, 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from effectlog.store.protocol import Store
 
 RUNS = 1_100_000
 """A tenth has not ended."""
@@ -55,29 +54,30 @@ LISTS = {
 class Steps:
     """What happens to a run, each step one transaction."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, log: EffectLog) -> None:
+        self._engine = log.run_service.engine
         self._fences: list[c.Fence] = []
 
     async def prepare(self, rounds: int) -> None:
-        await self._store.apply([create(*[new_run("bench") for _ in range(rounds)])])
+        await self._engine.commit(create(*[new_run("bench") for _ in range(rounds)]))
 
     async def claim(self, _: int) -> None:
-        claimed = await do(self._store, claim("bench", limit=1, task="bench"))
+        (claimed,) = await self._engine.commit(claim("bench", limit=1, task="bench"))
+        assert isinstance(claimed, c.Claimed)
         self._fences += (c.Fence(run.row.id, run.row.attempt) for run in claimed.runs)
 
     async def start(self, number: int) -> None:
-        await do(self._store, start(self._fences[number]))
+        await self._engine.commit(start(self._fences[number]))
 
     async def finish(self, number: int) -> None:
-        await do(self._store, finish(self._fences[number]))
+        await self._engine.commit(finish(self._fences[number]))
 
     async def end(self, number: int) -> None:
         succeeded = AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED
-        await do(self._store, c.EndAttempt(self._fences[number], *succeeded, result=b"1"))
+        await self._engine.commit(c.EndAttempt(self._fences[number], *succeeded, result=b"1"))
 
     async def due(self, _: int) -> None:
-        await self._store.due(["bench"])
+        await self._engine.read(self._engine.store.due(["bench"]))
 
 
 class Reads:
@@ -121,16 +121,12 @@ async def compare(name: str, rounds: int, *calls: Callable[[int], Awaitable[obje
 
 
 async def compare_steps(urls: list[str], rounds: int) -> None:
-    stores = [resolve_store(url) for url in urls]
-    for store in stores:
-        await store.open()
-    both = [Steps(store) for store in stores]
-    for steps in both:
-        await steps.prepare(rounds)
-    for name in ("claim", "start", "finish", "end", "due"):
-        await compare(name, rounds, *(getattr(steps, name) for steps in both))
-    for store in stores:
-        await store.close()
+    async with AsyncExitStack() as stack:
+        both = [Steps(await stack.enter_async_context(EffectLog(url))) for url in urls]
+        for steps in both:
+            await steps.prepare(rounds)
+        for name in ("claim", "start", "finish", "end", "due"):
+            await compare(name, rounds, *(getattr(steps, name) for steps in both))
 
 
 async def compare_reads(urls: list[str], rounds: int) -> None:
