@@ -156,6 +156,7 @@ async def test_enqueue_there_points_to_the_callers_transaction(path: str) -> Non
     assert "log.within(connection)" in first.error.message
 
 
+@pytest.mark.timed
 async def test_who_merely_waits_beside_it_uses_up_no_attempt(path: str) -> None:
     @durable_task(retry=Retry(max_attempts=1), name="innocent")
     async def innocent(number: int) -> str:
