@@ -60,6 +60,7 @@ async def test_a_cancelled_caller_does_not_cancel_the_commit(store: PostgresStor
     with pytest.raises(asyncio.CancelledError):
         await task
     await store._shield.settle(10)
+    await store.apply([])  # The commit thread works in order.
     assert await store.get(run.id) is not None
 
 
