@@ -4,7 +4,7 @@ POINT LEASE PATIENCE``.
 It obeys the lines ``stop`` (at the next POINT), ``return`` and ``enqueue``. POINT is ``STATEMENT:HOW``:
 ``before`` the statement is sent, ``after`` its answer, ``unread`` when it is sent and its answer not read, or
 in front of it with another one ``prepared``, when the server waits inside a statement and none of its
-time-outs runs.
+time-outs runs. ``ONE|OTHER:HOW`` stops at the first of the two statements that is sent.
 """
 
 from __future__ import annotations
@@ -26,9 +26,10 @@ from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.postgres.transaction import Batch
 
 URL, POINT, LEASE, PATIENCE = *sys.argv[1:3], *map(float, sys.argv[3:])
-STATEMENT, HOW = POINT.split(":")
+NAMES, HOW = POINT.split(":")
+STATEMENTS = NAMES.split("|")
 armed = False
-QUERY = statements_for("effectlog").get(STATEMENT)
+QUERIES = [statements_for("effectlog").get(name) for name in STATEMENTS]
 fetch, run_at_once, round_trip = Batch.fetch, Transactions.run_at_once, Pipeline.round_trip
 
 
@@ -42,7 +43,7 @@ def stop() -> None:
 
 async def stopping_fetch(self: Batch, statement: str, *args: Any, **named: Any) -> list[Any]:
     args = (*args, *named.values())
-    if statement != STATEMENT or not armed or not args[0] or isinstance(self.connection, Pipeline):
+    if statement not in STATEMENTS or not armed or not args[0] or isinstance(self.connection, Pipeline):
         return await fetch(self, statement, *args)
     if HOW == "prepared":
         driver: Any = self.connection
@@ -62,7 +63,7 @@ async def stopping_fetch(self: Batch, statement: str, *args: Any, **named: Any) 
 def stopping_round_trip(self: Pipeline) -> None:
     """The commit thread stops with part of a round trip sent, as it may when a socket's buffer is full."""
     queued = self._queued
-    at = next((at for at, (query, args, _) in enumerate(queued) if query == QUERY and args[0]), None)
+    at = next((at for at, (query, args, _) in enumerate(queued) if query in QUERIES and args[0]), None)
     if armed and at is not None:
         at += HOW in ("after", "unread")
         self._queued = queued[:at] or [("SELECT", (), None)]
@@ -78,7 +79,7 @@ def stopping_round_trip(self: Pipeline) -> None:
 
 async def stopping_at_once(self: Transactions, pool: Any, statement: str, args: Any) -> bool:
     """What an owner records is one statement beside every ``Batch``, where its rows are known."""
-    if armed and HOW == "before" and statement == QUERY:
+    if armed and HOW == "before" and statement in QUERIES:
         stop()
     return await run_at_once(self, pool, statement, args)
 

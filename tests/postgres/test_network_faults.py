@@ -88,7 +88,7 @@ async def _fill(store: PostgresStore, count: int) -> None:
     async with contextlib.AsyncExitStack() as stack:
         for _ in range(count):
             await stack.enter_async_context(store._users.lend(limit=60.0))
-    assert store._users.idle == count
+    await until(lambda: store._users.idle == count)  # A worker's read may have queued for one meanwhile.
 
 
 @pytest.mark.timed
