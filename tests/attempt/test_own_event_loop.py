@@ -54,14 +54,21 @@ async def mails() -> None:
 
 
 async def leaves_in_time() -> None:
+    limit = asyncio.timeout(None)
+
+    async def expire_once_sent() -> None:
+        while not sent:
+            await asyncio.sleep(0)
+        limit.reschedule(0)
+
     async def tool() -> None:
         try:
-            async with asyncio.timeout(0.01):
+            async with limit:
                 await mail()
         except TimeoutError:
             assert not returned
 
-    await asyncio.gather(tool())
+    await asyncio.gather(tool(), expire_once_sent())
 
 
 WAYS: dict[str, Callable[[], object]] = {
