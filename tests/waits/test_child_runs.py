@@ -130,18 +130,28 @@ async def test_the_first_failure_of_the_list_is_raised_once_all_have_ended(log: 
     assert all(child.finished_at is not None for child in children)
 
 
-async def test_a_failure_that_left_the_body_heals_once_both_runs_are_tried_again(log: EffectLog) -> None:
+@pytest.mark.parametrize(
+    ("child_first", "outcomes"),
+    [(False, [AttemptOutcome.WAITED, AttemptOutcome.ERROR]), (True, [AttemptOutcome.ERROR])],
+    ids=["the parent waits", "the child has failed already"],
+)
+async def test_a_failure_that_left_the_body_heals_once_both_runs_are_tried_again(
+    log: EffectLog, child_first: bool, outcomes: list[AttemptOutcome]
+) -> None:
     broken.add("A")
-    async with log.worker():
+    async with log.worker(concurrency=1):  # With more room, the child would race its parent's first look.
+        if child_first:
+            await in_state(
+                await log.enqueue(ship.with_options(idempotency_key="ship:A"), "A"), RunState.FAILED
+            )
         run = await log.enqueue(order, "A")
         with pytest.raises(RunFailed):
             await run.result(20)
         record = await run.record()
         assert record.marks == ()  # Nothing followed from it.
-        assert len(record.attempts) == 2  # Another attempt would have read the same.
-        (child,) = await log.list_runs(parent_id=run.id)
+        assert [attempt.outcome for attempt in record.attempts] == outcomes  # Another would read the same.
         broken.clear()
-        await (await log.get_run(child.id)).retry()
+        await (await log.find_run(ship, "ship:A")).retry()
         await run.retry()
         assert await run.result(20) == "label of A"
     assert sent == ["order A", "label of A"]
