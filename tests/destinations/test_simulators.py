@@ -6,7 +6,8 @@ import http.client
 import socket
 import sqlite3
 import threading
-from contextlib import suppress
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -354,3 +355,23 @@ def test_an_effect_is_shown_when_its_key_is_free(tmp_path: Path, monkeypatch: py
     receiver.ledger.close()
     assert repeated is not None
     assert repeated.status == 200
+
+
+@pytest.mark.parametrize(
+    ("kind", "fault", "seen_by"),
+    [
+        ("replay", Fault(delay_before=60), "receive"),
+        ("replay", Fault(delay_after=60), "receive"),
+        ("replay", Fault(delay_after=60), "accept"),
+        ("late", Fault(), "receive"),
+    ],
+)
+def test_a_release_counts_as_soon_as_a_test_can_see_the_request(
+    kind: str, fault: Fault, seen_by: str
+) -> None:
+    ledger = Ledger(":memory:")
+    receiver, record = Receiver(KINDS[kind], ledger), getattr(ledger, seen_by)
+    setattr(ledger, seen_by, lambda *args: (record(*args), receiver.release())[0])
+    receiver.add_fault(fault, 1)
+    with closing(ledger), ThreadPoolExecutor(1) as pool, closing(receiver):
+        assert pool.submit(receiver.handle, "key", {"operation": "pay"}).result(10).status == 200

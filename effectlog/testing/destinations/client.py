@@ -141,7 +141,7 @@ class CountingDestination:
         self._order(fault=fault.to_json(), times=times)
 
     def release(self) -> None:
-        """End all injected delays that are currently in progress."""
+        """End the current or next delay of each request that has arrived."""
         self._order(release=True)
 
     def advance(self, duration: Duration) -> None:

@@ -21,7 +21,7 @@ from effectlog.contract import Destination, Verdict
 from effectlog.destinations.responses import by_code, read_answer
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from effectlog.clock import Duration
 
@@ -306,9 +306,10 @@ class Ledger:
         return self._all("effects")
 
     def _all(self, table: str) -> list[dict[str, Any]]:
+        everything = f"SELECT * FROM {table} ORDER BY id"  # noqa: S608 - table names are constants
         with self._mutex:
-            everything = f"SELECT * FROM {table} ORDER BY id"  # noqa: S608 - table names are constants
-        return [{**row, "body": json.loads(row["body"])} for row in self._db.execute(everything).fetchall()]
+            rows = self._db.execute(everything).fetchall()
+        return [{**row, "body": json.loads(row["body"])} for row in rows]
 
     def _insert(self, statement: str, values: tuple[Any, ...]) -> int:
         row = self._db.execute(statement + " RETURNING id", values).fetchone()
@@ -360,7 +361,7 @@ class Receiver:
             self._faults += [fault] * times
 
     def release(self) -> None:
-        """End all injected delays that are currently in progress."""
+        """End the current or next delay of each request that has arrived."""
         with self._changed:
             self._releases += 1
             self._changed.notify_all()
@@ -373,20 +374,21 @@ class Receiver:
     def handle(self, key: str | None, body: dict[str, Any]) -> Reply | None:
         """Handle one request and return the response, or ``None`` to simulate a lost response."""
         operation, text = str(body.get("operation", "")), json.dumps(body, sort_keys=True)
+        releases = self._releases  # A test may call ``release`` as soon as it sees the request.
         request = self.ledger.receive(self.now(), operation, key, text)
         fault = self._arrived()
         key = key if self.behaviour.contract.deduplicates else None
         with ExitStack() as shown_at_once, self._alone(key) as alone:
             if not alone:
                 return self._overlap(request)
-            self._pause(fault.delay_before)
-            self._wait_for_look_up(operation)
+            releases = self._pause(fault.delay_before, releases)
+            releases = self._wait_for_look_up(operation, releases)
             # Hold the lock until the key is free: a test may repeat the request once it sees the effect.
             shown_at_once.enter_context(self._changed)
             reply = self._execute(request, key, text, fault)
         with self._changed:
             self._changed.notify_all()
-        self._pause(fault.delay_after)
+        self._pause(fault.delay_after, releases)
         return None if fault.lose else reply
 
     def look_up(self, **wanted: str) -> Reply:
@@ -428,23 +430,21 @@ class Receiver:
                 with self._changed:
                     self._executing.discard(key)
 
-    def _pause(self, seconds: float) -> None:
+    def _pause(self, seconds: float, releases: int, until: Callable[[], bool] = lambda: False) -> int:
+        """Wait for a release beyond the first ``releases``. Return the count for the request's next pause."""
+        if not seconds:
+            return releases
         with self._changed:
-            releases = self._releases
-            self._changed.wait_for(lambda: self._closing or self._releases > releases, seconds)
+            self._changed.wait_for(lambda: self._closing or self._releases > releases or until(), seconds)
+            return self._releases
 
-    def _wait_for_look_up(self, operation: str) -> None:
+    def _wait_for_look_up(self, operation: str, releases: int) -> int:
         if not self.behaviour.lands_after_look_up:
-            return
+            return releases
         with self._changed:
             first = operation not in self._seen
             self._seen.add(operation)
-            releases = self._releases
-            if first:
-                self._changed.wait_for(
-                    lambda: self._closing or operation in self._looked_up or self._releases > releases,
-                    _LONGEST_WAIT,
-                )
+        return self._pause(_LONGEST_WAIT if first else 0.0, releases, lambda: operation in self._looked_up)
 
     def _overlap(self, request: int) -> Reply:
         drops = self.behaviour.contract.on_repeat == "drops"
