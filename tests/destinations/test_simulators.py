@@ -374,4 +374,4 @@ def test_a_release_counts_as_soon_as_a_test_can_see_the_request(
     setattr(ledger, seen_by, lambda *args: (record(*args), receiver.release())[0])
     receiver.add_fault(fault, 1)
     with closing(ledger), ThreadPoolExecutor(1) as pool, closing(receiver):
-        assert pool.submit(receiver.handle, "key", {"operation": "pay"}).result(10).status == 200
+        assert pool.submit(receiver.handle, "key", BODY).result(10).status == 200

@@ -150,8 +150,12 @@ async def test_a_failure_that_left_the_body_heals_once_both_runs_are_tried_again
         record = await run.record()
         assert record.marks == ()  # Nothing followed from it.
         assert [attempt.outcome for attempt in record.attempts] == outcomes  # Another would read the same.
+        child = await log.find_run(ship, "ship:A")
+        assert [one.id for one in await log.list_runs(parent_id=run.id)] == (
+            [] if child_first else [child.id]
+        )
         broken.clear()
-        await (await log.find_run(ship, "ship:A")).retry()
+        await child.retry()
         await run.retry()
         assert await run.result(20) == "label of A"
     assert sent == ["order A", "label of A"]
