@@ -13,6 +13,7 @@ import sys
 import tempfile
 import threading
 import uuid
+import weakref
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
@@ -20,7 +21,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 from msgspec import Struct
 
 from effectlog.clock import utc
-from effectlog.errors import EffectConflict, NotInAttempt
+from effectlog.errors import ConfigurationError, EffectConflict, NotInAttempt
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
@@ -218,6 +219,32 @@ def current_attempt() -> CurrentAttempt:
             "log.run(...) executes; a thread of your own needs current_attempt().bind(function)"
         )
     return attempt.view
+
+
+open_logs: weakref.WeakSet[Any] = weakref.WeakSet()
+"""The logs that this process has opened. Typed as ``Any`` because a higher layer defines the class."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=open_logs.clear)
+
+
+def log_for_once(what: str) -> Any:
+    """Return the log of the current attempt, or else the one open log. Raises ConfigurationError."""
+    here = place.get()
+    if isinstance(here, Request):
+        raise ConfigurationError(
+            f"{what} was called inside an effect, whose request would stay open while another run executes; "
+            "call it in the task or tool, and keep @effect for the request itself"
+        )
+    if here is not None and (log := here.runtime.log()) is not None:
+        return log
+    logs = list(open_logs)
+    if len(logs) == 1:
+        return logs[0]
+    found = ", ".join(sorted(map(repr, logs))) or "none; open one with 'with EffectLog(...)' or 'async with'"
+    raise ConfigurationError(
+        f"{what} outside a task uses the one open log of this process, which has {found}. To choose the log, "
+        "write log.run(task.with_options(idempotency_key=key), ...)"
+    )
 
 
 # --- Children of ``multiprocessing`` ------------------------------------------------------------------------

@@ -8,12 +8,13 @@ import socket
 import weakref
 from contextlib import aclosing
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from effectlog import telemetry
+from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import signals_last
 from effectlog.codec import Codec, JsonCodec
-from effectlog.context import attempt_or_none
+from effectlog.context import attempt_or_none, log_for_once, open_logs
 from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.engine.engine import Engine, Runtime, Unclosed
@@ -21,6 +22,7 @@ from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.features.approvals.answers import answer_command, commit_answer, open_questions
 from effectlog.features.children.tree import aftermath_among
 from effectlog.features.limits.upkeep import list_limits
+from effectlog.features.once.call import OnceCall
 from effectlog.features.schedules.ticker import list_schedules, set_paused
 from effectlog.keys import seals_of
 from effectlog.model import RunState
@@ -51,6 +53,7 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
+    from effectlog.attempt.attempt import Attempt
     from effectlog.clock import Duration
     from effectlog.contract import Destination
     from effectlog.decorators.spec import TaskSpec
@@ -160,6 +163,7 @@ class EffectLog:
             raise
         telemetry.watch(self._engine.store, self._engine.call)
         self._unclosed.watch(self._runtime.use)
+        open_logs.add(self)
         return self
 
     async def __aexit__(
@@ -188,6 +192,7 @@ class EffectLog:
             return
         telemetry.unwatch(self._engine.store)
         self._unclosed.over()
+        open_logs.discard(self)
         await asyncio.gather(
             *(worker.abandon() for worker in list(self._workers)),
             *(abandon(self._engine, executor, self._runtime.lease) for executor in list(self._inline)),
@@ -273,12 +278,40 @@ class EffectLog:
         (``delay=``, ``at=`` or a retry delay), even after the process is killed and restarted. Cancelling the
         caller stops new effects and releases the run. A request in flight finishes and is recorded before the
         release, even if the caller has left. Raises the same errors as ``enqueue`` and ``Run.result``.
+
+        The runs that it joins by ``once``, and its undo, are executed here too. RunHeld may name one of the
+        former. Inside an attempt, the task needs an idempotency key, and the call is ``Task.once``.
         """
+        if attempt_or_none() is not None:
+            return cast("R", await self._once_call("log.run(...)", task, args, kwargs).make(is_async=True))
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
         run = await RunHere(self._runtime, self._enqueuer, executor, task).run(args, kwargs)
         result: R = await run.result()
         return result
+
+    def _once(
+        self, what: str, task: Task[..., Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Any:
+        """Implement ``Task.once``. Return the result if the task is sync, or a coroutine if it is async."""
+        is_async = spec_of(task).is_async
+        if not is_async and running_loop() is not None:
+            raise ConfigurationError(
+                f"{what} would block a running event loop, because its task is declared with 'def'; write "
+                f"'await asyncio.to_thread({what.removesuffix('(...)')}, key, ...)'"
+            )
+        if attempt_or_none() is not None:
+            return self._once_call(what, task, args, kwargs).make(is_async=is_async)
+        return (self.run if is_async else self.sync.run)(task, *args, **kwargs)
+
+    def _once_call(self, what: str, task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OnceCall:
+        attempt = cast("Attempt", attempt_or_none())
+        log_for_once(what)  # Raises inside an effect.
+        if attempt.engine is not self._engine:
+            raise ConfigurationError(
+                f"{what} inside run {attempt.run_id} can't use another log than that run's; use current_log()"
+            )
+        return OnceCall(attempt, what, self._enqueuer, task, args, kwargs)
 
     async def _own(self) -> Owner:
         if self._owner is None:
@@ -323,8 +356,12 @@ class EffectLog:
     async def get_run(self, run_id: str) -> Run[Any]:
         """Return a handle for a stored run. Raises RunNotFound."""
         found = await self._service.summary(run_id)
-        task = registered().get(found.row.task)
-        return Run(self._service, run_id, returns=task.returns if task else None)
+        return self._handle(run_id, registered().get(found.row.task))
+
+    def _handle(self, run_id: str, task: TaskSpec | None) -> Run[Any]:
+        if task is None:
+            return Run(self._service, run_id)
+        return Run(self._service, run_id, returns=task.returns, undoes=task.undoes)
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
         """Return the task's run with this idempotency key, also under a task alias. Raises RunNotFound.
@@ -335,7 +372,7 @@ class EffectLog:
         names = (str(task),) if spec is None else spec.names
         key = check_name("find_run(idempotency_key)", idempotency_key)
         run_id = await run_id_by_key(self._service, names, key)
-        return Run(self._service, run_id, returns=None if spec is None else spec.returns)
+        return self._handle(run_id, spec)
 
     @overload
     async def list_runs(
@@ -708,6 +745,9 @@ class SyncLog:
 
     def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Blocking version of ``EffectLog.run``, for scripts that must resume after being killed."""
+        if attempt_or_none() is not None and running_loop() is None:
+            call = self._async._once_call("log.sync.run(...)", task, args, kwargs)  # noqa: SLF001 - its twin
+            return cast("R", call.make(is_async=False))
         return self._call(self._async.run(task, *args, **kwargs), "log.run(...)")
 
     def worker(

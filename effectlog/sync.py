@@ -117,6 +117,7 @@ class SyncRun(Generic[R_co]):
 
     def __init__(self, run: Run[R_co], portal: Portal) -> None:
         self._async = run
+        self._portal = portal
         self._call = portal.call
 
     def __repr__(self) -> str:
@@ -144,6 +145,10 @@ class SyncRun(Generic[R_co]):
             return results_in_attempt("result()", [self._async], timeout)[0]
         with waiting_at(users_line()):
             return self._call(self._async.result(timeout), "run.result(...)")
+
+    def undo(self, *, by: str) -> SyncRun[dict[str, list[str]]]:
+        """Blocking version of ``Run.undo``."""
+        return SyncRun(self._call(self._async.undo(by=by), "run.undo(...)"), self._portal)
 
     record = blocking(Run.record)
     cancel = blocking(Run.cancel)

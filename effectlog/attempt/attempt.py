@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import math
 import threading
@@ -105,6 +106,7 @@ class _Foresight(threading.local):
 
 
 _foresight = _Foresight()
+_wait_numbers = itertools.count(1)
 
 
 def _no_body(_: StopReason) -> None:
@@ -126,6 +128,8 @@ class Attempt:
     lease_until: float
     """Monotonic time at which this owner stops trusting its lease. Each renewal extends it."""
     make_call: Callable[[Attempt, EffectCall | WaitCall], Any]
+    host: Any = None
+    """The ``RunningAttempts`` that execute this attempt. A higher layer defines the class."""
 
     engine: Engine = field(init=False)
     run_id: str = field(init=False)
@@ -178,6 +182,8 @@ class Attempt:
     _in_flight: dict[str, InFlight] = field(default_factory=dict)
     _left_behind: set[asyncio.Task[Any]] = field(default_factory=set)
     """The asyncio tasks that finish effect calls whose callers were cancelled."""
+    guests: tuple[Attempt, ...] = ()
+    """The attempts of other runs that this attempt executes for ``once``. Only the host's loop sets this."""
     _quiet: tuple[Callable[[], None], ...] = ()
     _returned_at: dict[str, float] = field(default_factory=dict)
     _answered: set[str] = field(default_factory=set)
@@ -255,15 +261,18 @@ class Attempt:
         self.check_open()
 
     def leave_resting(self, why: str) -> None:
-        """End the attempt. Hold the run if a call needs a person, or else park it until the next look-up."""
+        """End the attempt. Hold the run if a call needs a person, or else park it until a call can go on."""
         key, until = self.resting.first()
         delay = max(AGAIN_AFTER, until - time.monotonic())
         if self.resting.needs_person:
             self.waits.look_up_in = delay if delay < math.inf else 0.0
             self.end(StopReason.HELD, why)
-        else:
+            return
+        if until < math.inf:
             self.waits.parked = c.Wait(MarkKind.DOUBT, key, delay=delay)
-            self.end(StopReason.WAITING, why)
+        else:
+            self.waits.parked = self.waits.for_runs(self.resting.awaited())
+        self.end(StopReason.WAITING, why)
 
     def signal(self) -> EffectLogControl:
         """Return the control signal that matches the attempt's stop reason."""
@@ -299,6 +308,8 @@ class Attempt:
             elif self.interrupted or not stop_reason.interrupts:
                 return
             self.interrupted |= stop_reason.interrupts
+        if self.guests:
+            self.release_guests()
         if stop_reason not in (StopReason.OVER, StopReason.RELEASING):
             self.interrupt(stop_reason)
 
@@ -312,6 +323,12 @@ class Attempt:
         self.back_in = back_in
         if self._stop_signal is not None:
             self._stop_signal.set()
+
+    def release_guests(self) -> None:
+        """If this attempt is stopped from outside, give its guests' runs back once their requests return."""
+        if self.interrupted or self.stop_reason in (StopReason.LOST, StopReason.RELEASING):
+            for guest in self.guests:
+                guest.release_when_quiet()
 
     def release_when_quiet(self, reason: str = "", *, back_in: float = 0.0) -> None:
         """Block new effects, and release the run once the active ones finish. See ``end``."""
@@ -387,6 +404,14 @@ class Attempt:
                 self._in_flight[key] = InFlight(self._lock, task)
                 self.moved_at = time.monotonic()
             return other
+
+    def enter_wait(self, what: str) -> tuple[str, InFlight]:
+        """Count a wait for other runs as an active call, under a new key that ``leave`` frees."""
+        with self._lock:
+            key = f"{what} #{next(_wait_numbers)}"
+            call = self._in_flight[key] = InFlight(self._lock, None)
+            self.moved_at = time.monotonic()
+        return key, call
 
     def leave(self, key: str) -> None:
         """Free a key and wake its waiters. If no calls remain, run the ``when_quiet`` callbacks."""

@@ -16,13 +16,13 @@ from msgspec import Struct
 
 from effectlog.errors import ConfigurationError
 from effectlog.model import MarkKind
+from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable
+    from collections.abc import Callable, Coroutine, Iterable, Sequence
     from types import FrameType
 
     from effectlog.model import ErrorInfo
-    from effectlog.store import commands as c
     from effectlog.store.rows import MarkRow, RunEnd
 
 
@@ -87,19 +87,30 @@ _POLL = 0.5
 """Seconds between polls of the store. All waiting calls of an attempt share one poll."""
 
 
+class Awaited(NamedTuple):
+    """The runs that one call waits for."""
+
+    unfinished: tuple[str, ...]
+    ended: tuple[str, ...] = ()
+    look_in: float = math.inf
+    """Seconds until the waiting run must resume even if none of them ends."""
+
+
 class _RestingCall(NamedTuple):
     caller: asyncio.Task[Any] | None
     """The asyncio task that makes the call, or None for a thread."""
     until: float
-    """When to resume the run if the call is abandoned (monotonic). Infinite if the call needs a person."""
+    """When to resume the run if the call is abandoned (monotonic), or infinite if no time is known."""
     rests: bool
     """True while the call is idle, False while it is querying the store or the destination."""
     binds: bool
     """Whether the caller must not run a fallback, because the effect may have happened or be approved."""
+    awaited: Awaited | None
+    """The runs that it waits for. Without them or a time, the call needs a person."""
 
 
 class Resting:
-    """The calls that await approval or are in doubt. A caller that abandons one could run a fallback."""
+    """The calls that wait for a person, a look-up or other runs. A caller that leaves may run a fallback."""
 
     def __init__(self) -> None:
         self._calls: dict[str, _RestingCall] = {}
@@ -111,11 +122,19 @@ class Resting:
         """A weak reference to the asyncio task last found running alongside the waiting calls."""
         self._looked_at = 0.0
 
-    def open(self, key: str, until: float = math.inf, *, rests: bool = False, binds: bool = True) -> None:
-        """Register or update a call that awaits approval or is in doubt."""
+    def open(
+        self,
+        key: str,
+        until: float = math.inf,
+        *,
+        rests: bool = False,
+        binds: bool = True,
+        awaited: Awaited | None = None,
+    ) -> None:
+        """Register or update a waiting call."""
         loop = running_loop()
         caller = None if loop is None else asyncio.current_task(loop)
-        self._calls[key] = _RestingCall(caller, until, rests, binds)
+        self._calls[key] = _RestingCall(caller, until, rests, binds, awaited)
 
     def until(self, key: str) -> float:
         """Return the monotonic time at which the run should resume for this call."""
@@ -150,7 +169,11 @@ class Resting:
     @property
     def needs_person(self) -> bool:
         """Whether any of the calls needs a person's answer to continue."""
-        return any(call.until == math.inf for call in list(self._calls.values()))
+        return any(call.until == math.inf and call.awaited is None for call in list(self._calls.values()))
+
+    def awaited(self) -> list[Awaited]:
+        """Return the runs of each call that waits for other runs."""
+        return [call.awaited for call in list(self._calls.values()) if call.awaited is not None]
 
     def callers(self) -> list[asyncio.Task[Any] | None]:
         """Return the asyncio task of each idle call, or None for a call made from a thread."""
@@ -210,6 +233,22 @@ class Waits:
         self._reached.add((MarkKind.RESULT, run_id))
         mark = self.marks.get((MarkKind.RESULT, run_id))
         return None if mark is None else mark.run_end
+
+    def for_runs(self, calls: Sequence[Awaited]) -> c.Wait:
+        """Return the wait that parks the run until one of these calls may be able to continue."""
+        # Also await the ended runs whose outcome isn't recorded yet, so that a purge can't delete them.
+        ended = {run_id for call in calls for run_id in call.ended} | {mark.key for mark in self.failures}
+        runs = (
+            *dict.fromkeys(run_id for call in calls for run_id in call.unfinished if run_id not in ended),
+        )
+        look_in = min(call.look_in for call in calls)
+        return c.Wait(
+            MarkKind.RESULT,
+            (*runs, *ended)[0],
+            runs=(*runs, *sorted(ended)),
+            delay=look_in if look_in < math.inf else 0.0,
+            enough=len(ended) + 1 if len(calls) > 1 and len(runs) > 1 else None,
+        )
 
     def claim_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
         """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""

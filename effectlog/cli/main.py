@@ -45,6 +45,7 @@ _TABLE = {
     "schedules.resume": "Resume a task's schedule from the current time.",
     "runs.retry": "Give failed or cancelled runs another round of attempts.",
     "runs.cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
+    "runs.undo": "Undo the completed effects of failed or cancelled runs, the last first.",
     "store.purge": "Delete runs that ended long ago, with all their records.",
     "store.backup": "Copy an SQLite store into a new FILE while the store is in use.",
     "store.migrate": "Create the store, or bring its schema up to date.",
@@ -57,7 +58,7 @@ COMMANDS = {path.split(".")[-1]: summary for path, summary in _TABLE.items()}
 _MODULES = {path.split(".")[-1]: path.split(".")[0] for path in _TABLE}
 GROUPS = {
     "Every day": "worker enqueue emit runs show doctor ui",
-    "Decide": "questions approve reject doubts resolve ask reconcile send retry cancel",
+    "Decide": "questions approve reject doubts resolve ask reconcile send retry cancel undo",
     "Operate": "schedules pause resume limits purge backup migrate",
     "Try it out": "demo check-store",
 }

@@ -1,4 +1,4 @@
-"""The commands ``runs``, ``retry`` and ``cancel``, which select runs by the same filters."""
+"""The commands ``runs``, ``retry``, ``cancel`` and ``undo``, which select runs by the same filters."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog.features.schedules.ticker import list_schedules
+from effectlog.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
 from effectlog.model import RunState
 from effectlog.printable import ago, counted, one_line, shell_word, span
 from effectlog.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
@@ -153,7 +154,7 @@ def _row(listed: StoredSummary, notes: Notes) -> tuple[object, ...]:
     )
 
 
-# --- Retry and cancel ---------------------------------------------------------------------------------------
+# --- Retry, cancel and undo ---------------------------------------------------------------------------------
 
 
 @command
@@ -194,9 +195,23 @@ async def _retry(log: EffectLog, run_id: str, force: bool) -> str:
 @_filter_options
 @click.option("--tree", is_flag=True, help="Also cancel all descendants of each run.")
 @click.option("--force", is_flag=True, help="Cancel immediately, even if a live owner is executing the run.")
-def cancel(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, tree: bool, force: bool) -> None:
+@click.option("--undo", "undoes", is_flag=True, help="Wait until each run has ended, then undo it.")
+@click.option("--by", metavar="WHO", default="cancel", help="Your name; stored with the undo.")
+def cancel(
+    cli: Invocation,
+    run_ids: tuple[str, ...],
+    filters: RunFilters,
+    tree: bool,
+    force: bool,
+    undoes: bool,
+    by: str,
+) -> None:
     """Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately."""
     _check_selection(cli, run_ids, filters)
+    if undoes:
+        action = partial(_cancel_and_undo, tree=tree, force=force, by=check_by(by))
+        _apply_to_runs(cli, action, "cancelled and being undone", run_ids, filters)
+        return
     action = partial(_cancel_tree if tree else _cancel, force=force)
     _apply_to_runs(cli, action, "cancelled or cancelling", run_ids, filters)
 
@@ -222,6 +237,39 @@ async def _cancel(log: EffectLog, run_id: str, force: bool) -> str:
             "sync code finish. --force cancels the run at once, and leaves a request in flight in doubt"
         )
     return f"run {run_id} is cancelled"
+
+
+async def _cancel_and_undo(log: EffectLog, run_id: str, tree: bool, force: bool, by: str) -> str:
+    state = await (await log.get_run(run_id)).cancel(force=force, children=tree)
+    if not state.ended:
+        echo(f"effectlog: waiting for the owner of run {run_id} to stop it", err=True)
+        await until_cancelled(log.run_service, run_id)
+    return await _undo(log, run_id, by)
+
+
+@command
+@click.argument("run_ids", metavar="[RUN]…", nargs=-1)
+@_filter_options
+@click.option("--by", required=True, metavar="WHO", help="Your name; stored with the undo.")
+def undo(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, by: str) -> None:
+    """Undo the completed effects of failed or cancelled runs, the last first.
+
+    A worker calls the undo= of each effect. Resolve a run's doubts first. An undone run can't be retried.
+    """
+    _check_selection(cli, run_ids, filters)
+    filters["state"] = filters["state"] or RunState.FAILED
+    _apply_to_runs(cli, partial(_undo, by=check_by(by)), "being undone", run_ids, filters)
+
+
+async def _undo(log: EffectLog, run_id: str, by: str) -> str:
+    if (since := await handled_before(log.run_service, run_id)) is not None:
+        confirm(since, "Undo all the same?")
+    child, created = await begin_undo(log.run_service, run_id, by)
+    return (
+        f"run {run_id} is being undone by run {child}"
+        if created
+        else f"run {run_id} already has its undo, run {child}"
+    )
 
 
 # --- Selecting runs -----------------------------------------------------------------------------------------

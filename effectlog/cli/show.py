@@ -19,6 +19,7 @@ from effectlog.doctor.run_notes import notes_about
 from effectlog.features.approvals.answers import ended_by_rejection, question_lines
 from effectlog.features.children.tree import aftermath_of, below
 from effectlog.features.children.wait import has_acted_on, ring_of
+from effectlog.features.undo.request import progress_of
 from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.printable import (
     ago,
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from effectlog.cli.doubts import Suggested
+    from effectlog.features.undo.request import Progress
     from effectlog.log import EffectLog
     from effectlog.model import AttemptRecord, DoubtRecord, EffectRecord, ErrorInfo, MarkRecord, RunRecord
     from effectlog.runs.service import RunService
@@ -86,12 +88,14 @@ def show(
         held = await service.held_among(stored.awaited)
         failed = [named, *failed_runs(record.error)] if record.dead_letter else []
         now = await _now(service, named, record)
-        around = _RunContext(held, now, trace_id_of(stored), await aftermath_of(service, failed))
+        undo = await progress_of(service, stored)
+        since = None if undo else await aftermath_of(service, failed)
+        around = _RunContext(held, now, trace_id_of(stored), since, undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)
         text = _described(record, stored, doubts, commands, around, whole=whole)
-        return View(text, (stored, held), final=ended)
+        return View(text, (stored, held, undo), final=ended)
 
     cli.show(look, watch=watch)
 
@@ -132,6 +136,7 @@ class _RunContext(Struct, frozen=True):
     trace: str | None
     aftermath: str | None
     """A description of the effects that ``on_dead=`` runs have performed since this run failed."""
+    undo: Progress | None
 
 
 def _described(
@@ -160,6 +165,11 @@ def _described(
         parts.append(f"before you retry: {one_line(around.aftermath)}")
     if record.dead_letter and not doubts:
         parts += [_supply(record, row, commands) for row in stored.effects if row.value_missing]
+    if around.undo is not None and around.undo.run_id is not None:
+        parts.append(
+            f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
+        )
+    elif record.dead_letter and not doubts and around.undo is None:
         parts.append(_another_round(record, commands.store))
     return "\n\n".join(parts)
 
@@ -209,6 +219,7 @@ def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
         ("args", ", ".join(f"{name}={_value_text(value)}" for name, value in _arguments(record).items())),
         ("result", _value_text(record.result) if record.state == "succeeded" else None),
         ("error", record.error and f"{record.error.type}: {record.error.message}"),
+        ("undo", around.undo and around.undo.text),
         ("key", record.idempotency_key),
         ("correlation", record.correlation_id),
         ("parent", record.parent_id),

@@ -9,6 +9,8 @@ from functools import partial
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from msgspec.structs import replace
+
 from effectlog import context
 from effectlog.codec import return_annotation
 from effectlog.context import Request, SentByValue, place, started_by
@@ -26,6 +28,7 @@ from effectlog.decorators.registry import Definition, declare
 from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, LookUpArguments, check_effect
 from effectlog.errors import ConfigurationError, EffectLogWarning
 from effectlog.features.approvals.declared import approval_of, needs_attempt
+from effectlog.features.undo.declared import undo_of
 from effectlog.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
 from effectlog.model import Policy
 from effectlog.retry import Retry
@@ -58,6 +61,7 @@ def effect(
     approval: str | None = None,
     approval_if: Callable[..., bool] | None = None,
     approval_within: Duration | None = None,
+    undo: Callable[..., Any] | None = None,
 ) -> Callable[[F], F]:
     """Declare that calls of this function act on the outside world.
 
@@ -99,6 +103,9 @@ def effect(
         approval_if: takes the call's arguments by name and returns True to require approval. Default: always.
         approval_within: the seconds (or a timedelta) allowed for answering the question, and then again for
             using the approval. By default, questions and approvals don't expire.
+        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. It gets those of this
+            effect's arguments whose parameters it names, which are stored with the *started* record. It gets
+            the result as its first parameter or as ``result``, unless this effect has a parameter so named.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
@@ -152,6 +159,8 @@ def effect(
                 ignore=ignored,
             ),
         )
+        if undo is not None:
+            spec = replace(spec, undo=undo_of(_undo_effect(what, undo), spec, inner, _binder_of(inner)))
         if contract is not None:
             contract.check_operation_id()
         check_effect(spec)
@@ -179,8 +188,9 @@ class _Caller:
     def __init__(self, spec: EffectSpec, key: str | Callable[..., str], function: Callable[..., Any]) -> None:
         self.spec = spec
         self.definition = Definition(function)
-        self._function = function
+        self.function = function
         self._binder = _binder_of(function)
+        self.is_method = self._binder.first is not None
         self._binder.require(spec.ignore, "ignore=", spec.name)
         names = list(signature_of(function).parameters)
         self._template = KeyTemplate(key, function, names, what=f"effect {spec.name}")
@@ -190,7 +200,7 @@ class _Caller:
 
     def described(self) -> str:
         key = self._key if isinstance(self._key, str) else short_name(self._key)
-        return f"effect {self.spec.name}({', '.join(signature_of(self._function).parameters)}), key={key!r}"
+        return f"effect {self.spec.name}({', '.join(signature_of(self.function).parameters)}), key={key!r}"
 
     def call(self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:
         """Handle a call of the effect. wrapt routes functions and all kinds of method through here."""
@@ -217,10 +227,17 @@ class _Caller:
             self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
 
+    def call_under(self, key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall:
+        """Return a call that has this key instead of the declared one."""
+        arguments = self._binder.named(*args, **kwargs)
+        given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
+        defaults = self._default_fingerprints
+        return EffectCall(self.spec, key, given, defaults, self.function, args, kwargs, None, arguments)
+
     def _default_fingerprints(self) -> dict[str, str]:
         if self._defaults is None:
             empty = inspect.Parameter.empty
-            found = {n: p.default for n, p in signature_of(self._function).parameters.items()}
+            found = {n: p.default for n, p in signature_of(self.function).parameters.items()}
             defaults = {n: value for n, value in found.items() if value is not empty}
             self._defaults = fingerprints(defaults, self.spec.ignore, owner=self.spec.name)
         return self._defaults
@@ -236,7 +253,7 @@ class _Caller:
                 f"effect {self.spec.name} was called in a process that a task has started, where nothing "
                 "can be recorded, so it was not sent. Have the process return what it computed, and call "
                 "the effect in the task. For an unrecorded call in every attempt, use "
-                f"{short_name(self._function)}.__wrapped__(...)"
+                f"{short_name(self.function)}.__wrapped__(...)"
             )
         elif started is not None:
             self._warn_unjournaled(
@@ -265,6 +282,17 @@ async def _outside_async(spec: EffectSpec, wrapped: Callable[..., Any], args: An
         return await wrapped(*args, **kwargs)
     finally:
         place.reset(token)
+
+
+def _undo_effect(what: str, undo: object) -> _Caller:
+    """Return the declaration of the effect that ``undo=`` names."""
+    found = plain(getattr(undo, "_self_parent", None) or undo)  # Access through a class binds the wrapper.
+    if not isinstance(found, _Effect):
+        raise ConfigurationError(
+            f"{what}: undo={undo!r} is not an effect; decorate that function with @effect, and nothing above "
+            "it, so that a crash can't repeat the undo"
+        )
+    return found._self_caller  # noqa: SLF001 - wrapt's attribute prefix
 
 
 def _contract(destination: Destination | str | None) -> Destination | None:

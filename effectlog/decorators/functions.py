@@ -10,7 +10,7 @@ import sys
 from copy import deepcopy
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, get_type_hints
 
 import wrapt
 
@@ -37,6 +37,16 @@ def annotated(function: Any) -> Any:
     if inspect.isroutine(function) or isinstance(function, type):
         return function
     return type(function).__call__
+
+
+def argument_annotations(function: Callable[..., Any]) -> Any:
+    """Return one type that mentions the types of all parameters, by which a codec finds their classes."""
+    try:
+        hints = get_type_hints(function, include_extras=True)
+    except Exception:
+        return Any
+    hints.pop("return", None)
+    return tuple.__class_getitem__(tuple(hints.values())) if hints else Any
 
 
 def short_name(function: Any) -> str:

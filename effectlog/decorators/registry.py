@@ -1,7 +1,8 @@
 """Registers the tasks and effects that this process declares.
 
 A worker finds a run's task by its stored name, so task names must be unique. The journal finds effects by
-key, so several effects may share a name. Effects are looked up by name only to resolve a doubt.
+key, so several effects may share a name. Effects are looked up by name only to resolve a doubt, and
+to find an undo.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from effectlog.keys import is_same_function
 from effectlog.user_warnings import users_frame
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from effectlog.contract import Destination
-    from effectlog.decorators.spec import EffectSpec, TaskSpec
+    from effectlog.decorators.spec import EffectCall, EffectSpec, TaskSpec
 
 
 class DeclaredEffect(Protocol):
@@ -34,6 +35,10 @@ class DeclaredEffect(Protocol):
 
     spec: EffectSpec
     definition: Definition
+    function: Callable[..., Any]
+    is_method: bool
+
+    def call_under(self, key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall: ...
 
 
 class _Tasks:
@@ -131,6 +136,21 @@ def _other_rates(
         and known.limit_name == contract.limit_name
         and not effect.definition.replaces(other.definition)
     ]
+
+
+def check_own_name(what: str, effect: DeclaredEffect) -> None:
+    """Raise ConfigurationError if another process could mistake a different effect for this one by name."""
+    name = effect.spec.name
+    others = [
+        weakref.ref(other.definition)
+        for other in _all_named(name)
+        if other is not effect and not effect.definition.replaces(other.definition)
+    ]
+    if "<lambda>" in name or any(_would_outlive(other, _tasks.beside(effect.definition)) for other in others):
+        raise ConfigurationError(
+            f"{what} has no name of its own, and a worker finds an undo by its name; give it a name= that no "
+            "other effect has"
+        )
 
 
 def effect_names() -> list[str]:

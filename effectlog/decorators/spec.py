@@ -66,6 +66,7 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     approval: Approval | None = None
     transactional: bool = False
     """Whether the effect's writes commit with its completed record, in a transaction that the store opens."""
+    undo: Undo | None = None
 
 
 class EffectCall(Struct, frozen=True):
@@ -81,6 +82,28 @@ class EffectCall(Struct, frozen=True):
     instance: Any = None
     arguments: dict[str, Any] = {}
     """The arguments by name, without ``self`` and ``cls``. An approval applies to these values."""
+
+
+class Undo(Struct, frozen=True):
+    """An effect's ``undo=``: the stored name and the signature of the effect that reverses it."""
+
+    name: str
+    signature: inspect.Signature
+    names: tuple[str, ...]
+    """The effect's parameters that the undo names. Only their arguments are stored."""
+    result: str | None
+    """The undo's parameter that gets the effect's result, if it has one."""
+    accepts: Annotation
+    call_under: Callable[[str, tuple[Any, ...], dict[str, Any]], EffectCall]
+
+    def call(self, key: str, result: object, stored: Mapping[str, Any]) -> EffectCall:
+        """Return the call of the undo, with this effect key."""
+        bound = self.signature.bind_partial()
+        bound.arguments.update({name: stored[name] for name in self.names})
+        if self.result is not None:
+            bound.arguments[self.result] = result
+        bound.apply_defaults()
+        return self.call_under(key, bound.args, bound.kwargs)
 
 
 class SleepCall(Struct, frozen=True):
@@ -151,6 +174,8 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     concurrency_template: str | None = None
     on_dead: str | None = None
     schedule: Schedule | None = None
+    undoes: bool = False
+    """Whether a run that fails is undone."""
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -12,12 +12,13 @@ from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
 from effectlog.codec import encode_as, return_annotation
-from effectlog.context import publish_task_status
+from effectlog.context import log_for_once, publish_task_status
 from effectlog.decorators.functions import (
     BoundFunctionWrapper,
     FunctionWrapper,
     all_names,
     annotated,
+    argument_annotations,
     by_reference,
     callable_form,
     is_async,
@@ -85,6 +86,7 @@ def durable_task(
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
     on_dead: Any = None,
+    on_failure: Literal["undo"] | None = None,
     every: str | timedelta | None = None,
     timezone: str | None = None,
     missed: Literal["last", "all", "none"] | None = None,
@@ -106,6 +108,8 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
         concurrency_key: a template over the parameters. Runs with the same key execute one at a time.
         on_dead: a durable task taking ``(run_id: str, error: str)`` that is run for each dead letter. If that
             task is declared later, pass its stored name.
+        on_failure: ``"undo"`` undoes the run's completed effects once it has failed for good; see
+            ``Run.undo``. While an effect is in doubt, the run is held instead. Excludes ``on_dead``.
         every: the task's schedule, as a five-field cron expression (``"30 2 * * *"``) or a timedelta. The
             task receives the scheduled time as ``tick``, a datetime in the schedule's time zone.
         timezone: the time zone in which ``every`` is interpreted, such as ``"Europe/Paris"``. Default: UTC.
@@ -146,6 +150,7 @@ def _declare(
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
     on_dead: Any = None,
+    on_failure: str | None = None,
     **schedule: Any,
 ) -> Task[Any, Any, Any]:
     refuse_uncallable(function, "@durable_task")
@@ -173,7 +178,7 @@ def _declare(
         is_async=is_async(function),
         signature=signature,
         returns=Annotation(annotated(inner), return_annotation),
-        accepts=Annotation(annotated(inner), _argument_annotations),
+        accepts=Annotation(annotated(inner), argument_annotations),
         retry=Retry.checked(retry, f"task {stored}") or Retry(),
         aliases=(
             *texts(aliases, f"task {stored}: aliases="),
@@ -186,6 +191,7 @@ def _declare(
         concurrency_template=concurrency_key if isinstance(concurrency_key, str) else None,
         on_dead=_task_name(on_dead, stored),
         schedule=ticks,
+        undoes=_undoes(on_failure, on_dead, stored),
     )
     for text in (spec.name, *spec.aliases):
         check_name(f"task {stored}: a name", text)
@@ -202,15 +208,6 @@ _SCHEDULE = ("every", "timezone", "missed", "overlap")
 _OPTIONS = (*tuple(inspect.signature(_declare).parameters)[1:-1], *_SCHEDULE)
 
 
-def _argument_annotations(function: Callable[..., Any]) -> Any:
-    try:
-        hints = typing.get_type_hints(function, include_extras=True)
-    except Exception:
-        return Any
-    hints.pop("return", None)
-    return tuple.__class_getitem__(tuple(hints.values())) if hints else Any
-
-
 def _task_name(task: Any, of: str) -> str | None:
     if task is None or isinstance(task, str):
         return task
@@ -224,6 +221,21 @@ def _task_name(task: Any, of: str) -> str | None:
             ) from None
         return task.spec.name
     raise ConfigurationError(f"task {of}: on_dead= must name a durable task, not {type(task).__qualname__}")
+
+
+def _undoes(on_failure: object, on_dead: object, of: str) -> bool:
+    if on_failure is None:
+        return False
+    if on_failure != "undo":
+        raise ConfigurationError(
+            f"task {of}: on_failure={on_failure!r} is not 'undo'; to run a task for each dead letter, use on_dead="
+        )
+    if on_dead is not None:
+        raise ConfigurationError(
+            f"task {of}: on_failure='undo' excludes on_dead=, because both could reverse the same effect; "
+            "keep one of them"
+        )
+    return True
 
 
 def _check_subscriber(spec: TaskSpec) -> None:
@@ -329,6 +341,11 @@ class _BoundTask(_Options, BoundFunctionWrapper):
         refuse_subclass(self)
         return self._self_parent.with_options(**options)
 
+    def once(self, key: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Return the result of the one run with this key. See ``Task.once``."""
+        refuse_subclass(self)
+        return self._self_parent.once(key, *args, **kwargs)
+
 
 class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
     """The static type of a class method task, whose first parameter is bound on attribute access."""
@@ -379,6 +396,26 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
                 f"can't pickle task {self._self_spec.name}: another object has its place in its module"
             )
         return _with_options, (found, self._self_options)
+
+    def once(self, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Call_co:
+        """Return the result of the one run that has this idempotency key, whoever asks for it.
+
+        The first caller creates the run and executes it here, without a worker. Later callers, in any run or
+        process, wait for it and get its result, until the run is purged. Await the call if the task is
+        ``async def``; otherwise it blocks. Inside an attempt, the result is recorded for replay, and a long
+        wait parks the calling run. Elsewhere this is ``log.run`` on the process's one open log.
+
+        Raises:
+            IdempotencyConflict: the key belongs to a run with different arguments.
+            RunFailed: the run failed; RunCancelled if it was cancelled.
+            RunHeld: outside attempts, if the run waits for a person.
+            ConfigurationError: the call is inside an effect, the runs would wait for each other, or the
+                process has no open log or several.
+        """
+        what = f"{short_name(self._self_spec.function)}.once(...)"
+        check_name(f"{what}: the key, its first argument,", key)
+        keyed = self.with_options(idempotency_key=key)
+        return typing.cast("Call_co", log_for_once(what)._once(what, keyed, args, kwargs))  # noqa: SLF001 - ours
 
     def with_call_options(self, options: CallOptions) -> Task[P, R_co, Call_co]:
         """Return a copy of the task with its call options replaced by ``options``."""

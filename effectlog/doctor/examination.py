@@ -11,6 +11,7 @@ from effectlog.features.approvals.answers import open_questions
 from effectlog.features.children.tree import aftermath_among
 from effectlog.features.children.wait import any_ring
 from effectlog.features.schedules.rules import is_ahead
+from effectlog.features.undo.rules import PREFIX
 from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
 from effectlog.runs.records import run_summary
@@ -52,10 +53,12 @@ class WorkerFacts:
     def main_tasks(self) -> tuple[str, ...]:
         """The worker's task names for display, omitting ``srv.shop.sell`` if ``shop.sell`` is also listed.
 
-        A task has both names if its module was imported from the module's own directory.
+        A task has both names if its module was imported from the module's own directory. The tasks that
+        undo these are omitted too.
         """
         names = set(self.tasks)
-        return tuple(task for task in self.tasks if names.isdisjoint(_suffixes(task)))
+        own = (task for task in self.tasks if not task.startswith(PREFIX))
+        return tuple(task for task in own if names.isdisjoint(_suffixes(task)))
 
 
 def _suffixes(task: str) -> Iterator[str]:

@@ -27,11 +27,11 @@ from effectlog.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
-from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, replay
+from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog.error_info import declared_failure, describe
-from effectlog.errors import StoreError, StoreTrouble
+from effectlog.errors import EncodingError, StoreError, StoreTrouble
 from effectlog.features.approvals.ask import ask_first, check_unchanged
 from effectlog.features.limits.slots import is_stale, limit_of, wait_for_slot
 from effectlog.keys import OtherSecretError, operation_id
@@ -42,7 +42,7 @@ from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
-    from effectlog.decorators.spec import WaitCall
+    from effectlog.decorators.spec import Undo, WaitCall
     from effectlog.store.rows import EffectRow
 
 logger = logging.getLogger("effectlog")
@@ -169,7 +169,7 @@ class Call(CallState):
     def _replay(self, effect: EffectRow) -> Any:
         self.attempt.warn_repeated(self.call)
         self.attempt.observer.replayed(effect)
-        return replay(self.attempt, self.call, effect)
+        return recorded_result(self.attempt, self.spec, effect)
 
     def _next_step(self, effect: EffectRow | None) -> NextStep:
         try:
@@ -223,9 +223,9 @@ class Call(CallState):
 
     async def _start(self) -> bool:
         """Commit the *started* record. Return False if the caller must check the journal again first."""
-        effect = self.effect
+        command = self._start_command(self.effect)
         try:
-            outcome = await Commit(self.attempt, self._start_command(effect))
+            outcome = await Commit(self.attempt, command)
         except BaseException as error:
             self._not_called(error)
             if isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE:
@@ -288,7 +288,22 @@ class Call(CallState):
             destination=spec.destination_json,
             question=self.question,
             limit=None if spec.destination is None else limit_of(self, spec.destination),
+            undo=None if spec.undo is None else self._undoable(spec.undo),
         )
+
+    def _undoable(self, undo: Undo) -> c.Undoable:
+        """Encode the arguments that the undo names. Raises EncodingError, before anything is sent."""
+        arguments = {name: self.call.arguments[name] for name in undo.names}
+        try:
+            data = self.attempt.runtime.stored(arguments, "they take", path="arguments")
+        except EncodingError as error:
+            raise EncodingError(
+                f"effect {self.call.key!r} of run {self.attempt.run_id} was not sent, because the arguments "
+                f"for its undo {undo.name} can't be stored: {error}",
+                path=error.path,
+                type_name=error.type_name,
+            ) from error
+        return c.Undoable(undo.name, len(self.attempt.journal), data)
 
     async def _request(self) -> tuple[bool, Any]:
         """Call the function once. Return (True, result), or (False, None) to check the journal again."""

@@ -18,7 +18,7 @@ from effectlog.clients.read_errors import retry_delay_of
 from effectlog.codec import convert
 from effectlog.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
 from effectlog.effects.journal import as_answered
-from effectlog.effects.parking import park
+from effectlog.effects.parking import PARK_AFTER, park
 from effectlog.effects.sync_or_async import (
     CallLookUp,
     Commit,
@@ -29,7 +29,7 @@ from effectlog.effects.sync_or_async import (
     Sleep,
     returned,
 )
-from effectlog.effects.waits import PARK_AFTER, store_now
+from effectlog.effects.waits import store_now
 from effectlog.error_info import MESSAGE_LIMIT, describe, storable
 from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
 from effectlog.features.limits.slots import count_look_up, note_slow_down

@@ -32,7 +32,7 @@ from effectlog.store.rules.late_outcomes import is_late_outcome
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
-    from effectlog.decorators.spec import EffectCall
+    from effectlog.decorators.spec import EffectCall, EffectSpec
     from effectlog.errors import EffectLogControl
     from effectlog.store.rows import EffectRow, Question
 
@@ -108,28 +108,28 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
 """Seconds before a run can be claimed again after this process failed to read one of its results."""
 
 
-def replay(attempt: Attempt, call: EffectCall, effect: EffectRow) -> Any:
+def recorded_result(attempt: Attempt, spec: EffectSpec, effect: EffectRow) -> Any:
     """Return the effect's recorded result as the declared return type, without sending a request."""
     if effect.result is None:
-        raise _unstorable(attempt.run_id, call.key, effect.result_error or "")
-    returns = call.spec.returns.value
+        raise _unstorable(effect.run_id, effect.key, effect.result_error or "")
+    returns = spec.returns.value
     try:
         value = attempt.runtime.codec.decode(effect.result, returns)
     except DecodingError as error:
         if error.damaged:
             raise DecodingError(
-                f"the recorded result of effect {call.key!r} of run {attempt.run_id} is damaged in the "
+                f"the recorded result of effect {effect.key!r} of run {effect.run_id} is damaged in the "
                 f"store, and the effect is not sent again: {error}",
                 path=error.path,
                 type_name=error.type_name,
                 damaged=True,
             ) from error
-        raise _released(
+        raise released(
             attempt,
-            f"{error}; the type occurs in the recorded result of effect {call.key!r}, so only a process "
+            f"{error}; the type occurs in the recorded result of effect {effect.key!r}, so only a process "
             "that knows it can resume the run",
         ) from error
-    return _as_declared(attempt, call, effect, value, returns)
+    return _as_declared(attempt, spec, effect, value, returns)
 
 
 def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
@@ -144,7 +144,7 @@ def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = N
     )
 
 
-def _released(attempt: Attempt, reason: str) -> EffectLogControl:
+def released(attempt: Attempt, reason: str) -> EffectLogControl:
     """Release the run without using up an attempt: another process may be able to read the result."""
     attempt.unreadable_here = True
     # The delay doubles with each consecutive failed read, since only a deploy can fix it.
@@ -153,7 +153,7 @@ def _released(attempt: Attempt, reason: str) -> EffectLogControl:
     return attempt.signal()
 
 
-def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: Any, returns: Any) -> Any:
+def _as_declared(attempt: Attempt, spec: EffectSpec, effect: EffectRow, value: Any, returns: Any) -> Any:
     """Return the value if it matches the effect's current return type. Otherwise release the run.
 
     A value supplied by resolving the effect is converted first: its author may not have had the code.
@@ -163,9 +163,9 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
         found = None if effect.result_error is not None else misfit(value, returns)
         if found is None:
             return value
-        raise _released(
+        raise released(
             attempt,
-            f"the recorded result of effect {call.key!r} is {found}, and {call.spec.name} is now declared "
+            f"the recorded result of effect {effect.key!r} is {found}, and {spec.name} is now declared "
             f"to return {declared(returns)}; the effect is not sent again. Deploy a declaration that takes "
             "in both types, or the earlier declaration, and the run will resume",
         )
@@ -174,9 +174,9 @@ def _as_declared(attempt: Attempt, call: EffectCall, effect: EffectRow, value: A
     try:
         return as_answered(value, returns)
     except DecodingError as error:
-        raise _released(
+        raise released(
             attempt,
-            f"effect {call.key!r} was resolved by {effect.resolved_by} with a value that {call.spec.name} "
+            f"effect {effect.key!r} was resolved by {effect.resolved_by} with a value that {spec.name} "
             f"is not declared to return: {error}. Deploy a declaration that accepts it to resume the run",
         ) from error
 

@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
+PARK_AFTER = 1.0
+"""A wait of up to this many seconds stays in the worker. A longer wait parks the run."""
 LONGEST_BESIDE = 60.0
 """The longest wait, in seconds, that is allowed outside the body's own asyncio task or thread."""
 _LOG_EVERY = 60.0
@@ -35,8 +37,7 @@ def refuse_beside(attempt: Attempt, what: str, length: float | None) -> None:
         raise ConfigurationError(
             f"{what} in task {attempt.task.name} would wait beside the body (in a gather, a task group, "
             "wait_for or a thread), so the run would keep occupying the worker. Wait in the body itself: "
-            "early signals and results are kept, so waiting in sequence is just as fast, and join(runs) "
-            "waits for many runs at once"
+            "early signals are kept, so waiting in sequence is just as fast"
         )
 
 

@@ -13,7 +13,7 @@ from effectlog.attempt.attempt import post_mark, stopped_by
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.codec import convert
 from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
-from effectlog.effects.parking import blocked, park, refuse_beside
+from effectlog.effects.parking import PARK_AFTER, blocked, park, refuse_beside
 from effectlog.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.features.children.wait import wait_for_ends
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from effectlog.decorators.spec import WaitCall
     from effectlog.store.rows import MarkRow
 
-PARK_AFTER = 1.0
-"""A wait of up to this many seconds stays in the worker. A longer wait parks the run."""
 _POLL = 0.1
 """Seconds between polls of the store while the run waits in the worker."""
 
@@ -64,7 +62,6 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             refuse_beside(attempt, call.what, call.length)
             return await _SignalWait(attempt, call).run()
         case EndsCall():
-            refuse_beside(attempt, call.what, None)
             return await wait_for_ends(attempt, call)
 
 

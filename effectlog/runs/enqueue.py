@@ -251,7 +251,7 @@ class Enqueuer:
             names = differing_parameters(spec, stored, command.compared, run_id, self._runtime.seals)
             if names:
                 raise _conflict(command, made, names)
-        return Run(self.service, run_id, created=made.created, returns=spec.returns)
+        return Run(self.service, run_id, created=made.created, returns=spec.returns, undoes=spec.undoes)
 
     def _chunk_handles(
         self,

@@ -15,6 +15,7 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.error_info import type_name
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
+from effectlog.features.undo.rules import PREFIX
 from effectlog.inputs import BLANKS, QUOTES, plain_dashes, read_id, stray_character, visible
 from effectlog.model import MarkKind, RunRecord, RunState, RunSummary, error_path
 from effectlog.printable import shell_word, shown
@@ -184,6 +185,7 @@ async def unknown_task(log: RunService, name: str) -> str | None:
     known |= set(registered())
     if name in known:
         return None
+    known = {task for task in known if not task.startswith(PREFIX)}
     known |= set(await log.engine.read(log.engine.reads.task_names()))
     near = _near(name, known)
     advice = f"did you mean {_some(near)}?" if near else f"known tasks: {_some(sorted(known)) or 'none'}"

@@ -24,6 +24,14 @@ from effectlog.errors import (
     RunHeld,
 )
 from effectlog.features.children.tree import aftermath_of, cancel_tree
+from effectlog.features.undo.request import (
+    begin_undo,
+    check_by,
+    check_not_own,
+    handled_before,
+    until_cancelled,
+)
+from effectlog.features.undo.rules import PREFIX
 from effectlog.model import RunRecord, RunState
 from effectlog.printable import effect_command
 from effectlog.runs.find import RUN_ID
@@ -50,13 +58,20 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """One durable call of a task. ``created`` is false if an idempotency key matched an existing run."""
 
-    __slots__ = ("_log", "_returns", "created", "id")
+    __slots__ = ("_log", "_returns", "_undoes", "created", "id")
 
     def __init__(
-        self, log: RunService, run_id: str, *, created: bool = False, returns: Annotation | None = None
+        self,
+        log: RunService,
+        run_id: str,
+        *,
+        created: bool = False,
+        returns: Annotation | None = None,
+        undoes: bool = False,
     ) -> None:
         self._log = log
         self._returns = returns
+        self._undoes = undoes
         self.id = run_id
         self.created = created
 
@@ -80,7 +95,8 @@ class Run(Generic[R_co]):
         Inside an attempt, the calling run is parked, and its body is executed again once the awaited run has
         ended. The caller keeps waiting while the awaited run is held, and can't pass ``timeout``. An uncaught
         error from ``result()`` fails the calling run, because another attempt would get the same error.
-        Raises ConfigurationError in an effect, a gather or a thread, or if a run awaits its creator.
+        In a gather or a thread, the run is parked once its other work is done. Raises ConfigurationError in
+        an effect, if a run awaits its creator, or if runs await each other.
         """
         if (attempt := attempt_or_none()) is not None:
             (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
@@ -110,7 +126,7 @@ class Run(Generic[R_co]):
                 return end
             run = await self._log.stored(self.id)
             if run.row.state is RunState.HELD:
-                raise await _why_held(self._log, run)
+                raise await why_held(self._log, run)
 
     def _value(self, end: RunEnd) -> R_co:
         returns = Any if self._returns is None else self._returns.value
@@ -139,6 +155,10 @@ class Run(Generic[R_co]):
         retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
+        if self._undoes:
+            retry = (
+                f"; its task undoes its effects, and 'effectlog show {self.id}{store}' says how far that is"
+            )
         failed = RunFailed(
             f"run {self.id} failed with {kind}: {message}{retry}",
             run_id=self.id,
@@ -154,18 +174,46 @@ class Run(Generic[R_co]):
         """Return everything stored about the run. Raises RunNotFound if the run was purged."""
         return await self._log.record_of(await self._log.stored(self.id))
 
-    async def cancel(self, force: bool = False, children: bool = False) -> RunState:
+    async def cancel(
+        self, force: bool = False, children: bool = False, *, undo: bool = False, by: str = "cancel"
+    ) -> RunState:
         """Cancel the run, and return its resulting state. Raises RunNotFound.
 
         ``cancelled`` means that the cancellation is complete. ``running`` means that the owner will see the
         cancellation by its next effect or heartbeat; ``result()`` shows whether the run finished first. Any
         other state means that the run had already ended. ``force`` fences the owner out and cancels at once.
 
-        ``children=True`` also cancels all descendant runs except ``on_dead=`` runs, from the top down.
+        ``children=True`` also cancels all descendant runs except undos and ``on_dead=`` runs, from the top
+        down. ``undo=True`` waits until the run has ended, and then calls ``undo`` with ``by``, whose errors
+        leave the run cancelled. If the call is interrupted, make it again.
         """
+        if undo:
+            check_by(by)
+            check_not_own(self.id)
         if children:
-            return (await cancel_tree(self._log, self.id, force=force))[self.id].state
-        return (await self._log.cancel(self.id, force=force)).state
+            state = (await cancel_tree(self._log, self.id, force=force))[self.id].state
+        else:
+            state = (await self._log.cancel(self.id, force=force)).state
+        if undo:
+            state = state if state.ended else await until_cancelled(self._log, self.id)
+            await self.undo(by=by)
+        return state
+
+    async def undo(self, *, by: str) -> Run[dict[str, list[str]]]:
+        """Begin to undo a failed or cancelled run, and return the run that does it; durable on return.
+
+        A worker calls the ``undo=`` of each completed effect, the last completed first. The returned run's
+        result lists the effect keys that are ``undone``, that ``failed`` to be, and that are ``kept`` for
+        lack of an undo, and the ids of the other ``runs`` that it leaves as they are. This run can never be
+        retried afterwards. Calling ``undo`` again returns the same run. ``by`` is stored with the undo.
+
+        Raises ActionRefused if the run is in another state, or names the effects in doubt to resolve first.
+        """
+        check_by(by)
+        if (since := await handled_before(self._log, self.id)) is not None:
+            warn_caller(since, {})
+        run_id, created = await begin_undo(self._log, self.id, by)
+        return Run(self._log, run_id, created=created)
 
     async def send(self, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
         """Send a signal to the run; see ``EffectLog.send``."""
@@ -174,9 +222,9 @@ class Run(Generic[R_co]):
     async def retry(self, force: bool = False) -> None:
         """Give a failed or cancelled run another round of attempts. Completed effects are replayed.
 
-        Raises ActionRefused if the run is in any other state or a live owner is executing it. ``force``
-        fences a live owner out first. Warns if an ``on_dead=`` run has made effects since the failure, such
-        as a refund, because the retried run can't see those effects.
+        Raises ActionRefused if the run is in any other state, its undo has begun, or a live owner is
+        executing it. ``force`` fences a live owner out first. Warns if an ``on_dead=`` run has made effects
+        since the failure, such as a refund, because the retried run can't see those effects.
         """
         if (since := await aftermath_of(self._log, [self.id], done=True)) is not None:
             warn_caller(since, {})
@@ -186,7 +234,7 @@ class Run(Generic[R_co]):
 # --- Why a run stopped --------------------------------------------------------------------------------------
 
 
-async def _why_held(log: RunService, run: StoredRun) -> RunHeld:
+async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     """Build the error that says why a run is held: an effect is in doubt, or waits for an approval."""
     run_id = run.row.id
     questions = (await log.record_of(run)).questions
@@ -243,7 +291,7 @@ async def join(runs: Iterable[Run[R]]) -> list[R]:
         return first_error_or_all(
             await asyncio.gather(*(run.result() for run in wanted), return_exceptions=True)
         )
-    return _results(wanted, await attempt.call_effect(_ends_call("join()", wanted, is_async=True)))
+    return results_of(wanted, await attempt.call_effect(_ends_call("join()", wanted, is_async=True)))
 
 
 def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None) -> list[R]:
@@ -252,7 +300,7 @@ def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None
         raise ConfigurationError(f"{what} would block a running event loop; await the async version instead")
     attempt = attempt_or_none()
     assert attempt is not None  # noqa: S101 - callers check this
-    return _results(runs, attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout)))
+    return results_of(runs, attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout)))
 
 
 def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
@@ -266,7 +314,7 @@ def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: 
     return EndsCall(what, tuple(run.id for run in runs), is_async)
 
 
-def _results(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:
+def results_of(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:
     return [run._outcome(end) for run, end in zip(runs, ends, strict=True)]  # noqa: SLF001 - same module
 
 
@@ -348,7 +396,8 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
         if row.task in names:
             return
         log.warned_unserved.add(row.task)
-        others = f"; the live workers know {', '.join(sorted(names))}" if names else ""
+        own = sorted(name for name in names if not name.startswith(PREFIX))
+        others = f"; the live workers know {', '.join(own)}" if own else ""
         warn(
             f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
             "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "

@@ -9,26 +9,36 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import math
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog import telemetry
-from effectlog.context import attempt_or_none
+from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
-from effectlog.errors import ConfigurationError, EffectLogError
+from effectlog.errors import EffectLogError
 from effectlog.features.children.wait import wake_parents
-from effectlog.model import UNREADABLE_HERE, AttemptOutcome, RunState
+from effectlog.features.once.marks import joined_runs
+from effectlog.features.undo.declared import undos
+from effectlog.features.undo.request import undo_of
+from effectlog.features.undo.task import undo_task
+from effectlog.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
+from effectlog.runs.run import why_held
 from effectlog.store import commands as c
+from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.user_warnings import warn
-from effectlog.worker.execute_attempt import STOP_GRACE, RunningAttempts, task_limits
+from effectlog.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog.worker.shutdown import finish_alone
 from effectlog.worker.takeover import dead_owners, end_abandoned, expire
 
 if TYPE_CHECKING:
+    from effectlog.decorators.spec import TaskSpec
     from effectlog.engine.engine import Runtime
     from effectlog.runs.enqueue import Enqueuer
     from effectlog.runs.run import Run
-    from effectlog.store.rows import StoredRun
+    from effectlog.runs.service import RunService
+    from effectlog.store.rows import RunRow, StoredRun, StoredSummary
+    from effectlog.telemetry.settings import Traced
     from effectlog.worker.takeover import Abandoned
 
 logger = logging.getLogger("effectlog")
@@ -39,51 +49,63 @@ _LONGEST_PAUSE = 1.0
 """Polling interval in seconds for a waiting run when no change notification arrives."""
 
 
+class _Next(NamedTuple):
+    """A run to execute, and its task."""
+
+    run_id: str
+    task: TaskSpec
+
+
 class RunHere:
-    """One call of ``log.run``."""
+    """One call of ``log.run`` outside attempts."""
 
     def __init__(self, runtime: Runtime, enqueuer: Enqueuer, executor: RunningAttempts, task: Any) -> None:
-        if attempt_or_none() is not None:
-            raise ConfigurationError(
-                "log.run(...) inside an attempt would occupy this run's worker slot while another run "
-                "executes; call the function directly to make it part of this run, or enqueue it"
-            )
-        self._codec = runtime.codec
         self._engine = runtime.engine
         self._enqueuer = enqueuer
+        self._service = enqueuer.service
         self._executor = executor
         self._task = task
         self._spec = spec_of(task)
+        self._joined: dict[tuple[str, int], set[str]] = {}
+        """The runs that a run had joined by ``once`` when its attempt of this number parked it."""
         self._finishing: asyncio.Task[None] | None = None
         """The asyncio task that releases the run if the caller is cancelled."""
 
     async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
-        """Execute the run, unless another worker claims it, and return it once it has ended or is held."""
+        """Execute the run, unless another worker claims it, and return it once it has ended or is held.
+
+        Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
+        """
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
-            (created,), claimed, sent = await self._claim(create.runs[0].id, create)
+            (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
             run = self._enqueuer.handle(self._spec, create, created, None)
             producer.made([run.id], created=run.created)
-        while True:
-            if claimed is not None:
-                await self._execute(claimed, sent)
-            if await self._wait_until_claimable(run.id):
-                return run
-            if not self._executor.room(1):  # The log is closing; the next read will raise.
-                claimed = None
-                await asyncio.sleep(_LOOK_INTERVAL)
-                continue
-            _, claimed, sent = await self._claim(run.id)
+            if not run.created and telemetry.traces():
+                await trace_joined(self._service, run.id, producer)
+        if claimed is not None:
+            await self._execute(claimed, self._spec, sent)
+        state = await self._finish(_Next(run.id, self._spec))
+        may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
+        if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
+            await self._finish(_Next(undo.row.id, undo_task(self._spec)))
+        return run
+
+    async def _finish(self, run: _Next) -> RunState:
+        """Execute attempts until the run has ended or is held, and return that state."""
+        while isinstance(found := await self._wait_until_claimable(run), _Next):
+            claimed = None
+            if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
+                _, claimed, sent = await self._claim(found)
             if claimed is None:  # A task limit blocked the claim, or another worker claimed the run first.
                 await asyncio.sleep(_LOOK_INTERVAL)
+            else:
+                await self._execute(claimed, found.task, sent)
+        return found
 
-    async def _claim(
-        self, run_id: str, *before: c.Command
-    ) -> tuple[list[c.Outcome], StoredRun | None, float]:
+    async def _claim(self, run: _Next, *before: c.Command) -> tuple[list[c.Outcome], StoredRun | None, float]:
         """Commit ``before`` and a claim. Return their outcomes, the run if claimed, and the send time."""
-        owner = self._executor.owner
-        limits = task_limits({self._spec.name: self._spec})
-        claim = c.Claim(owner.id, owner.name, owner.lease, limits, 1, run_id=run_id)
+        claim = self._executor.claim_of(*run)
         sent = time.monotonic()
         committing = asyncio.ensure_future(self._engine.commit(*before, claim))
         try:
@@ -104,8 +126,8 @@ class RunHere:
             released = [c.EndAttempt(f, AttemptOutcome.RELEASED, RunState.PENDING) for f in fences]
             await self._engine.commit(*released)
 
-    async def _execute(self, claimed: StoredRun, sent: float) -> None:
-        execution = self._executor.start(claimed, self._spec, sent)
+    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> None:
+        execution = self._executor.start(claimed, task, sent)
         try:
             await asyncio.shield(execution)
         except asyncio.CancelledError:
@@ -114,8 +136,8 @@ class RunHere:
             await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
             raise
 
-    async def _wait_until_claimable(self, run_id: str) -> bool:
-        """Wait until the run has ended or is held (True), or may be claimed (False)."""
+    async def _wait_until_claimable(self, run: _Next) -> _Next | RunState:
+        """Return a run that may be claimed, or this run's state once it has ended or is held."""
         news, loop = asyncio.Event(), asyncio.get_running_loop()
 
         def on_change(_: bool) -> None:
@@ -124,51 +146,98 @@ class RunHere:
 
         self._engine.changes.listen(on_change)
         try:
-            return await self._poll_until_claimable(run_id, news)
+            return await self._poll_until_claimable(run, news)
         finally:
             self._engine.changes.unlisten(on_change)
 
-    async def _poll_until_claimable(self, run_id: str, news: asyncio.Event) -> bool:
+    async def _poll_until_claimable(self, run: _Next, news: asyncio.Event) -> _Next | RunState:
         """Re-read the run after each change notification, and at least once a second."""
         shown = 0.0
         while True:
             news.clear()
-            row = (await self._enqueuer.service.summary(run_id)).row
-            if row.state.ended or row.state is RunState.HELD:
-                return True
+            summary = await self._service.summary(run.run_id)
+            row = summary.row
+            if row.state.settled:
+                return row.state
+            wait = await claimable_in(self._service, row, run.task)
+            if wait == 0:
+                return run
+            if summary.awaited and (joined := await self._claimable_joined(summary)) is not None:
+                return joined
+            await asyncio.sleep(min(wait, _LOOK_INTERVAL))  # Throttle polling on a busy store.
             if row.state is RunState.RUNNING:
-                await self._watch(run_id)
-            elif row.waiting is not None and await wake_parents(self._engine, [run_id]):
-                return False
-            elif (wait := row.due_in(self._engine.store.clock.wall())) > 0:
-                if shown != row.due_at:
-                    shown = row.due_at
-                    logger.info("effectlog: run %s of %s is due in %.1f s", run_id, self._spec.name, wait)
-                    if row.error is not None and row.error.type == UNREADABLE_HERE:
-                        # Without this warning, a script would hang for minutes with no explanation.
-                        warn(
-                            f"run {run_id} of {self._spec.name} waits for another process: {row.error.message}"
-                        )
-                await asyncio.sleep(min(wait, _LOOK_INTERVAL))  # Throttle polling on a busy store.
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(min(wait, _LONGEST_PAUSE) - _LOOK_INTERVAL):
-                        await news.wait()
-            else:
-                return False
+                continue  # No notification tells that an owner has died.
+            if shown != row.due_at:
+                shown = row.due_at
+                _report_wait(row, wait)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(wait, _LONGEST_PAUSE) - _LOOK_INTERVAL):
+                    await news.wait()
 
-    async def _watch(self, run_id: str) -> None:
-        """Wait until the run is no longer running. If the run has lost its owner, end that attempt."""
-        while (await self._engine.read(self._engine.store.states([run_id]))).get(run_id) is RunState.RUNNING:
-            gone = await self._engine.read(self._find_gone(run_id))
-            if gone is not None:
-                await end_abandoned(self._engine, [gone])
-                return
-            await asyncio.sleep(_LOOK_INTERVAL)
+    async def _claimable_joined(self, waiting: StoredSummary) -> _Next | None:
+        """Return a claimable run that this run waits for by ``once``, directly or through others.
 
-    async def _find_gone(self, run_id: str) -> Abandoned | None:
-        """Return the run's abandoned attempt, if any. Call this on the engine's loop."""
-        store = self._engine.store
-        dead = await dead_owners(store, await store.owners())
-        gone = [row for row in await store.lapsed(dead) if row.id == run_id]
-        tasks = {row.task: self._spec for row in gone}
-        return (await expire(store, gone[0], tasks, self._codec, dead)) if gone else None
+        Raises RunHeld if there is none, and one of those runs waits for a person.
+        """
+        todo, seen, held = [waiting], {waiting.row.id}, None
+        while todo:
+            for run_id in sorted(await self._awaited_by_once(todo.pop()) - seen):
+                seen.add(run_id)
+                run = await self._service.summary(run_id)
+                task = registered().get(run.row.task)
+                if task is not None and await claimable_in(self._service, run.row, task) == 0:
+                    return _Next(run_id, task)
+                held = run_id if run.row.state is RunState.HELD else held
+                todo.append(run)
+        if held is not None and (stored := await self._service.stored(held)).row.state is RunState.HELD:
+            raise await why_held(self._service, stored)
+        return None
+
+    async def _awaited_by_once(self, run: StoredSummary) -> set[str]:
+        parked = run.row.id, run.row.attempt
+        if run.awaited and parked not in self._joined:
+            self._joined[parked] = joined_runs(
+                (await self._service.stored(run.row.id)).marks, self._service.codec
+            )
+        return self._joined.get(parked, set()).intersection(run.awaited)
+
+
+def _report_wait(row: RunRow, seconds: float) -> None:
+    logger.info("effectlog: run %s of %s is due in %.1f s", row.id, row.task, seconds)
+    if row.error is not None and row.error.type == UNREADABLE_HERE:
+        # Without this warning, a script would hang for minutes with no explanation.
+        warn(f"run {row.id} of {row.task} waits for another process: {row.error.message}")
+
+
+async def claimable_in(service: RunService, row: RunRow, task: TaskSpec) -> float:
+    """Return the seconds until the run can be claimed, or infinity if no time is known.
+
+    Does for this run what a worker does for all: take it over from an owner that is gone, or end its wait.
+    """
+    engine = service.engine
+    if row.state.ended:
+        return math.inf
+    if row.state is RunState.RUNNING:
+        gone = await engine.read(_find_gone(service, row.id, task))
+        return math.inf if gone is None or await end_abandoned(engine, [gone]) else 0.0
+    if (
+        row.waiting is not None
+        and row.waiting.kind is MarkKind.RESULT
+        and await wake_parents(engine, [row.id])
+    ):
+        return 0.0
+    return math.inf if row.due_at >= FOREVER else row.due_in(engine.store.clock.wall())
+
+
+async def _find_gone(service: RunService, run_id: str, task: TaskSpec) -> Abandoned | None:
+    """Return the run's abandoned attempt, if any. Call this on the engine's loop."""
+    store = service.engine.store
+    dead = await dead_owners(store, await store.owners())
+    gone = [row for row in await store.lapsed(dead) if row.id == run_id]
+    return (await expire(store, gone[0], {gone[0].task: task}, service.codec, dead)) if gone else None
+
+
+async def trace_joined(service: RunService, run_id: str, producer: Traced) -> None:
+    """Link the caller's span to the run that it has found under its key."""
+    with contextlib.suppress(EffectLogError):
+        producer.joined((await service.stored(run_id)).trace)

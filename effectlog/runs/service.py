@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from effectlog import telemetry
 from effectlog.attempt.attempt import StopReason
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
+from effectlog.features.undo.rules import NO_WAY_BACK
 from effectlog.model import RunRecord, RunState
 from effectlog.runs.records import folded, longest_word, run_record
 from effectlog.runs.resolve import check_settled, effect_of, named_effect, settle_command
@@ -165,6 +166,8 @@ class RunService:
             raise not_found(run_id)
         if outcome.reason is c.Refusal.OWNER_ALIVE:
             reason = "a live owner is executing it; wait, cancel it, or use force, which fences the owner out"
+        elif outcome.reason is c.Refusal.UNDONE:
+            reason = NO_WAY_BACK
         else:
             reason = f"it is {outcome.state}, and only failed and cancelled runs are retried"
             if outcome.state is RunState.HELD:

@@ -97,9 +97,10 @@ class Guard(StrEnum):
 class Wait(Struct, frozen=True):
     """The event that a run is parked for: a mark, or the expiry of the optional timer keyed ``deadline``.
 
-    For the kind ``result``, ``runs`` lists the awaited runs. For a rate wait, ``key`` names the rate limit,
-    ``lane`` is the run's lane in the queue, and the run resumes after ``delay`` seconds. For an effect in
-    doubt, ``key`` is the effect key, and the run resumes within ``delay`` seconds.
+    For the kind ``result``, the run resumes once ``enough`` of ``runs`` have ended (by default all), or after
+    ``delay`` seconds if that is set. For a rate wait, ``key`` names the rate limit, ``lane`` is the run's
+    lane in the queue, and the run resumes after ``delay`` seconds. For an effect in doubt, ``key`` is the
+    effect key, and the run resumes within ``delay`` seconds.
     """
 
     kind: MarkKind
@@ -108,6 +109,7 @@ class Wait(Struct, frozen=True):
     runs: tuple[str, ...] = ()
     delay: float = 0.0
     lane: int | None = None
+    enough: int | None = None
 
 
 class EndAttempt(Struct, frozen=True):
@@ -115,7 +117,8 @@ class EndAttempt(Struct, frozen=True):
 
     The store replaces ``succeeded`` and ``failed`` with ``held`` if an effect is in doubt and its policy is
     not to resend. If cancellation was requested, every state but ``succeeded`` becomes ``cancelled``. If the
-    run ends ``failed``, the ``on_dead`` run is created in the same transaction.
+    run ends ``failed``, the ``on_dead`` run is created in the same transaction. If that run is an undo, any
+    effect in doubt holds the run, whatever its policy.
     """
 
     fence: Fence
@@ -182,6 +185,15 @@ class NoteTrace(Struct, frozen=True):
     trace: str
 
 
+class Undoable(Struct, frozen=True):
+    """What undoing an effect needs: the undo's stored name, and the encoded arguments that it names."""
+
+    name: str
+    number: int
+    """How many effects the run had started before this one. Unlike a time, it can't be set back."""
+    arguments: bytes
+
+
 class StartEffect(Struct, frozen=True):
     """Record that a request is about to be sent. ``seen`` is the row version that the caller last read."""
 
@@ -199,6 +211,7 @@ class StartEffect(Struct, frozen=True):
     """The question that a person must have approved. None if the caller neither needs nor knows of one."""
     limit: Limit | None = None
     """The rate limit that the request counts against."""
+    undo: Undoable | None = None
 
 
 class Ask(Struct, frozen=True):
@@ -301,6 +314,14 @@ class RetryRun(Struct, frozen=True):
     run_id: str
     force: bool = False
     dead_owners: frozenset[str] = frozenset()
+
+
+class UndoRun(Struct, frozen=True):
+    """Mark a failed or cancelled run as being undone, and create the ``child`` run that undoes it."""
+
+    run_id: str
+    child: NewRun
+    by: str
 
 
 class Tick(Struct, frozen=True):
@@ -470,6 +491,7 @@ Command: TypeAlias = (
     | ReopenEffect
     | CancelRun
     | RetryRun
+    | UndoRun
     | Subscribe
     | PutSchedules
     | Tick
@@ -497,6 +519,9 @@ class Refusal(StrEnum):
     NOT_FOUND = "not found"
     CHANGED = "changed"
     NOT_IN_DOUBT = "not in doubt"
+    IN_DOUBT = "in doubt"
+    UNDONE = "undone"
+    """The run's undo has begun, which is final."""
     BEING_EXECUTED = "being executed"
     OWNER_ALIVE = "owner alive"
     WRONG_STATE = "wrong state"

@@ -81,7 +81,8 @@ class WaitRow(Struct, frozen=True):
     """A run's current wait: the awaited mark's kind and key, the start time and the latest end time.
 
     ``deadline`` is the key of the timer that limits a signal wait. ``lane`` is the run's lane in a rate
-    limit's queue. The time of the run's slot is its ``due_at``, which the store may move.
+    limit's queue. The time of the run's slot is its ``due_at``, which the store may move. ``enough`` is how
+    many of the awaited runs must end, if not all.
     """
 
     kind: MarkKind
@@ -90,6 +91,7 @@ class WaitRow(Struct, frozen=True):
     until: float | None = None
     deadline: str | None = None
     lane: int | None = None
+    enough: int | None = None
 
 
 class MarkRow(Struct, frozen=True):
@@ -363,6 +365,11 @@ class StoredRun(Struct):
     """The ids of the runs that this run is currently awaiting."""
     damage: str | None = None
     """Describes any part of the run that is unreadable and was omitted. A damaged run is never executed."""
+
+    @property
+    def last_trace(self) -> str | None:
+        """The span of the last attempt, or else of the run's creation."""
+        return next((attempt.trace for attempt in self.attempts[-1:]), None) or self.trace
 
     def ended_in_a_row(self, error_type: str) -> int:
         """Count the consecutive attempts just before the current one that ended with this error type."""

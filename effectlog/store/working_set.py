@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, field
+from msgspec.structs import replace
 
 from effectlog.model import MarkKind, RunState
 
@@ -315,6 +316,30 @@ class WorkingSet(Struct):
         for effect in self._by_run.get(run_id, ()):
             if effect.unsettled:
                 yield effect
+
+
+def insert_runs(
+    working_set: WorkingSet, runs: tuple[NewRun, ...], scope: str, key: str | None, fingerprints: str
+) -> None:
+    """Add rows for new runs and their idempotency key, with due times by the store's clock."""
+    for run in runs:
+        due_at = working_set.now + run.delay if run.due_at is None else run.due_at
+        since = working_set.now if run.due_at_once else None
+        # Copy the run, because the command is applied again if its transaction is retried.
+        working_set.new_runs.append(
+            replace(
+                run,
+                due_at=due_at,
+                waits_since=since,
+                created_at=working_set.now,
+                scope=scope,
+                idempotency_key=key,
+            )
+        )
+    if key is not None:
+        row = KeyRow(tuple(run.id for run in runs), fingerprints)
+        working_set.keys[scope, key] = row
+        working_set.new_keys.append(((scope, key), row))
 
 
 def move_run(

@@ -10,13 +10,14 @@ Spans
 =================== ========= ======================================================== ==========================
 name                kind      one for each                                              parent
 =================== ========= ======================================================== ==========================
-``enqueue TASK``    PRODUCER  ``enqueue``, ``enqueue_many``, ``run``                    the current span
+``enqueue TASK``    PRODUCER  ``enqueue``, ``enqueue_many``, ``run``, ``once``          the current span
 ``emit EVENT``      PRODUCER  ``emit``                                                  the current span
 ``attempt TASK``    CONSUMER  attempt, from its claim to its recorded end               the enqueue or emit span
 ``effect NAME``     CLIENT    request: one call of the effect's function                the span current in the task
 ``resolve NAME``    INTERNAL  ``resolve``, by a person or a program                     the current span
 ``approve NAME``    INTERNAL  ``approve``; ``reject NAME`` for ``reject``               the current span
 ``send``            INTERNAL  ``send``: a signal                                        the current span
+``undo``            INTERNAL  ``undo``, by a person or a program                        the current span
 =================== ========= ======================================================== ==========================
 
 An attempt belongs to the trace of its enqueue span, whichever process claims the run. If a run's creation
@@ -24,11 +25,13 @@ wasn't traced, as with scheduled runs, later attempts are children of the first 
 ``configure(own_traces=True)`` starts a separate trace for each attempt instead.
 
 The ``effectlog.link`` attribute names the target of each link on an attempt's span. ``enqueue`` is the span
-that created the run; for an ``on_dead=`` run, that is the failed attempt. ``parent`` is the attempt that
-enqueued the run. ``attempt`` is the run's previous attempt or a recently lost attempt. ``resolved``,
-``approved``, ``rejected`` and ``received`` are decisions made since the previous attempt began. Resolution,
-approval and rejection spans have the same kinds of link. Decisions made inside the caller's own transaction
-(``log.within``) are not linked.
+that created the run; for an undo or an ``on_dead=`` run, that is the failed attempt. ``parent`` is the
+attempt that enqueued the run. ``attempt`` is the run's previous attempt or a recently lost attempt.
+``resolved``, ``approved``, ``rejected`` and ``received`` are decisions made since the previous attempt began.
+Resolution, approval and rejection spans have the same kinds of link. Decisions made inside the caller's own
+transaction (``log.within``) are not linked. The first attempt of a requested undo links to the request as
+``undo``. If ``once`` or ``run`` finds a run under its key, its enqueue span links to that run's as
+``joined``.
 
 A killed process can't end its spans. The process that takes over the run writes the lost attempt's span from
 the stored start and end times, with a child span for each request left in doubt. With the official
@@ -238,13 +241,13 @@ def _producer(operation: str, name: str, store: str, attempt: RunningAttempt | N
     return producer(operation, name, store, attempt)
 
 
-def deciding(command: Decision, run: StoredRun | None = None) -> Traced:
+def deciding(command: Decision | c.UndoRun, run: StoredRun | None = None) -> Traced:
     """Return a context manager that traces a decision's commit. ``run`` is the affected run, if loaded."""
     return _decider(command, run) or Traced()
 
 
 @harmless(None)
-def _decider(command: Decision, run: StoredRun | None) -> Traced | None:
+def _decider(command: Decision | c.UndoRun, run: StoredRun | None) -> Traced | None:
     if not traces():
         return None
     from effectlog.telemetry.spans import decider  # noqa: PLC0415 - imports OpenTelemetry

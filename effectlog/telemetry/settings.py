@@ -14,6 +14,7 @@ from importlib import metadata
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 from effectlog import user_warnings
+from effectlog.store.working_set import DECIDED
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -253,6 +254,15 @@ class Traced:
 
     def made(self, run_ids: Sequence[str], *, created: bool) -> None:
         """Report the runs that the enqueue or emit returned. ``created`` is true if any run is new."""
+
+    def joined(self, trace: str | None) -> None:
+        """Report the stored span of the enqueue that had created the run before."""
+
+    def carried_by(self, trace: str | None, decided: str) -> str | None:
+        """Add this decision's span to a new run's stored span context, for its first attempt to link to."""
+        if self.trace is None:
+            return trace
+        return json.dumps({"traceparent": self.trace} | fields_of(trace) | {DECIDED + decided: self.trace})
 
 
 SILENT = Observer()

@@ -360,9 +360,8 @@ def links_of(run: StoredRun, attempts: Sequence[AttemptRow]) -> list[Link]:
         outcome = attempt.outcome.value if attempt.outcome else "running"
         more: dict[str, str | int] = {"effectlog.attempt": attempt.number, "effectlog.outcome": outcome}
         found.append(_link(_span_of(attempt.trace), "attempt", **more))
-    for attempt in attempts[-1:]:
-        deciders = _deciders_of(attempt.trace)
-        found += [_link(context, decided) for decided, context in deciders[-FEW:]]
+    deciders = _deciders_of(attempts[-1].trace if attempts else run.trace)
+    found += [_link(context, decided) for decided, context in deciders[-FEW:]]
     return [link for link in found if link is not None]
 
 
@@ -420,12 +419,12 @@ def producer(operation: str, name: str, store: str, attempt: RunningAttempt | No
     return _Operation(span, _pack(set_span_in_context(span), parent))
 
 
-def decider(command: Decision, run: StoredRun | None) -> Traced:
+def decider(command: Decision | c.UndoRun, run: StoredRun | None) -> Traced:
     """Start a span for a decision, with links to the spans of the affected run."""
     name, found = _describe_decision(command)
     found |= {"effectlog.run.id": command.run_id} | attributes.of_decider(command.by)
     if run is not None:
-        about = _effect_attributes(run, command.key)
+        about = {} if isinstance(command, c.UndoRun) else _effect_attributes(run, command.key)
         name = f"{name} {about['effectlog.effect']}" if about else name
         found |= {"effectlog.task": run.row.task} | about
     links = [] if run is None else links_of(run, run.attempts)
@@ -445,7 +444,7 @@ def _effect_attributes(run: StoredRun, key: str) -> Attributes:
     return {}
 
 
-def _describe_decision(command: Decision) -> tuple[str, Attributes]:
+def _describe_decision(command: Decision | c.UndoRun) -> tuple[str, Attributes]:
     """Return the span name and attributes for a decision."""
     match command:
         case c.SettleEffect():
@@ -457,6 +456,8 @@ def _describe_decision(command: Decision) -> tuple[str, Attributes]:
             return operation, {"effectlog.outcome": outcome, **attributes.of_key(command.key)}
         case c.Mark():
             return "send", attributes.of_wait(command.kind, command.key)
+        case c.UndoRun():
+            return "undo", {}
 
 
 class _Operation(Traced):
@@ -486,6 +487,11 @@ class _Operation(Traced):
         else:
             self._span.set_attribute("messaging.batch.message_count", len(run_ids))
         self._span.set_attribute("effectlog.run.created", created)
+
+    @harmless(None)
+    def joined(self, trace: str | None) -> None:
+        if (context := _span_of(trace)) is not None:
+            self._span.add_link(context, {"effectlog.link": "joined"})
 
 
 # --- Lost attempts ------------------------------------------------------------------------------------------

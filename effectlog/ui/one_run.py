@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from effectlog.doctor.examination import known_tasks, workers_of
 from effectlog.doctor.run_notes import notes_about
 from effectlog.features.children.tree import above, below
+from effectlog.features.undo.request import progress_of
 from effectlog.model import MarkKind, RunState
 from effectlog.printable import ago, awaited, totals
 from effectlog.ui.access import Action, Visitor
@@ -51,6 +52,7 @@ async def one_run(request: Request) -> Response:
         marks=_excerpt("mark", run.marks, [mark.kind for mark in run.marks], [], given),
         timeline=_timeline(run, datetime.now(UTC)),
         waits=await _why_it_waits(log.run_service, run),
+        undo=await progress_of(log.run_service, stored),
         relatives=await _relatives(log.run_service, run.id),
         values=await visitor.may(Action.VALUES, run.task),
         may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},

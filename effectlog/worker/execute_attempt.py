@@ -22,6 +22,7 @@ from effectlog.effects import call
 from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.features.children.wait import break_ring
+from effectlog.features.undo.rules import begun_mark
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.user_warnings import warn
@@ -38,6 +39,7 @@ from effectlog.worker.outcome import (
     report_unclaimed,
     report_unused_marks,
     report_unused_signals,
+    undone,
     unreadable_arguments,
 )
 
@@ -115,6 +117,8 @@ class AttemptExecutor:
         attempt = self.attempt
         if attempt.run.damage is not None:
             return damaged(attempt, attempt.run.damage)
+        if attempt.run.marks and begun_mark(attempt.run.marks) is not None:
+            return undone(attempt)
         try:
             args, kwargs = call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
         except (DecodingError, TypeError) as error:
@@ -336,10 +340,19 @@ def _set_done(future: asyncio.Future[None]) -> None:
 
 
 class RunningAttempts:
-    """The attempts that one owner is executing on the calling loop."""
+    """The attempts that one owner is executing on the calling loop.
 
-    def __init__(self, runtime: Runtime, owner: Owner) -> None:
+    ``takes_up`` tells whether the owner resumes runs of a task by itself, without a caller of ``once``.
+    """
+
+    def __init__(
+        self, runtime: Runtime, owner: Owner, takes_up: Callable[[str], bool] = lambda _: True
+    ) -> None:
         self.owner = owner
+        self.takes_up = takes_up
+        self.context = contextvars.copy_context()
+        """The context of an attempt that another attempt starts, so that the two share no state."""
+        self._guests: set[asyncio.Task[c.Outcome | None]] = set()
         self._runtime = runtime
         self._engine = runtime.engine
         self._executions: dict[asyncio.Task[c.Outcome | None], AttemptExecutor] = {}
@@ -362,7 +375,7 @@ class RunningAttempts:
 
     def room(self, concurrency: int) -> int:
         """Return how many more attempts ``concurrency`` allows, or 0 after ``end_effects``."""
-        return 0 if self._effects_ended else concurrency - len(self._executions)
+        return 0 if self._effects_ended else concurrency - len(self._executions) + len(self._guests)
 
     def doing(self, loop: asyncio.AbstractEventLoop) -> str:
         """Describe the code that is running on the loop. Thread-safe."""
@@ -370,6 +383,11 @@ class RunningAttempts:
         executions = list(self._executions.values())
         attempts = [e.attempt for e in executions if e.body is current] or [e.attempt for e in executions]
         return named(attempts) or "code outside attempts"
+
+    def claim_of(self, run_id: str, task: TaskSpec) -> c.Claim:
+        """Return the claim that takes this one run, if it is due and its task has room."""
+        owner = self.owner
+        return c.Claim(owner.id, owner.name, owner.lease, task_limits({task.name: task}), 1, run_id=run_id)
 
     def start(self, run: StoredRun, task: TaskSpec, sent: float) -> asyncio.Task[c.Outcome | None]:
         """Begin to execute a run that was claimed at ``sent`` (monotonic)."""
@@ -381,6 +399,7 @@ class RunningAttempts:
             others=self._others,
             lease_until=trusted_until(sent, self._runtime.lease),
             make_call=call.make,
+            host=self,
         )
         execution = AttemptExecutor(attempt)
         self.owner.add(attempt)
@@ -392,11 +411,18 @@ class RunningAttempts:
             attempt.drain()
         return running
 
+    def start_guest(self, run: StoredRun, task: TaskSpec, sent: float) -> tuple[Attempt, asyncio.Task[Any]]:
+        """Like ``start``, for a run that executes in the slot of the attempt that waits for it."""
+        running = self.start(run, task, sent)
+        self._guests.add(running)
+        return self._executions[running].attempt, running
+
     def _others(self) -> int:
         return len(self._executions) - 1
 
     def _ended(self, running: asyncio.Task[c.Outcome | None]) -> None:
         execution = self._executions.pop(running)
+        self._guests.discard(running)
         if running.cancelled():
             self.owner.leaves_code_behind = True  # The body's thread is still running; no end was recorded.
         else:

@@ -28,6 +28,8 @@ from effectlog.errors import (
     StoreError,
     StoreTrouble,
 )
+from effectlog.features.undo.rules import NO_WAY_BACK, is_child
+from effectlog.features.undo.task import undo_run
 from effectlog.keys import new_run_id
 from effectlog.model import (
     BODY_MARKS,
@@ -261,6 +263,12 @@ def damaged(attempt: Attempt, damage: str) -> c.EndAttempt:
     return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
 
 
+def undone(attempt: Attempt) -> c.EndAttempt:
+    """Fail a run that a build without undo has retried, because its recorded results no longer hold."""
+    error = ErrorInfo("effectlog.ActionRefused", f"run {attempt.run_id} is not retried: {NO_WAY_BACK}")
+    return _end(attempt, AttemptOutcome.ERROR, RunState.FAILED, error=error)
+
+
 def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:
     """End an attempt after an unexpected failure outside the task body. The failure counts as an error."""
     return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=False)
@@ -274,7 +282,9 @@ def crashed_too_often(attempt: Attempt) -> c.EndAttempt:
 
 
 def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Codec) -> NewRun | None:
-    """Build the task's ``on_dead`` run, which is created in the transaction that fails the original run."""
+    """Build the task's undo or ``on_dead`` run, which is created in the transaction that fails the run."""
+    if task.undoes:
+        return undo_run(run, codec)
     if task.on_dead is None:
         return None
     if run.depth >= MAX_DEPTH:
@@ -296,7 +306,7 @@ def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Cod
         parent_id=run.row.id,
         depth=run.depth + 1,
         correlation_id=run.correlation_id,
-        trace=next((attempt.trace for attempt in run.attempts[-1:]), None) or run.trace,
+        trace=run.last_trace,
     )
 
 
@@ -500,11 +510,10 @@ def report_end(
         )
     elif moved.state is RunState.FAILED:
         logger.error(
-            "effectlog: %s failed (%s), and the run is a dead letter; %s%s%s",
+            "effectlog: %s failed (%s), and the run is a dead letter; %s%s",
             _named(attempt),
             _try(attempt, command),
-            retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name),
-            _first_look_at(command.on_dead),
+            retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
             _why(attempt, command, ". The cause"),
             exc_info=_raised(error),
             extra=_about_error(attempt, command),
@@ -535,10 +544,16 @@ def report_end(
         )
 
 
-def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str) -> str:
-    """Return advice with the command that retries a dead letter and the requests that it would send."""
+def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:
+    """Return advice with the command that retries a dead letter and the requests that it would send.
+
+    ``child`` is the run that the failure created, which may reverse effects that a retry would replay.
+    """
+    if child is not None and is_child(run_id, child.idempotency_key):
+        return f"run {child.id} undoes its effects"
     store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
-    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}"
+    first = "" if child is None else f"; see first what run {child.id} of {child.task} does about it"
+    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}{first}"
 
 
 def _named(attempt: Attempt) -> str:
@@ -590,11 +605,6 @@ def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
 def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
     failed = _failed_effect(attempt, command)
     return attempt.extra if failed is None else {**attempt.extra, "effect_key": failed}
-
-
-def _first_look_at(on_dead: NewRun | None) -> str:
-    """Point to the ``on_dead`` run, which may undo effects that a retry would treat as completed."""
-    return "" if on_dead is None else f"; see first what run {on_dead.id} of {on_dead.task} does about it"
 
 
 def _held_message(attempt: Attempt, command: c.EndAttempt) -> str:

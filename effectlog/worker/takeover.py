@@ -55,7 +55,8 @@ class Abandoned(Struct, frozen=True):
         run, whole = self.run, self.whole
         key = None if whole is None else whole.idempotency_key
         if whole is not None and moved.state is RunState.FAILED:
-            became += f" after crash {run.crashes + 1}; {retry_advice(run.id, whole.effects, store)}"
+            advice = retry_advice(run.id, whole.effects, store, self.command.on_dead)
+            became += f" after crash {run.crashes + 1}; {advice}"
         logger.log(
             level,
             "effectlog: run %s of %s%s is taken over from attempt %s: %s%s",

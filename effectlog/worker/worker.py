@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.features.schedules.ticker import Ticker
+from effectlog.features.undo.task import with_undo_tasks
 from effectlog.store import commands as c
 from effectlog.user_warnings import users_line, warn_if_silenced
 from effectlog.validation import seconds, timeout_seconds
@@ -65,7 +66,7 @@ class Worker:
         self._prepare = prepare
         self._ticker = Ticker(runtime.engine, make_run)
         self._owner = Owner(runtime, self.name)
-        self._executor = RunningAttempts(runtime, self._owner)
+        self._executor = RunningAttempts(runtime, self._owner, lambda name: name in tasks())
         self._blocked = LoopWatch(runtime, self._executor)
         self._claim_loop: ClaimLoop | None = None
         self._upkeep: Upkeep | None = None
@@ -112,7 +113,11 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._blocked.start(self._loop)
         self._claim_loop = ClaimLoop(
-            self._runtime, self._executor, self._tasks, self._concurrency, self._ticker.tick
+            self._runtime,
+            self._executor,
+            lambda: with_undo_tasks(self._tasks()),
+            self._concurrency,
+            self._ticker.tick,
         )
         self._upkeep = Upkeep(
             self._runtime,

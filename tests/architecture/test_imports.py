@@ -61,8 +61,8 @@ itself."""
 FEATURE_FLOORS = {
     "decorators": r"\w+\.declared",
     "effects": r"approvals\.ask|children\.wait|limits\.slots",
-    "worker": r"limits\.upkeep|schedules\.ticker",
-    "runs": r"approvals\.answers|children\.tree|reconcile\.\w+",
+    "worker": r"limits\.upkeep|schedules\.ticker|undo\.task",
+    "runs": r"approvals\.answers|children\.tree|reconcile\.\w+|once\.call|once\.guest|undo\.request",
 }
 """A feature's module is on the floor of the package that calls it. All others are on that of the rules."""
 

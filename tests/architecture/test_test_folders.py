@@ -28,11 +28,13 @@ BESIDE = {
     "fuzz": "damaged rows and hostile arguments",
     "inputs": "text that people type or save",
     "limits": "what keeps requests to what their destination takes",
+    "once": "one run for all who call it under one key",
     "postgres": "what only a server can do to a store",
     "property": "random histories against a model",
     "released": "programs and stores of earlier builds on this one",
     "schedules": "what makes a task run by itself",
     "transactions": "effects and runs inside a caller's transaction",
+    "undo": "what reverses the effects of a run that failed",
     "waits": "what makes a run wait, and what wakes it",
     "typing": "what type checkers see",
 }

@@ -20,6 +20,16 @@ SAYS = {
         'Refund "1999" cents of "A-42"?',
         "We look into it.",
     ],
+    "book_trip": [
+        "  flight booked",
+        "  hotel booked",
+        "  hotel cancelled",
+        "  flight cancelled",
+        "first click: no car is left in Oslo",
+        "second click: no car is left in Oslo",
+        "still booked: nothing",
+        "no retry: its undo has begun, so its recorded results no longer hold; enqueue it anew, under another key",
+    ],
     "decorate_existing_functions": [
         "worker A was killed by signal 9, after the charge and before the mail",
         "worker B returned 'ch_A-42'",

@@ -122,14 +122,14 @@ async def test_a_fenced_out_attempt_makes_no_child(log: EffectLog) -> None:
     assert [record.task for record in await log.list_runs()] == ["fenced parent"]
 
 
-async def test_a_run_is_not_executed_inside_an_attempt_of_another(log: EffectLog) -> None:
+async def test_a_run_without_a_key_is_not_executed_inside_an_attempt(log: EffectLog) -> None:
     async def parent() -> str:
-        with pytest.raises(ConfigurationError, match="inside an attempt") as caught:
+        with pytest.raises(ConfigurationError, match="needs an idempotency key") as caught:
             await log.run(child, 1)
         return str(caught.value)
 
     run = await _run(log, parent)
-    assert "enqueue it" in await run.result(10)
+    assert "task.once(key, ...)" in await run.result(10)
 
 
 async def test_a_chain_that_never_ends_is_stopped(log: EffectLog) -> None:

@@ -283,8 +283,6 @@ async def refused_waits(what: str) -> None:
     match what:
         case "in an effect":
             await asks(child.id)
-        case "in a gather":
-            await asyncio.gather(child.result(), child.result())
         case "with a timeout":
             await child.result(timeout=5)
         case "itself":
@@ -317,7 +315,6 @@ elsewhere: list[Run[str]] = []
     ("what", "says"),
     [
         ("in an effect", "inside an effect"),
-        ("in a gather", r"join\(runs\) waits for many runs"),
         ("with a timeout", "takes no timeout="),
         ("itself", "would wait for itself"),
         ("what made it", "which it was made by"),

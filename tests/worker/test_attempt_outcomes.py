@@ -29,6 +29,7 @@ class Task:
     retry: Retry = field(default_factory=Retry)
     timeout: float = 5.0
     on_dead: str | None = None
+    undoes: bool = False
 
 
 @dataclass

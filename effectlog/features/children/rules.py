@@ -1,4 +1,4 @@
-"""Resumes a waiting run once all the runs that it awaits have ended.
+"""Resumes a waiting run once the runs that it awaits have ended.
 
 No command both ends one run and wakes another. The transaction that ends a run flags the waits on that run,
 and ``wake_parent`` checks them later. Every finished wait is therefore flagged or already checked.
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
-    """Resume the run if all its awaited runs have ended or form a cycle. Otherwise ``changed`` is false.
+    """Resume the run if enough awaited runs have ended or they form a cycle. Otherwise change nothing.
 
     The wait stays flagged for another check if a transaction is changing an awaited run, because that run may
     be ending. The only refusal is ``NOT_FOUND``.
@@ -34,7 +34,8 @@ def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
     if waits and None in ended:
         return c.RunMoved(run.state, changed=False)
     working_set.seen_waits.append((run.id,))
-    if not waits or not all(ended):
+    enough = None if run.waiting is None else run.waiting.enough
+    if not waits or ended.count(True) < (enough or len(ended)):
         return c.RunMoved(run.state, changed=False)
     resume(working_set, run)
     return c.RunMoved(RunState.PENDING)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from effectlog.errors import RunNotFound
+from effectlog.features.undo.rules import is_child
 from effectlog.model import EffectState, RunState
 from effectlog.printable import counted
 from effectlog.store import commands as c
@@ -64,11 +65,11 @@ async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str,
 
     The search repeats until it finds no new runs, because a run may create children before it sees its
     cancellation. The operation is not atomic: after an error, the runs cancelled so far stay cancelled.
-    ``on_dead=`` runs are not cancelled, because they report failures.
+    Undos and ``on_dead=`` runs are not cancelled, because they deal with failures.
     """
     moved = {run_id: await log.cancel(run_id, force=force)}
     while True:
-        found = [run for _, run in await below(log, run_id) if not _is_on_dead_run(run)]
+        found = [run for _, run in await below(log, run_id) if not _handles_failure(run)]
         new = [run.row.id for run in found if run.row.id not in moved]
         if not new:
             return moved
@@ -85,8 +86,8 @@ async def _cancelled(log: RunService, run_id: str, *, force: bool) -> c.RunMoved
         return c.RunMoved(RunState.SUCCEEDED, changed=False)
 
 
-def _is_on_dead_run(run: StoredSummary) -> bool:
-    """Whether ``on_dead=`` created this run to handle its parent's failure."""
+def _handles_failure(run: StoredSummary) -> bool:
+    """Whether this run undoes its parent, or ``on_dead=`` created it for its parent's failure."""
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 
 
@@ -110,13 +111,16 @@ class Aftermath(Struct, frozen=True):
     state: RunState
     effects: tuple[str, ...]
 
-    def __str__(self) -> str:
+    @property
+    def did(self) -> str:
         named, more = self.effects[:_NAMED], len(self.effects) - _NAMED
         did = f"made effect {', '.join(map(repr, named))}" + (f" and {more:,} more" if more > 0 else "")
-        did = f"has {did}" if self.effects else f"is {self.state}, and may yet act"
+        return f"has {did}" if self.effects else f"is {self.state}, and may yet act"
+
+    def __str__(self) -> str:
         return (
             f"run {self.run_id} of {self.task}, which on_dead= created for the failure of run "
-            f"{self.failed}, {did}; a retry resumes from the journal of run {self.failed} and does not take "
+            f"{self.failed}, {self.did}; a retry resumes from the journal of run {self.failed} and does not take "
             "that into account. If it fails again, on_dead= makes another run, which does it again unless "
             "it enqueues the work with a key"
         )
@@ -125,7 +129,8 @@ class Aftermath(Struct, frozen=True):
 async def aftermath(log: RunService, run_id: str) -> list[Aftermath]:
     """Return the ``on_dead=`` runs of a run, except those that ended without making an effect."""
     made = await log.find(RunFilter(limit=_NEWEST, parent_id=run_id))
-    found = [await _done_by(log, run_id, handler) for handler in made if _is_on_dead_run(handler)]
+    handlers = [run for run in made if _handles_failure(run) and not is_child(run_id, run.idempotency_key)]
+    found = [await _done_by(log, run_id, handler) for handler in handlers]
     return [one for one in found if one.effects or not one.state.ended]
 
 

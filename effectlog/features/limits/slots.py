@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 
 from effectlog.attempt.concurrent_work import Parking
 from effectlog.clients.read_errors import slow_down_delay_of
-from effectlog.effects.parking import blocked, park
+from effectlog.effects.parking import PARK_AFTER, blocked, park
 from effectlog.effects.sync_or_async import Commit, Sleep
-from effectlog.effects.waits import PARK_AFTER, store_now
+from effectlog.effects.waits import store_now
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 

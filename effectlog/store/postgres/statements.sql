@@ -957,6 +957,9 @@ WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND NOT EXISTS (SELECT 1 FROM {schema}.waits WHERE awaited = {schema}.runs.id)
   AND NOT EXISTS (SELECT 1 FROM {schema}.runs AS parent
                   WHERE parent.id = {schema}.runs.parent_id AND parent.finished_at IS NULL)
+  AND (state = 'succeeded' OR NOT EXISTS (
+      SELECT 1 FROM {schema}.runs AS undo
+      WHERE undo.idempotency_key = 'dead:' || {schema}.runs.id || ':undo' AND undo.state <> 'succeeded'))
 ORDER BY finished_at LIMIT $3::bigint FOR UPDATE SKIP LOCKED;
 
 -- name: purge_runs

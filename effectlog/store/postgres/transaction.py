@@ -288,7 +288,9 @@ class Batch(SqlBatch):
         return stored
 
     async def purgeable(self, _: c.Purge, /, **conditions: Any) -> list[Any]:
-        return await self.fetch("purgeable", **conditions)
+        locked = [row[0] for row in await self.fetch("purgeable", **conditions)]
+        # The statement's snapshot is older than its locks, and an undo or a wait may have begun in between.
+        return await self.fetch("purgeable", **(conditions | {"only": locked})) if locked else []
 
     async def clock_set_back(self, beat_at: float) -> None:
         await self.write("go_by_clock_set_back", self.working_set.now, beat_at)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.features.approvals.rules import is_unapproved
 from effectlog.features.limits.rules import count
+from effectlog.features.undo.rules import keep_arguments
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow
@@ -83,6 +84,8 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
             policy=command.policy,
             started_at=working_set.now,
         )
+    if command.undo is not None:
+        keep_arguments(working_set, command, command.undo)
     if effect.open_requests == 0:
         # No earlier request of this operation can have been applied, so the send horizon starts now.
         effect.first_request = command.clock

@@ -8,6 +8,7 @@ from effectlog.features.approvals import rules as approvals
 from effectlog.features.children import rules as children
 from effectlog.features.limits import rules as limits
 from effectlog.features.schedules import rules as schedules
+from effectlog.features.undo import rules as undo
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rules import effects, holds_and_waits, runs
@@ -18,7 +19,7 @@ if TYPE_CHECKING:
 
     from effectlog.store.working_set import WorkingSet
 
-FEATURES = (approvals.FEATURE, children.FEATURE, limits.FEATURE, schedules.FEATURE)
+FEATURES = (approvals.FEATURE, children.FEATURE, limits.FEATURE, schedules.FEATURE, undo.FEATURE)
 
 _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.StartEffect: effects.start,
@@ -54,18 +55,12 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:
             case c.StartEffect() | c.FinishEffect() | c.ReopenEffect():
                 found.runs.add(command.fence.run_id)
                 found.effects.add((command.fence.run_id, command.key))
-                if isinstance(command, c.StartEffect) and command.limit is not None:
-                    limits.need(found, command.limit)
+                if isinstance(command, c.StartEffect):
+                    _need_to_start(found, command)
             case c.Renew():
                 found.runs.update(fence.run_id for fence in command.fences)
             case c.EndAttempt():
-                found.runs.add(command.fence.run_id)
-                found.unsettled_of.add(command.fence.run_id)
-                if command.wait is not None:
-                    found.ends.update(command.wait.runs)
-                    found.marks.update(_awaited_marks(command.fence.run_id, command.wait))
-                if command.on_dead is not None:
-                    found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
+                _need_to_end(found, command)
             case c.CreateRuns():
                 runs.need_to_create(found, command)
             case c.Mark():
@@ -85,10 +80,31 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:
             case c.CancelRun() | c.RetryRun():
                 found.runs.add(command.run_id)
                 found.unsettled_of.add(command.run_id)
+                if isinstance(command, c.RetryRun):
+                    found.marks.add(undo.begun_id(command.run_id))
             case _:
                 for feature in FEATURES:
                     feature.needs(found, command)
     return found
+
+
+def _need_to_start(found: RowsNeeded, command: c.StartEffect) -> None:
+    if command.limit is not None:
+        limits.need(found, command.limit)
+    if command.undo is not None:
+        found.marks.add(undo.arguments_id(command.fence.run_id, command.key))
+
+
+def _need_to_end(found: RowsNeeded, command: c.EndAttempt) -> None:
+    run_id = command.fence.run_id
+    found.runs.add(run_id)
+    found.unsettled_of.add(run_id)
+    if command.wait is not None:
+        found.ends.update(command.wait.runs)
+        found.marks.update(_awaited_marks(run_id, command.wait))
+    if command.on_dead is not None:
+        found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
+        found.marks.add(undo.begun_id(run_id))
 
 
 def _awaited_marks(run_id: str, wait: c.Wait) -> list[MarkId]:

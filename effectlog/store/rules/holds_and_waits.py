@@ -4,7 +4,7 @@
     held      a decision or approval    any decision or answer, a question's expiry, or its next look-up
     waiting   TIMER: a sleep            its due time
     waiting   SIGNAL                    the signal (``mark``), or the deadline
-    waiting   RESULT: other runs        the end of them all (``wake_parent``)
+    waiting   RESULT: other runs        the end of enough of them (``wake_parent``), or its due time
     waiting   RATE: a rate limit        its slot
     waiting   DOUBT: a look-up          its due time, or the effect's resolution
 
@@ -176,12 +176,13 @@ def _parked_for_runs(working_set: WorkingSet, run_id: str, wait: c.Wait) -> Wait
     If a transaction is changing an awaited run, it may miss this record, so a check is requested at once.
     """
     ended = [working_set.has_ended(awaited) for awaited in wait.runs]
-    if all(ended):
+    if ended.count(True) >= (wait.enough or len(ended)):
         return None
     look = int(None in ended)
     working_set.awaited_by[run_id] = wait.runs
     working_set.new_waits += [(run_id, awaited, look) for awaited in wait.runs]
-    return WaitRow(wait.kind, wait.key, working_set.now)
+    until = working_set.now + wait.delay if wait.delay else None
+    return WaitRow(wait.kind, wait.key, working_set.now, until, enough=wait.enough)
 
 
 def _is_unsettled(working_set: WorkingSet, run_id: str, effect_key: str) -> bool:

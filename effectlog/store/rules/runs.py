@@ -8,19 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from msgspec.structs import replace
-
 from effectlog.features.approvals.rules import make_void, open_until
+from effectlog.features.undo import rules as undo
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
 from effectlog.store.rules.holds_and_waits import FOREVER, rest, resume
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
-from effectlog.store.working_set import KeyRow, RowsNeeded, move_run
+from effectlog.store.working_set import RowsNeeded, insert_runs, move_run
 
 if TYPE_CHECKING:
     from effectlog.model import ErrorInfo
-    from effectlog.store.rows import NewRun, RunRow
+    from effectlog.store.rows import RunRow
     from effectlog.store.working_set import WorkingSet
 
 
@@ -48,7 +47,7 @@ def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
             if existing is not None:
                 return c.Created(existing.run_ids, created=False, fingerprints=existing.fingerprints)
     run_ids = tuple(run.id for run in command.runs)
-    _insert(working_set, command.runs, command.scope, command.idempotency_key, command.fingerprints)
+    insert_runs(working_set, command.runs, command.scope, command.idempotency_key, command.fingerprints)
     return c.Created(run_ids, created=True, fingerprints=command.fingerprints)
 
 
@@ -58,30 +57,6 @@ def need_to_create(rows: RowsNeeded, command: c.CreateRuns) -> None:
         rows.runs.add(command.fence.run_id)
     if command.idempotency_key is not None:
         rows.keys.update((scope, command.idempotency_key) for scope in (command.scope, *command.older_scopes))
-
-
-def _insert(
-    working_set: WorkingSet, runs: tuple[NewRun, ...], scope: str, key: str | None, fingerprints: str
-) -> None:
-    """Add rows for new runs and their idempotency key, with due times by the store's clock."""
-    for run in runs:
-        due_at = working_set.now + run.delay if run.due_at is None else run.due_at
-        since = working_set.now if run.due_at_once else None
-        # Copy the run, because the command is applied again if its transaction is retried.
-        working_set.new_runs.append(
-            replace(
-                run,
-                due_at=due_at,
-                waits_since=since,
-                created_at=working_set.now,
-                scope=scope,
-                idempotency_key=key,
-            )
-        )
-    if key is not None:
-        row = KeyRow(tuple(run.id for run in runs), fingerprints)
-        working_set.keys[scope, key] = row
-        working_set.new_keys.append(((scope, key), row))
 
 
 def claim(working_set: WorkingSet, command: c.Claim, candidates: list[str]) -> list[RunRow]:
@@ -162,7 +137,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     - A run that made progress before a wait has its error and crash counts reset.
     - A run with a cancellation request is cancelled, unless it has succeeded.
     - If the owner died while releasing the run, the attempt counts as released rather than crashed.
-    - If the run fails permanently, its ``on_dead`` run is created exactly once.
+    - If the run fails permanently, its ``on_dead`` run or its undo is created exactly once.
 
     The command is refused as ``NOT_OWNER`` if an owner's fence is stale, or if a takeover finds that the
     lease is still valid.
@@ -174,6 +149,10 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     if outcome is AttemptOutcome.EXPIRED and run.releasing:
         outcome, state = AttemptOutcome.RELEASED, RunState.PENDING
     _end_requests(working_set, run, command.dead_owners)
+    child = command.on_dead
+    undoes = child is not None and undo.is_child(run.id, child.idempotency_key)
+    if undoes:
+        undo.hold_doubts(working_set, run)
     asked_until = open_until(working_set, run.id, command.asks, FOREVER)
     state, outcome, due_at, waiting = rest(working_set, run, command, outcome, state, asked_until)
     if run.cancel_requested and state is not RunState.SUCCEEDED:
@@ -189,10 +168,11 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     elif state is RunState.PENDING:
         run.due_at = min(run.due_at, working_set.now)  # The clock may have been set back.
     move_run(working_set, run, state, error=command.error, result=command.result, waiting=waiting)
-    if state is RunState.FAILED and command.on_dead is not None:
-        child = command.on_dead
-        if (child.scope or "", child.idempotency_key or "") not in working_set.keys:
-            _insert(working_set, (child,), child.scope or "", child.idempotency_key, "{}")
+    if state is RunState.FAILED and child is not None:
+        if undoes:
+            undo.begin(working_set, run, child, undo.ON_FAILURE)
+        elif (child.scope or "", child.idempotency_key or "") not in working_set.keys:
+            insert_runs(working_set, (child,), child.scope or "", child.idempotency_key, "{}")
     return c.RunMoved(state)
 
 
@@ -281,11 +261,14 @@ def retry(working_set: WorkingSet, command: c.RetryRun) -> c.Outcome:
 
     The journal is kept, so completed effects aren't resent. A running run is restarted only if its ownership
     has lapsed or ``force`` is set, and is otherwise refused as ``OWNER_ALIVE``. A run in any other state is
-    refused as ``WRONG_STATE``, and an unknown run as ``NOT_FOUND``.
+    refused as ``WRONG_STATE``, and an unknown run as ``NOT_FOUND``. A run whose undo has begun is refused as
+    ``UNDONE``, because it would replay results that no longer hold.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:
         return c.Refused(c.Refusal.NOT_FOUND)
+    if undo.begun_id(run.id) in working_set.marks:
+        return c.Refused(c.Refusal.UNDONE, run.state)
     if run.state is RunState.RUNNING:
         lapsed = working_set.lapsed(run, command.dead_owners)
         if not lapsed and not command.force:

@@ -501,6 +501,10 @@ JOIN effectlog_runs AS r ON r.seq IN (
       AND NOT EXISTS (
           SELECT 1 FROM effectlog_runs AS parent WHERE parent.id = ended.parent_id AND parent.finished_at IS NULL
       )
+      AND (wanted.value = 'succeeded' OR NOT EXISTS (
+          SELECT 1 FROM effectlog_runs AS undo INDEXED BY effectlog_runs_by_idempotency_key
+          WHERE undo.idempotency_key = 'dead:' || ended.id || ':undo' AND undo.state <> 'succeeded'
+      ))
     ORDER BY finished_at LIMIT :limit
 )
 WHERE NOT EXISTS (

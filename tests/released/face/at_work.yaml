@@ -113,6 +113,9 @@ commands:
   ui:
     object: [url]
     status after SIGTERM: 0
+  undo:
+    object: [done, refused]
+    status: 0
   worker:
     object: [store, tasks, worker]
     status after SIGTERM: 0

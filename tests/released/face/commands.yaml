@@ -16,6 +16,7 @@ backup:
   --store: [text, EFFECTLOG_STORE]
   arguments: (file)
 cancel:
+  --by: [text, optional, default cancel, EFFECTLOG_CANCEL_BY]
   --correlation: [text, optional, EFFECTLOG_CANCEL_CORRELATION]
   --error: [text, optional, EFFECTLOG_CANCEL_ERROR]
   --force: [flag, optional, EFFECTLOG_CANCEL_FORCE]
@@ -28,6 +29,7 @@ cancel:
   --store: [text, EFFECTLOG_STORE]
   --task: [text, optional, EFFECTLOG_CANCEL_TASK]
   --tree: [flag, optional, EFFECTLOG_CANCEL_TREE]
+  --undo: [flag, optional, EFFECTLOG_CANCEL_UNDO]
   --until: [text, optional, EFFECTLOG_CANCEL_UNTIL]
   arguments: (*run_ids)
 check-store:
@@ -175,6 +177,20 @@ ui:
   --read-only: [flag, optional, EFFECTLOG_UI_READ_ONLY]
   --store: [text, EFFECTLOG_STORE]
   --values: [flag, optional, EFFECTLOG_UI_VALUES]
+undo:
+  --by: [text, EFFECTLOG_UNDO_BY]
+  --correlation: [text, optional, EFFECTLOG_UNDO_CORRELATION]
+  --error: [text, optional, EFFECTLOG_UNDO_ERROR]
+  --json: [flag, optional, EFFECTLOG_UNDO_JSON]
+  --key: [text, optional, EFFECTLOG_UNDO_KEY]
+  --message: [text, optional, EFFECTLOG_UNDO_MESSAGE]
+  --parent: [text, optional, EFFECTLOG_UNDO_PARENT]
+  --since: [text, optional, EFFECTLOG_UNDO_SINCE]
+  --state: [pending, running, waiting, succeeded, failed, cancelled, held, optional, EFFECTLOG_UNDO_STATE]
+  --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional, EFFECTLOG_UNDO_TASK]
+  --until: [text, optional, EFFECTLOG_UNDO_UNTIL]
+  arguments: (*run_ids)
 worker:
   --concurrency: [integer, optional, default 100, EFFECTLOG_WORKER_CONCURRENCY]
   --drain: [number, optional, EFFECTLOG_WORKER_DRAIN]

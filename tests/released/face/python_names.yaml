@@ -193,11 +193,12 @@ effectlog.Retry:
 effectlog.Run:
   is: [Generic]
   methods:
-    cancel: async (force=False, children=False)
+    cancel: async (force=False, children=False, *, undo=False, by='cancel')
     record: async ()
     result: async (timeout=None)
     retry: async (force=False)
     send: async (key, value, *, by, evidence=None)
+    undo: async (*, by)
   values: [created, id]
 effectlog.RunCancelled:
   is: [EffectLogError, Exception]
@@ -266,6 +267,7 @@ effectlog.StoreRefused:
 effectlog.Task:
   is: [FunctionWrapper, Generic]
   methods:
+    once: (key, /, *args, **kwargs)
     with_options: (*, idempotency_key=None, delay=None, at=None, correlation_id=None)
 effectlog.Unknown:
   is: [dataclass]
@@ -393,9 +395,10 @@ effectlog.destinations.by_code: (*rules)
 effectlog.destinations.by_name: (name)
 effectlog.destinations.read_answer: (error)
 effectlog.durable_task: (function=None, /, *, name=None, aliases=(), on=None, retry=None, timeout=None, concurrency=None,
-  concurrency_key=None, on_dead=None, every=None, timezone=None, missed=None, overlap=None)
+  concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None, overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
-  not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None)
+  not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None,
+  undo=None)
 effectlog.fact: (key, function)
 effectlog.join: async (runs)
 effectlog.log.SyncLog:
@@ -527,11 +530,12 @@ effectlog.store.sqlite.SqliteStore:
 effectlog.sync.SyncRun:
   is: [Generic]
   methods:
-    cancel: (force=False, children=False)
+    cancel: (force=False, children=False, *, undo=False, by='cancel')
     record: ()
     result: (timeout=None)
     retry: (force=False)
     send: (key, value, *, by, evidence=None)
+    undo: (*, by)
   values: [created, id]
 effectlog.sync.SyncWithin:
   methods:

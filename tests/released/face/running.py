@@ -201,6 +201,7 @@ def calls(runs: dict[str, str], folder: Path) -> dict[str, tuple[str, ...]]:
         "resolve": (runs["held"], "wire:second held", "--applied", '"wired"', *by),
         "retry": (runs["failed"],),
         "cancel": (runs["slow"],),
+        "undo": (runs["rejected"], *by),
         "purge": ("--older-than", "1w"),
         "backup": (str(folder / "copy.db"),),
         "migrate": (),

@@ -1,0 +1,178 @@
+"""The steps of ``once`` inside an attempt: create or find the run, execute it if it is free, and wait."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any
+
+from effectlog import telemetry
+from effectlog.attempt.attempt import post_mark
+from effectlog.decorators.task import options_of, spec_of
+from effectlog.effects.sync_or_async import Join, Read, run_async, run_blocking
+from effectlog.errors import ConfigurationError
+from effectlog.features.children.wait import RunWait, refuse_ancestors
+from effectlog.features.once.guest import Take
+from effectlog.features.once.marks import fact_key, fact_value, read_fact
+from effectlog.features.undo.request import undo_of
+from effectlog.features.undo.task import undo_task
+from effectlog.model import MarkKind, RunState
+from effectlog.runs.run import results_of
+from effectlog.runs.run_here import claimable_in, trace_joined
+from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
+
+if TYPE_CHECKING:
+    from effectlog.attempt.attempt import Attempt
+    from effectlog.attempt.calls import InFlight
+    from effectlog.decorators.spec import TaskSpec
+    from effectlog.runs.enqueue import Enqueuer
+    from effectlog.runs.run import Run
+    from effectlog.runs.service import RunService
+    from effectlog.store.protocol import Store
+    from effectlog.store.rows import RunEnd
+    from effectlog.telemetry.settings import Traced
+
+_LONGEST_UNATTENDED = 600.0
+"""Seconds between attempts of a caller whose worker doesn't have the task, and so won't notice its run."""
+
+
+class OnceCall(RunWait):
+    """One call of ``once``, or of ``log.run``, inside an attempt. ``task`` has the key among its options."""
+
+    _run: Run[Any]
+
+    def __init__(
+        self,
+        attempt: Attempt,
+        what: str,
+        enqueuer: Enqueuer,
+        task: Any,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
+        super().__init__(attempt, what, ())
+        key = options_of(task).idempotency_key
+        self._spec = spec_of(task)
+        if key is None:
+            raise ConfigurationError(
+                f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each attempt "
+                "would make another run. Write task.once(key, ...), or call the function directly to make "
+                "it part of this run"
+            )
+        self._facts = [fact_key(name, key) for name in self._spec.names]
+        self._enqueuer = enqueuer
+        self._call = task, args, kwargs
+        self._guest: InFlight | None = None
+
+    def make(self, *, is_async: bool) -> Any:
+        """Return the run's result, or a coroutine that does."""
+        if not is_async:
+            return run_blocking(self.attempt, self._result())
+        coroutine = run_async(self.attempt, self._result)
+        self.attempt.unawaited[id(self)] = (self.what, coroutine)  # Removed when the coroutine is awaited.
+        return coroutine
+
+    async def _result(self) -> Any:
+        self.attempt.unawaited.pop(id(self), None)
+        self.attempt.waits.note_caller()
+        self.attempt.check_open()
+        ends = await self.ends()
+        return results_of([self._run], ends)[0]
+
+    async def begin(self) -> None:
+        attempt = self.attempt
+        marks = (attempt.waits.marks.get((MarkKind.FACT, key)) for key in self._facts)
+        fact = next(filter(None, marks), None)
+        if fact is None:
+            await self._create_or_find()
+            return
+        attempt.waits.note_reached(MarkKind.FACT, fact.key)
+        run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
+        command = self._enqueuer.command(*self._call, None, None)
+        self._run = self._enqueuer.handle(
+            self._spec, command, c.Created((run_id,), False, fingerprints), None
+        )
+        self.run_ids = (run_id,)
+
+    async def _create_or_find(self) -> None:
+        attempt, spec = self.attempt, self._spec
+        with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
+            command = self._enqueuer.command(*self._call, attempt, producer.trace)
+            (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,))
+            self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
+            assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
+            self.run_ids = (run.id,)
+            producer.made([run.id], created=run.created)
+            if not run.created:
+                await refuse_ancestors(attempt, self.what, (run.id,))
+            self._remember(fact_value(run.id, outcome.fingerprints))
+            if not run.created and telemetry.traces():
+                await _TraceJoined(attempt, self._enqueuer.service, run.id, producer)
+
+    def _remember(self, value: dict[str, str]) -> None:
+        """Record which run it is. After a crash before that, the key finds the run again."""
+        attempt, key = self.attempt, self._facts[0]
+        data = attempt.runtime.codec.encode(value)
+        post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
+        attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
+        attempt.waits.note_reached(MarkKind.FACT, key)
+
+    async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
+        await self._await_guest()
+        while not (ended := await super().look(run_ids)):
+            if not await self._execute(self._run.id, self._spec):
+                return ended
+        if self._spec.undoes and ended[self._run.id].state is RunState.FAILED:
+            undo = await _FindUndo(self.attempt, self._enqueuer.service, self._run.id)
+            while undo is not None and await self._execute(undo, undo_task(self._spec)):
+                pass
+        return ended
+
+    async def _execute(self, run_id: str, task: TaskSpec) -> bool:
+        """Execute an attempt of the run here. Return False if it isn't due, or its task has no room."""
+        attempt = self.attempt
+        attempt.check_open()
+        due_in = await _ClaimableIn(attempt, self._enqueuer.service, run_id, task)
+        if due_in == 0:
+            attempt.check_open()
+            _, self._guest = await Take(attempt, task, run_id)
+        if not attempt.host.takes_up(task.name):
+            unknown = min(2.0 ** min(attempt.fence.attempt, 10), _LONGEST_UNATTENDED)
+            self.look_in = due_in if 0 < due_in < math.inf else unknown
+        return await self._await_guest()
+
+    async def _await_guest(self) -> bool:
+        if self._guest is None:
+            return False
+        self.work()
+        await Join(self._guest, self.what)
+        self._guest = None
+        return True
+
+
+class _ClaimableIn(Read[float]):
+    service: RunService
+    run_id: str
+    task: TaskSpec
+
+    async def read(self, store: Store) -> float:
+        run = await store.summary(self.run_id)
+        return math.inf if run is None else await claimable_in(self.service, run.row, self.task)
+
+
+class _FindUndo(Read["str | None"]):
+    service: RunService
+    run_id: str
+
+    async def read(self, store: Store) -> str | None:  # noqa: ARG002 - the service reads it
+        found = await undo_of(self.service, self.run_id)
+        return None if found is None else found.row.id
+
+
+class _TraceJoined(Read[None]):
+    service: RunService
+    run_id: str
+    producer: Traced
+
+    async def read(self, store: Store) -> None:  # noqa: ARG002 - the service reads it
+        await trace_joined(self.service, self.run_id, self.producer)

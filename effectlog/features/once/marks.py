@@ -1,0 +1,36 @@
+"""The fact by which a run remembers which run a key of ``once`` stands for."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from effectlog.model import MarkKind
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from effectlog.codec import Codec
+    from effectlog.store.rows import MarkRow
+
+_PREFIX = "effectlog:once:"
+
+
+def fact_key(task: str, key: str) -> str:
+    return f"{_PREFIX}{task} {key}"
+
+
+def fact_value(run_id: str, fingerprints: str) -> dict[str, str]:
+    """Keep the run's fingerprints too, so that a replay detects other arguments even after a purge."""
+    return {"run": run_id, "fingerprints": fingerprints}
+
+
+def read_fact(mark: MarkRow, codec: Codec) -> tuple[str, str]:
+    """Return the run's id and the fingerprints of its arguments."""
+    value = codec.decode(mark.value or b"")
+    return value["run"], value["fingerprints"]
+
+
+def joined_runs(marks: Iterable[MarkRow], codec: Codec) -> set[str]:
+    """Return the ids of the runs that a run has joined by ``once``."""
+    facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_PREFIX))
+    return {read_fact(mark, codec)[0] for mark in facts}

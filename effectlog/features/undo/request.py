@@ -1,0 +1,175 @@
+"""Begins an undo at a person's request, and reports how far an undo is."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+
+from msgspec.structs import replace
+
+from effectlog import telemetry
+from effectlog.context import attempt_or_none
+from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
+from effectlog.features.children.tree import aftermath
+from effectlog.features.undo.rules import arguments_id, begun_mark, child_key, is_child
+from effectlog.features.undo.task import undo_run
+from effectlog.model import EffectState, RunState
+from effectlog.printable import effect_command
+from effectlog.runs.send import not_found
+from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.late_outcomes import is_late_outcome
+from effectlog.store.working_set import mark_id
+from effectlog.validation import is_storable
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from effectlog.runs.service import RunService
+    from effectlog.store.rows import StoredRun, StoredSummary
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
+"""Seconds between checks whether a cancelled attempt has ended."""
+_NAMED = 5
+
+
+def check_by(by: object) -> str:
+    if not isinstance(by, str) or not by.strip() or not is_storable(by):
+        raise ConfigurationError("undo needs by=: who asks for the undo is stored with it")
+    return by
+
+
+async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
+    """Return the id of the run that undoes this run, and whether this call created it; see ``Run.undo``."""
+    run = await log.stored(run_id)
+    if is_child(run.parent_id, run.idempotency_key):
+        _refuse(run_id, f"it is the undo of run {run.parent_id}; retry it to continue")
+    command = c.UndoRun(run_id, undo_run(run, log.codec), by)
+    with telemetry.deciding(command, run) as decider:
+        child = replace(command.child, trace=decider.carried_by(command.child.trace, "undo"))
+        (outcome,) = await log.engine.commit(replace(command, child=child))
+        if not isinstance(outcome, c.RunMoved):
+            await _raise_refused(log, run_id, outcome)
+    if outcome.changed:
+        return child.id, True
+    earlier = await undo_of(log, run_id)
+    if earlier is None:
+        _refuse(run_id, "that was done before, and the run that did it has been purged")
+    return earlier.row.id, False
+
+
+async def _raise_refused(log: RunService, run_id: str, outcome: c.Outcome) -> NoReturn:
+    if not isinstance(outcome, c.Refused) or outcome.reason is c.Refusal.NOT_FOUND:
+        raise not_found(run_id)
+    if outcome.reason is c.Refusal.WRONG_STATE:
+        cancel = "" if outcome.state is RunState.SUCCEEDED else "; cancel it with --undo or undo=True"
+        _refuse(run_id, f"it is {outcome.state}, and only failed and cancelled runs are undone{cancel}")
+    keys = [effect.key for effect in (await log.summary(run_id)).unsettled]
+    if not keys:
+        _refuse(run_id, "an effect was in doubt until a moment ago; ask again")
+    options = f"--applied JSON|--not-applied --by YOU{store_flag(log.engine.store.name)}"
+    _refuse(
+        run_id,
+        f"effect {_listed(keys)} is in doubt, and only what happened is undone; decide with "
+        f"'{effect_command('resolve', run_id, keys[0], options)}', then ask for the undo again",
+    )
+
+
+def _refuse(run_id: str, reason: str) -> NoReturn:
+    raise ActionRefused(f"run {run_id} is not undone: {reason}", run_id=run_id, reason=reason)
+
+
+def check_not_own(run_id: str) -> None:
+    """Refuse to wait for the end of the calling attempt."""
+    if (attempt := attempt_or_none()) is not None and attempt.run_id == run_id:
+        raise ConfigurationError(
+            f"run {run_id} can't cancel and undo itself, because the undo begins after this attempt; declare "
+            "the task with on_failure='undo', and raise an error of its Retry(give_up_on=)"
+        )
+
+
+async def until_cancelled(log: RunService, run_id: str) -> RunState:
+    """Wait until a run that was asked to cancel has ended. Asking again ends it if its owner has died."""
+    pause = _FIRST_PAUSE
+    while not (state := (await log.cancel(run_id)).state).ended:
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, _LONGEST_PAUSE)
+    return state
+
+
+async def handled_before(log: RunService, run_id: str) -> str | None:
+    """Warn of an ``on_dead=`` run that may already have done what the undo is about to do."""
+    handlers = await aftermath(log, run_id)
+    if not handlers:
+        return None
+    return (
+        f"run {handlers[0].run_id} of {handlers[0].task}, which on_dead= created for the failure of run "
+        f"{run_id}, {handlers[0].did}; the undo does not take that into account"
+    )
+
+
+# --- How far an undo is -------------------------------------------------------------------------------------
+
+
+class Progress(NamedTuple):
+    """An undo's state in words, and the id of its run unless that was purged."""
+
+    text: str
+    run_id: str | None
+
+
+async def undo_of(log: RunService, run_id: str) -> StoredSummary | None:
+    """Return the run that undoes this run, if there is one."""
+    found = await log.find(RunFilter(limit=1, parent_id=run_id, idempotency_key=child_key(run_id)))
+    return found[0] if found else None
+
+
+async def progress_of(log: RunService, run: StoredRun) -> Progress | None:
+    """Describe how far the run's undo is. Return None if none has begun."""
+    begun = begun_mark(run.marks)
+    if begun is None:
+        return None
+    child = await undo_of(log, run.row.id)
+    if child is None:
+        return Progress(f"undo begun by {begun.by}; its run has been purged", None)
+    state = child.row.state
+    if state is RunState.SUCCEEDED:
+        text = _outcome(log, run, await log.stored(child.row.id))
+    else:
+        text = f"undo needs a person: its run is {state}" if state.settled else "being undone"
+    return Progress(text, child.row.id)
+
+
+def _outcome(log: RunService, run: StoredRun, child: StoredRun) -> str:
+    try:
+        result: dict[str, Any] = log.codec.decode(child.result or b"")
+    except DecodingError:  # The workers use another codec.
+        return "undone"
+    seen = {*result["undone"], *result["failed"]}
+    if late := [key for key in _completed_since(run, child.created_at) if key not in seen]:
+        return f"undo needs a person: effect {_listed(late)} was reported as applied after the undo had ended"
+    stay = [
+        f"{what} {_listed(result[name])}"
+        for name, what in (("failed", "failed to undo"), ("kept", "no undo for"), ("runs", "left run"))
+        if result[name]
+    ]
+    return "; ".join(["undone", *stay])
+
+
+def _completed_since(run: StoredRun, moment: float) -> list[str]:
+    """Return the effects with an undo whose success a former owner reported after this time."""
+    marks = set(map(mark_id, run.marks))
+    return [
+        effect.key
+        for effect in run.effects
+        if effect.state is EffectState.COMPLETED
+        and arguments_id(run.row.id, effect.key) in marks
+        and (effect.finished_at or 0.0) >= moment
+        and is_late_outcome(effect.resolved_by or "")
+    ]
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else ""
+    return ", ".join(map(repr, names[:_NAMED])) + more

@@ -1,0 +1,116 @@
+"""Begins an undo, and keeps the arguments that it will need.
+
+An undo uses only rows that every released build can read, and that its purge deletes with the run:
+
+    mark ``fact``, ``effectlog:undo``   the undo has begun, so the run is never retried
+    run with the key ``dead:RUN:undo``  the child that does it; earlier builds take it for ``on_dead=``
+    mark ``doubt``, ``undo:KEY``        the arguments for undoing effect KEY; records omit marks of this kind
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from effectlog.features import Feature
+from effectlog.model import MarkKind, Policy, RunState
+from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
+from effectlog.store.working_set import insert_runs
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from effectlog.store.rows import NewRun, RunRow
+    from effectlog.store.working_set import MarkId, RowsNeeded, WorkingSet
+
+PREFIX = "undo:"
+"""Begins the name of an undo's task, and the key of each of its effects."""
+BEGUN = "effectlog:undo"
+"""The key of the mark on a run whose undo has begun."""
+ON_FAILURE = "on_failure"
+"""Who began the undo, if the task's declaration did."""
+NO_WAY_BACK = "its undo has begun, so its recorded results no longer hold; enqueue it anew, under another key"
+
+
+def child_key(run_id: str) -> str:
+    """Return the idempotency key of this run's undo. The statement ``purgeable`` builds it too."""
+    return f"dead:{run_id}:undo"
+
+
+def is_child(run_id: str | None, key: str | None) -> bool:
+    """Whether a run with this idempotency key undoes the run ``run_id``."""
+    return run_id is not None and key == child_key(run_id)
+
+
+def begun_id(run_id: str) -> MarkId:
+    return run_id, MarkKind.FACT, BEGUN
+
+
+def begun_mark(marks: Iterable[MarkRow]) -> MarkRow | None:
+    """Return the mark that says when the undo began and who began it, if it has."""
+    return next((mark for mark in marks if mark.kind is MarkKind.FACT and mark.key == BEGUN), None)
+
+
+def arguments_id(run_id: str, effect_key: str) -> MarkId:
+    return run_id, MarkKind.DOUBT, PREFIX + effect_key
+
+
+def keep_arguments(working_set: WorkingSet, command: c.StartEffect, undo: c.Undoable) -> None:
+    """Store the undo's arguments with the first *started* record that has them.
+
+    A separate command could outlive a refused start, and a later call may use the key with other arguments.
+    """
+    identity = arguments_id(command.fence.run_id, command.key)
+    if identity not in working_set.marks:
+        working_set.add_mark(MarkRow(*identity, undo.arguments, working_set.now, undo.name, str(undo.number)))
+
+
+def undoable_of(mark: MarkRow) -> c.Undoable:
+    return c.Undoable(mark.by or "", int(mark.evidence or ""), mark.value or b"")
+
+
+def hold_doubts(working_set: WorkingSet, run: RunRow) -> None:
+    """Make even resendable doubts hold the run, because nobody knows yet whether to undo those effects."""
+    for effect in list(working_set.unsettled(run.id)):
+        if effect.policy is Policy.RESEND:
+            effect.policy = Policy.HOLD
+            working_set.change_effect(effect)
+
+
+def begin(working_set: WorkingSet, run: RunRow, child: NewRun, by: str) -> bool:
+    """Mark the ended run and create its child. Return False if that was done before."""
+    if begun_id(run.id) in working_set.marks:
+        return False
+    working_set.add_mark(MarkRow(*begun_id(run.id), None, working_set.now, by))
+    insert_runs(working_set, (child,), child.scope or "", child.idempotency_key, "{}")
+    # The child reads the run's journal. No build purges a run that an unfinished run awaits.
+    working_set.new_waits.append((child.id, run.id, 0))
+    return True
+
+
+def undo(working_set: WorkingSet, command: c.UndoRun) -> c.Outcome:
+    """Begin to undo a failed or cancelled run. ``changed`` is false if its undo has begun before.
+
+    The command is refused as ``NOT_FOUND``, as ``WRONG_STATE`` if the run is in another state, and as
+    ``IN_DOUBT`` while it is unknown whether one of its effects happened.
+    """
+    run = working_set.runs.get(command.run_id)
+    if run is None:
+        return c.Refused(c.Refusal.NOT_FOUND)
+    if begun_id(run.id) not in working_set.marks:
+        if run.state not in (RunState.FAILED, RunState.CANCELLED):
+            return c.Refused(c.Refusal.WRONG_STATE, run.state)
+        if any(working_set.unsettled(run.id)):
+            return c.Refused(c.Refusal.IN_DOUBT, run.state)
+    return c.RunMoved(run.state, changed=begin(working_set, run, command.child, command.by))
+
+
+def _needs(rows: RowsNeeded, command: c.Command) -> None:
+    if isinstance(command, c.UndoRun):
+        rows.runs.add(command.run_id)
+        rows.unsettled_of.add(command.run_id)
+        rows.marks.add(begun_id(command.run_id))
+        rows.keys.add((command.child.scope or "", command.child.idempotency_key or ""))
+
+
+FEATURE = Feature(rules={c.UndoRun: undo}, needs=_needs)
