@@ -85,6 +85,10 @@ MISSING = {
     broken_stores.AsksNobody: [
         "an effect that needs an approval does not start without one, whatever the caller's code says",
     ],
+    broken_stores.ForgetsUndos: [
+        "the arguments of an undo are stored with a started record, and not without one",
+        "an undo begins once, and its run is neither retried nor purged meanwhile",
+    ],
     broken_stores.StopsAtStrangers: ["runs of other tasks are neither claimed nor in the way"],
 }
 

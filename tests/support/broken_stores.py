@@ -266,3 +266,14 @@ class AsksNobody(DictStore):
             working_set.runs[command.fence.run_id].asked = False
             command = replace(command, question=None)
         return super().decide(db, working_set, command)
+
+
+class ForgetsUndos(DictStore):
+    """Keeps only the marks that a ``Mark`` command asks for."""
+
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        outcome = super().decide(db, working_set, command)
+        if not isinstance(command, c.Mark):
+            for mark in list(working_set.new_marks):
+                working_set.remove_mark(mark)
+        return outcome

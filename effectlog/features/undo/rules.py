@@ -84,6 +84,7 @@ def begin(working_set: WorkingSet, run: RunRow, child: NewRun, by: str) -> bool:
     working_set.add_mark(MarkRow(*begun_id(run.id), None, working_set.now, by))
     insert_runs(working_set, (child,), child.scope or "", child.idempotency_key, "{}")
     # The child reads the run's journal. No build purges a run that an unfinished run awaits.
+    working_set.awaited_by[child.id] = (run.id,)
     working_set.new_waits.append((child.id, run.id, 0))
     return True
 

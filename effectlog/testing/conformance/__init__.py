@@ -82,6 +82,7 @@ _TOPICS = (
     features.APPROVALS,
     features.SCHEDULES,
     features.CHILDREN,
+    features.UNDO,
     features.LIMITS,
 )
 

@@ -1,4 +1,4 @@
-"""Guarantees about approvals, schedules, awaited runs and rate limits."""
+"""Guarantees about approvals, schedules, awaited runs, undo and rate limits."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from effectlog.features.approvals.rules import id_of, verdict_of
+from effectlog.features.undo.rules import child_key, undoable_of
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsQuestions
@@ -382,6 +383,19 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(), [parent.run_id], "the runs claimed")
 
 
+@CHILDREN.guarantee("a run that waits for some of several goes on after that many, or at its time")
+async def _(bench: Bench) -> None:
+    parent, timed = await bench.running(), await bench.running()
+    first, second = await bench.running(task="child"), await bench.running(task="child")
+    wait = c.Wait(MarkKind.RESULT, first.run_id, runs=(first.run_id, second.run_id), enough=1)
+    await bench.park(parent, wait)
+    await bench.park(timed, replace(wait, enough=None, delay=0.05))
+    await bench.end(second)
+    equal(await _wake(bench, parent.run_id), RunState.PENDING, "the state after one of two has ended")
+    await bench.pass_time(0.1)
+    await bench.take(timed.run_id)
+
+
 @CHILDREN.guarantee("a run does not wait for one that has ended, or is not stored")
 async def _(bench: Bench) -> None:
     child = await bench.running(task="child")
@@ -450,6 +464,53 @@ async def _(bench: Bench) -> None:
     equal(accepted(await bench.do(purge), c.Purged).count, 0, "the number of purged runs")
     await bench.do(c.CancelRun(parent.run_id))
     equal(accepted(await bench.do(purge), c.Purged).count, 2, "the runs purged after the parent ended")
+
+
+UNDO = Topic("undo")
+"""Checks that an undo begins once and never over a doubt, and that it finds what it needs."""
+
+
+def _undo_of(bench: Bench, run_id: str) -> c.UndoRun:
+    key = child_key(run_id)
+    return c.UndoRun(run_id, bench.new_run("undo", scope=bench.name("undo"), idempotency_key=key), "ann")
+
+
+@UNDO.guarantee("the arguments of an undo are stored with a started record, and not without one")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    refused, first, later = (c.Undoable("refund", 0, value) for value in (b"1", b"2", b"3"))
+    await bench.refuses(bench.start_of(fence, seen=7, undo=refused), c.Refusal.CHANGED)
+    for undo in (first, later):
+        await bench.start(fence, undo=undo)
+        await bench.finish(fence, c.RequestOutcome.NOT_APPLIED)
+    stored = [undoable_of(mark) for mark in (await bench.stored(fence.run_id)).marks]
+    equal(stored, [first], "the stored arguments")
+
+
+@UNDO.guarantee("a run is neither failed for an undo nor undone while an effect is in doubt")
+async def _(bench: Bench) -> None:
+    fence = await bench.started()
+    await bench.finish(fence, c.RequestOutcome.UNKNOWN)
+    undo = _undo_of(bench, fence.run_id)
+    equal(await bench.end(fence, RunState.FAILED, on_dead=undo.child), RunState.HELD, "the run's state")
+    await bench.refuses(undo, c.Refusal.WRONG_STATE)
+    await bench.do(c.CancelRun(fence.run_id))
+    await bench.refuses(undo, c.Refusal.IN_DOUBT)
+    equal(await bench.store.get(undo.child.id), None, "the undo's run")
+
+
+@UNDO.guarantee("an undo begins once, and its run is neither retried nor purged meanwhile")
+async def _(bench: Bench) -> None:
+    fence = await bench.running()
+    first, second = _undo_of(bench, fence.run_id), _undo_of(bench, fence.run_id)
+    await bench.end(fence, RunState.FAILED, on_dead=first.child)
+    equal(accepted(await bench.do(second), c.RunMoved).changed, False, "whether a second undo began")
+    await bench.refuses(c.RetryRun(fence.run_id, force=True), c.Refusal.UNDONE)
+    purge = c.Purge(0.0, (RunState.FAILED,), 10, run_ids=(fence.run_id,))
+    child = await bench.take(first.child.id)
+    equal(accepted(await bench.do(purge), c.Purged).count, 0, "the runs purged during the undo")
+    await bench.end(child)
+    equal(accepted(await bench.do(purge), c.Purged).count, 1, "the runs purged after the undo")
 
 
 LIMITS = Topic("limits")
