@@ -118,6 +118,18 @@ async def test_log_run_inside_an_attempt_is_once(log: EffectLog) -> None:
     assert sent == ["A"]
 
 
+class Shop:
+    @classmethod
+    @durable_task(name="once.renamed", aliases="once.refund")
+    async def refund(cls, order: str) -> str:
+        return pay(order, 1)
+
+
+async def test_a_class_method_finds_the_run_of_its_former_name(log: EffectLog) -> None:
+    assert await refund.once("refund:A", "A") == await Shop.refund.once("refund:A", "A") == "A:500"
+    assert await Shop.refund.once("refund:B", "B") == "B:1"
+
+
 async def test_other_arguments_under_the_key_are_refused_and_leave_no_record(log: EffectLog) -> None:
     await refund.once("refund:A", "A")
     with pytest.raises(IdempotencyConflict, match="another cents"):

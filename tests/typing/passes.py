@@ -105,6 +105,7 @@ async def on_classes(log: EffectLog) -> None:
     assert_type(await log.run(Orders.static_above.with_options(delay=1), 1), float)
     assert_type(await Orders.class_below(1), str)
     assert_type(Orders.class_above(1), bytes)
+    assert_type(await Orders.class_below.once("k", 1), str)
     assert_type(Orders.static_below(1), int)
     assert_type(await Orders.static_above(1), float)
 
@@ -120,6 +121,9 @@ async def main(log: EffectLog) -> None:
     assert_type(await log.enqueue_many(count, [(1,), (2,)]), list[Run[int]])
     assert_type(log.sync.run(fulfil, "A", 3), str)
     assert_type(count(3), int)
+    assert_type(count.once("k", 3), int)
+    assert_type(await fulfil.once("k", "A", cents=3), str)
+    assert_type(await run.undo(by="ann"), Run[dict[str, list[str]]])
     assert_type(await fulfil("A", 3), str)
     shop = Shop()
     assert_type(shop.reserve("x"), bool)

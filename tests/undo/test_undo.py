@@ -8,15 +8,18 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.dict_store import Database, DictStore
 from support.on_each_store import asked, reached
 
 from effectlog import (
     ActionRefused,
     Applied,
     ConfigurationError,
+    Destination,
     EffectLog,
     EffectLogWarning,
     NotApplied,
+    Rate,
     Retry,
     RunFailed,
     current_attempt,
@@ -346,6 +349,40 @@ async def test_an_undo_in_doubt_follows_its_own_policy(log: EffectLog) -> None:
     await failed(log, trip)
     assert done == BOTH_UNDONE
     assert await log.purge(0) == 2
+
+
+async def test_an_undo_has_its_own_look_up_and_rate(log: EffectLog) -> None:
+    desk = Destination("the agency's desk", rate=Rate(1, per=3600))
+
+    async def find(what: str) -> Applied:
+        return Applied(None)
+
+    @effect(key="u:{what}", destination=desk, in_doubt=find)
+    async def at_the_desk(what: str) -> None:
+        request(f"undo {what}")
+
+    @effect(key="b:{what}", undo=at_the_desk)
+    async def online(what: str) -> None:
+        request(what)
+
+    @durable_task(name="undo.at the desk", on_failure="undo", retry=ONE_TRY)
+    async def rated() -> None:
+        await online("flight")
+        await online("hotel")
+        raise RefusedError
+
+    trouble["undo hotel"] = ConnectionResetError()
+    async with log.worker():
+        record = await reached(await undo_of(log, await log.enqueue(rated)), "waiting")
+    assert record.waiting.kind == "rate"  # Its look-up counts as a request too.
+    assert done == ["flight", "hotel", "undo hotel"]
+
+
+async def test_a_store_of_ones_own_needs_nothing_new() -> None:
+    trouble["car"] = RefusedError()
+    async with EffectLog(DictStore([Database()])) as log:
+        await failed(log, trip)
+    assert done == BOTH_UNDONE
 
 
 @pytest.mark.parametrize("approves", [True, False])

@@ -150,7 +150,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
         outcome, state = AttemptOutcome.RELEASED, RunState.PENDING
     _end_requests(working_set, run, command.dead_owners)
     child = command.on_dead
-    undoes = child is not None and undo.is_child(run.id, child.idempotency_key)
+    undoes = state is RunState.FAILED and child is not None and undo.is_child(run.id, child.idempotency_key)
     if undoes:
         undo.hold_doubts(working_set, run)
     asked_until = open_until(working_set, run.id, command.asks, FOREVER)
