@@ -56,6 +56,8 @@ REWORDED = {
     "with all that it made:": "and its descendants:",
 }
 """Pieces of earlier messages and internal names, each with today's wording. Neither is a promise."""
+MENDED = {"assert ours() == before": "assert ours() <= before"}
+"""Flaws of the earlier tests: a thread of another test may end meanwhile."""
 
 
 def is_import(node: ast.stmt) -> bool:
@@ -116,7 +118,7 @@ def test_it_passes_as_it_was(tmp_path: Path) -> None:
         text = test.read_text(encoding="utf-8")
         if name.parts[1] in ELSEWHERE or INTERNAL.search(text):
             continue
-        for old, new in REWORDED.items():
+        for old, new in (REWORDED | MENDED).items():
             text = text.replace(old, new)
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")

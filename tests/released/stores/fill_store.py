@@ -142,6 +142,10 @@ def enqueue_all(log: SyncLog) -> None:
     runs.enqueue(log, app.is_put_off, "put-off")
     runs.enqueue(log, app.mislays, "mislaid")
     runs.enqueue(log, app.does_without_a_child, "childless")
+    runs.enqueue(log, app.books, "undoable")
+    runs.enqueue(log, app.books_all_or_nothing, "undone")
+    runs.enqueue(log, app.shares, "shared", ["quick"])
+    runs.enqueue(log, app.shares, "sharing", ["quick", "slow-1", "slow-2"])
     for order in QUESTIONS:
         runs.enqueue(log, app.asks, order, 11)
     for task, orders in {
@@ -176,6 +180,10 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("failed", "failed", "retried", "answered-wrongly", "bereaved", "timed-out", "mislaid")
     runs.reach("held", "asked-again", "held", "held-applied", "held-not", "held-anew")
     runs.reach("waiting", "answered-last", "unanswered", "asleep", "asked-bank", "parent")
+    runs.reach("failed", "undoable", "undone")
+    until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
+    runs.reach("succeeded", "shared")
+    runs.reach("waiting", "sharing")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)
     until(lambda: "over" in {mark.kind for mark in runs["too-late"].record().marks})
@@ -183,10 +191,12 @@ def help_the_worker(log: SyncLog) -> None:
 
 
 def interrupt_payments(log: SyncLog) -> None:
-    """Bring the worker, which is killed next, into the middle of some payments, and cancel one of them."""
+    """Bring the worker, which is killed next, into the middle of some payments and of an undo; cancel one."""
+    runs.enqueue(log, app.books_all_or_nothing, "killed-undo")
     for order, task in INTERRUPTED.items():
         runs.enqueue(log, task, order)
     runs.have_requested(*INTERRUPTED)
+    until(lambda: any(what.startswith("cancel:killed-undo flight") for what, _ in requests(app.LEDGER)))
     runs["killed-cancelled"].cancel(force=True)
 
 

@@ -16,7 +16,7 @@ from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
 
-from effectlog import Applied, EffectLog, NotApplied, Task
+from effectlog import ActionRefused, Applied, EffectLog, NotApplied, Task
 from effectlog.testing.crash_rounds import File
 from effectlog.testing.crash_schemas import Schema
 
@@ -31,6 +31,8 @@ YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
 FAR_OFF = {"delayed", "later"}
 """The runs that are due in decades."""
+UNDONE = {"undone", "killed-undo", "undoable"}
+"""The runs that stay failed. The undo of the first has ended, and that of the last has not begun."""
 ANSWER = {"name": "Lampe", "cents": 3}
 ENDS = {
     "killed-charge": "['ch_killed-charge', 'charged killed-charge']",
@@ -54,11 +56,16 @@ ENDS = {
     "mislaid": "'found again'",
     "trickle-3": "'trickled trickle-3'",
     "put-off": "'served put-off'",
+    "sharing": "['credited quick', 'credited slow-1', 'credited slow-2']",
 }
 """What some runs return that had not succeeded when the store was left."""
 
 
-@pytest.fixture(params=SAMPLES, ids=lambda path: f"{path.parent.name} {path.name}")
+def name_of(sample: Path) -> str:
+    return f"{sample.parent.name} {sample.name}"
+
+
+@pytest.fixture(params=SAMPLES, ids=name_of)
 def sample(request: pytest.FixtureRequest) -> Path:
     return request.param
 
@@ -105,6 +112,12 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    # Commands are slow on PostgreSQL, and this store has no other tables than the one before it.
+    "sample",
+    [sample for sample in SAMPLES if name_of(sample) != "9405030 postgres"],
+    ids=name_of,
+)
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = "is brought up to date by 00" if sample.parent.name == "647e976" else "was up to date"
@@ -123,16 +136,29 @@ def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: P
 @pytest.mark.slow
 def test_a_worker_repeats_what_was_sent(sample: Path, store: str, app: Any) -> None:
     stored = expected(sample)["runs"]
+    undone = {id_: run["idempotency_key"] for id_, run in stored.items() if run["idempotency_key"] in UNDONE}
     with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
-        bring_to_their_ends(opened.sync, store, stored.keys())
+        for run_id, order in undone.items():
+            if order == "undoable":
+                opened.sync.get_run(run_id).undo(by="Ada")
+            with pytest.raises(ActionRefused, match="its undo has begun"):
+                opened.sync.get_run(run_id).retry()
+        bring_to_their_ends(opened.sync, store, stored.keys() - undone.keys())
         found = contents(opened.sync)["runs"]
-    sent = Counter(operation for _, operation in requests(sample / "ledger.jsonl") + requests(app.LEDGER))
+    ledger = requests(sample / "ledger.jsonl") + requests(app.LEDGER)
+    sent = Counter(operation for _, operation in ledger)
     for run_id, before in stored.items():
         after, order = found[run_id], before["idempotency_key"]
-        assert after["state"] == ("pending" if order in FAR_OFF else "succeeded")
+        assert after["state"] == (
+            "pending" if order in FAR_OFF else "failed" if order in UNDONE else "succeeded"
+        )
         if before["state"] == "succeeded" or order in ENDS:
             assert after["result"] == ENDS.get(order, before["result"])
         check_requests(before, after, sent)
+    for order in undone.values():
+        # The request that was in doubt is sent again, under its operation id.
+        cancelled = [what for what, _ in dict.fromkeys(ledger) if what.startswith(f"cancel:{order} ")]
+        assert cancelled == [f"cancel:{order} {name} rot bk_{name}" for name in ("hotel", "flight", "train")]
 
 
 def check_requests(before: dict[str, Any], after: dict[str, Any], sent: Counter[str]) -> None:
