@@ -55,7 +55,7 @@ def _cancelled(before: Rows, command: c.CancelRun, after: Rows) -> str:
 
 def _retried(before: Rows, command: c.RetryRun, outcome: Any, after: Rows) -> str:
     was, now = before.row(), after.row()
-    may = was.state in (RunState.FAILED, RunState.CANCELLED)
+    may = was.state in (RunState.FAILED, RunState.CANCELLED) and not before.undos
     if was.state is RunState.RUNNING:
         may = command.force or not _is_owned(before, command)
     if (outcome[0] == "moved") != may:

@@ -116,7 +116,9 @@ def asked_by(scope: str) -> Asked:
         state = owners.states.things[owner]
         questions.append(partial(owners.told, state.snapshot, (*state.history, event)))
     for rows, dead in list(owners.takeovers):
-        questions.append(partial(owners.taken_over, ledger.rows.things[rows], dead))
+        questions.append(partial(_taken_over, owners, ledger.rows.things[rows], dead))
+    undo_runs = search.game.undo_runs
+    questions += [partial(undo_runs.execute, ledger.rows.things[rows]) for rows in undo_runs.known]
     found: Asked = defaultdict(list)
     for question in questions:
         codes: set[CodeType] = set()
@@ -130,6 +132,11 @@ def asked_by(scope: str) -> Asked:
 def _applied(rows: Any, command: Any) -> Any:
     after, outcome = perform_on(rows, command)
     return after, outcome_key(outcome)
+
+
+def _taken_over(owners: Any, rows: Any, dead: frozenset[str]) -> int:
+    """The command's number, because the id of the run that it creates differs each time."""
+    return owners.ledger.command(owners.taken_over(rows, dead))
 
 
 def _noting(codes: set[CodeType], question: Callable[[], Any]) -> Any:

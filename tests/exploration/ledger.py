@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import astuple, replace
 
 from effectlog.features.approvals.rules import newest, question_of
+from effectlog.features.undo.rules import begun_mark, is_child
 from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, LimitRow, MarkRow, RequestClock, RunRow, StoredRun
@@ -52,6 +53,15 @@ def thawed_effect(fields: tuple[Any, ...]) -> EffectRow:
     return row
 
 
+class Undoing(NamedTuple):
+    """A run that was created to undo the explored one."""
+
+    task: str
+    args: bytes
+    result: bytes | None = None
+    """What it returned. None until it has succeeded."""
+
+
 class Rows(NamedTuple):
     """What the store holds of the run, and its wall clock, which only the run's own timers move."""
 
@@ -64,6 +74,9 @@ class Rows(NamedTuple):
     now: float = 0.0
     limited: bool = False
     """The destination takes no request for now: others have used up its limit, or it asked for a pause."""
+    undos: tuple[Undoing, ...] = ()
+    awaited: bool = False
+    """Whether a run that hasn't ended waits for this one."""
 
     def row(self) -> RunRow:
         assert self.run is not None
@@ -84,6 +97,14 @@ class Rows(NamedTuple):
         effects = [thawed_effect(fields) for fields in self.effects]
         marks = list(self.marks)
         return StoredRun(self.row(), b"[]", 0.0, attempts=attempts, effects=effects, marks=marks)
+
+    @property
+    def undo_begun(self) -> bool:
+        return begun_mark(self.marks) is not None
+
+    @property
+    def being_undone(self) -> bool:
+        return any(undo.result is None for undo in self.undos)
 
     def question(self, key: str = KEY) -> MarkRow | None:
         """The newest question about an effect."""
@@ -132,7 +153,16 @@ class UsedUp(NamedTuple):
 
 
 class Purged(NamedTuple):
-    """The run is removed, as ``purge`` does with what has ended and is in no doubt."""
+    """The run is removed, as ``purge`` does with what has ended and is in no doubt.
+
+    It stays while it is being undone. Statements decide that, so only the played traces check it.
+    """
+
+
+class UndoEnds(NamedTuple):
+    """The run that undoes this one is claimed, and succeeds with this result."""
+
+    result: bytes
 
 
 class Table:
@@ -179,7 +209,9 @@ class Ledger:
             if getattr(command, "error", None) is not None:
                 command = replace(command, error=plain(command.error))
             if getattr(command, "on_dead", None) is not None:
-                command = replace(command, on_dead=replace(command.on_dead, id="dead letter", args=b""))
+                child = command.on_dead
+                args = child.args if is_child(RUN, child.idempotency_key) else b""
+                command = replace(command, on_dead=replace(child, id="dead letter", args=args))
         return self.commands.number((type(command).__name__, repr(command)), command)
 
     def apply(self, rows: int, command: int) -> tuple[int, int]:
@@ -220,9 +252,14 @@ def perform_on(rows: Rows, command: Any) -> tuple[Rows, Any]:
             return rows if moment is None else rows._replace(now=moment), None
         case UsedUp(limited):
             return rows._replace(limited=limited), None
+        case UndoEnds(result):
+            undos = tuple(undo._replace(result=result) for undo in rows.undos)
+            return rows._replace(undos=undos, awaited=False), None
+        case Purged() if rows.being_undone:
+            return rows, None
         case Purged():
             children = tuple(identity for identity in rows.children if identity != IDENTITY)
-            return Rows(None, None, (), (), children), None
+            return Rows(None, None, (), (), children, undos=rows.undos), None
     working_set = pages_of(rows)
     if isinstance(command, c.Claim):
         claimed = run_rules.claim(working_set, command, [RUN])
@@ -254,7 +291,11 @@ def kept(rows: Rows, working_set: WorkingSet) -> Rows:
     stay = [mark for mark in rows.marks if mark_id(mark) not in working_set.removed_marks]
     marks = tuple(sorted((*stay, *working_set.new_marks), key=mark_id))
     limited = rows.limited or any(limit.paused_until for limit in working_set.limits.values())
-    return Rows(run, result, tuple(attempts), effects, children, marks, rows.now, limited)
+    undos = rows.undos + tuple(
+        Undoing(new.task, new.args) for new in working_set.new_runs if is_child(RUN, new.idempotency_key)
+    )
+    awaited = rows.awaited or any(awaited == RUN for _, awaited, _ in working_set.new_waits)
+    return Rows(run, result, tuple(attempts), effects, children, marks, rows.now, limited, undos, awaited)
 
 
 def timeless(run: RunRow, now: float) -> RunRow:

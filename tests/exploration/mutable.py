@@ -17,11 +17,14 @@ from effectlog.features.approvals import ask as ask_module
 from effectlog.features.approvals import rules as approval_rules
 from effectlog.features.limits import rules as limit_rules
 from effectlog.features.limits import slots as rate_limits_module
+from effectlog.features.undo import request as undo_request
+from effectlog.features.undo import rules as undo_rules
+from effectlog.features.undo import task as undo_task
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import holds_and_waits as waiting_rules
 from effectlog.store.rules import late_outcomes as evidence_rules
 from effectlog.store.rules import runs as run_rules
-from effectlog.store.working_set import WorkingSet
+from effectlog.store.working_set import WorkingSet, insert_runs
 from effectlog.worker import outcome as outcome_module
 from effectlog.worker.takeover import expire
 
@@ -29,6 +32,7 @@ MUTABLE: list[Any] = [
     WorkingSet.lapsed,
     WorkingSet.owns,
     WorkingSet.change_effect,
+    insert_runs,
     effect_rules.start,
     effect_rules.note_outcome,
     effect_rules._already_recorded,
@@ -83,7 +87,18 @@ MUTABLE: list[Any] = [
     approval_rules.differing,
     limit_rules.count,
     limit_rules.free_at,
+    undo_rules.keep_arguments,
+    undo_rules.hold_doubts,
+    undo_rules.begin,
+    undo_rules.undo,
+    undo_task._undo_all,
+    undo_task._undoables,
+    undo_task._last_first,
+    undo_task._undo_one,
+    undo_task._call_for,
+    undo_request._completed_since,
     journal_module.next_step,
+    journal_module._check_same,
     policy_module.decide,
     policy_module.past_horizon,
     doubt_module.stay_in_doubt,
@@ -129,5 +144,6 @@ MUTABLE: list[Any] = [
     Attempt.settle_left,
     outcome_module.end_of,
     outcome_module._after_error,
+    outcome_module.dead_letter_run,
     expire,
 ]

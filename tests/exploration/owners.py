@@ -200,6 +200,9 @@ class FakeStore:
         del run_id
         return None if self.rows is None or self.rows.run is None else self.rows.whole()
 
+    async def find(self, _: Any) -> list[Any]:
+        return []
+
 
 class FakeEngine:
     """Where an attempt hands in its outcomes."""
@@ -213,6 +216,9 @@ class FakeEngine:
         del until, chain
         self.posted.append(command)
         self.resolves.append(resolve)
+
+    async def read(self, reading: Any) -> Any:
+        return await reading
 
     def owns_error(self, error: Exception) -> bool:
         return isinstance(error, StoreError)
@@ -238,7 +244,10 @@ class Case(NamedTuple):
 
     policy: str
     body: tuple[str, ...] = ("charge",)
-    """What the task does, in order. Where a signal has come it returns that, and does nothing more."""
+    """What the task does, in order. Where a signal has come it returns that, and does nothing more.
+
+    ``fail`` raises an error that the task gives up on.
+    """
     length: float = LENGTH
     """Seconds of its waits."""
     keyed: bool = False
@@ -267,6 +276,14 @@ class Case(NamedTuple):
     """Seconds for which the question, and then its approval, hold."""
     beside: bool = False
     """The effect is called beside the body, and others get on for as long as the explorer lets them."""
+    undo: bool = False
+    """The effect has an ``undo=``, and an operator may ask for the undo at any time."""
+    blind: bool = False
+    """That undo doesn't take the effect's result, so a missing result doesn't stop it."""
+    undoes: bool = False
+    """The task has ``on_failure="undo"``."""
+    varies: bool = False
+    """Each attempt may call the effect with other arguments, as it may where a person approves them."""
 
 
 _numbers = count()
@@ -276,6 +293,17 @@ _NONE: frozenset[str] = frozenset()
 @durable_task
 def after_death(run_id: str, error: str) -> None:
     del run_id, error
+
+
+def _undo_of(name: str, *, blind: bool) -> Any:
+    async def refund(cents: list[int], result: str) -> None:
+        del cents, result
+
+    async def refund_blindly(cents: list[int]) -> None:
+        del cents
+
+    function: Any = refund_blindly if blind else refund
+    return effect(key="refund", name=f"refund of {name}")(function)
 
 
 def declared(case: Case) -> tuple[Any, EffectCall]:
@@ -302,9 +330,12 @@ def declared(case: Case) -> tuple[Any, EffectCall]:
     async def charge_async() -> str:
         return ""
 
-    def approved(cents: list[int]) -> str:
+    def with_cents(cents: list[int]) -> str:
         del cents
         return ""
+
+    async def with_cents_async(cents: list[int]) -> str:
+        return with_cents(cents)
 
     name = f"{KEY} {next(_numbers)}"  # A name means one function in a process.
     declaration = effect(
@@ -314,17 +345,25 @@ def declared(case: Case) -> tuple[Any, EffectCall]:
         in_doubt=look if case.policy == "look-up" else case.policy,
         not_applied=(NotAppliedError,),
         final=(FinalError,),
+        undo=_undo_of(name, blind=case.blind) if case.undo else None,
         retry=Retry(max_attempts=case.tries, delay=0, jitter=0) if case.tries > 1 else None,
         **({"lookup_budget": 4 * SETTLE} if case.policy == "look-up" else {}),
         **({"approval": "Charge {cents}?", "approval_within": case.within} if case.approved else {}),
     )
     function: Any = charge_async if case.is_async else charge
-    declared_function: Any = declaration(approved if case.approved else function)
+    if case.undo and case.is_async:
+        function = with_cents_async
+    elif case.approved or case.undo:
+        function = with_cents
+    declared_function: Any = declaration(function)
     found = declared_effect(name)
     assert found is not None
     spec = replace(found, name=KEY)
-    retry = Retry(max_attempts=case.max_attempts, max_crashes=case.max_crashes, delay=0, jitter=0)
+    gives_up = (FinalError,) if "fail" in case.body else ()
+    retry = Retry(case.max_attempts, case.max_crashes, delay=0, jitter=0, give_up_on=gives_up)
     options: dict[str, Any] = {"on_dead": after_death} if case.on_dead else {}
+    if case.undoes:
+        options["on_failure"] = "undo"
     task = spec_of(durable_task(name=f"task of {name}", timeout=10.0, retry=retry, **options)(task_body))
     return task, EffectCall(spec, KEY, {}, dict, declared_function, (), {})
 
@@ -390,6 +429,8 @@ class OwnerState(NamedTuple):
     """The fact that its requests are made with."""
     arguments: tuple[Any, ...]
     """The fingerprints of the arguments that its requests are made with, where a person approves them."""
+    cents: int
+    """The argument itself."""
     slept: float
     """Seconds that it sleeps until it may ask a destination's limit again; 0 in any other sleep."""
     rests: Any
@@ -559,11 +600,13 @@ class _Driven:
         """What the task does."""
         value = None
         for name in owners.case.body:
+            if name == "fail":
+                raise FinalError(name)
             if name == "charge":
-                call = owners.call
-                if owners.case.approved:
-                    how = AS_BEFORE if self.beside else (await Arguments())
-                    call = self._with_arguments(call, how)
+                call, case = owners.call, owners.case
+                if case.approved or case.undo:
+                    chooses = case.varies or (case.approved and not self.beside)
+                    call = self._with_arguments(call, (await Arguments()) if chooses else AS_BEFORE)
                 try:
                     value = await Call(self.attempt, call, in_time=True).run()
                 finally:
@@ -582,7 +625,8 @@ class _Driven:
     def _with_arguments(self, call: EffectCall, how: str) -> EffectCall:
         self.cents[:] = [1 if how == AS_BEFORE else 2]
         arguments = {"cents": self.cents}
-        return replace(call, arguments=arguments, fingerprints=fingerprints(arguments, _NONE, owner=KEY))
+        prints = fingerprints(arguments, _NONE, owner=KEY)
+        return replace(call, args=(self.cents,), arguments=arguments, fingerprints=prints)
 
     async def _end(self, command: c.EndAttempt | None) -> None:
         if command is not None:
@@ -724,6 +768,7 @@ class _Driven:
             self.said,
             self.recalls,
             _printed(self.cents[0]),
+            self.cents[0],
             op.seconds if turns else 0.0,
             frames.rests(),
             self.beside is not None and self.beside.at_work,

@@ -60,3 +60,26 @@ PLANTED = {
     "working_set.WorkingSet.lapsed: turn comparison 1": "hold",
     "working_set.WorkingSet.owns: drop operand 2": "hold",
 }
+
+_ON_FAILURE, _BY_OPERATORS = "undo on failure", "undo by operators"
+
+AGAINST_UNDO = {
+    "holds_and_waits.rest: drop operand 1": ("a limit", "needs a person, though its run would go on"),
+    "journal._check_same: skip if 3": ("undo, other arguments", "other arguments than its undo would get"),
+    "outcome.dead_letter_run: skip if 1": (_ON_FAILURE, "has failed, and its undo has not begun"),
+    "request._completed_since: turn comparison 1": (_ON_FAILURE, "recorded after the undo is not shown"),
+    "runs.retry: skip if 2": (_ON_FAILURE, "a run goes on or has succeeded, though its undo has begun"),
+    "task._call_for: turn comparison 4": (_ON_FAILURE, "another result or argument than was recorded"),
+    "task._last_first: turn comparison 2": (_BY_OPERATORS, "an effect is undone that did not happen"),
+    "task._undo_all: turn comparison 2": (_ON_FAILURE, "does not say what it has sent"),
+    "task._undoables: turn comparison": (_ON_FAILURE, "an effect that happened stays done"),
+    "undo.begin: drop call 3": (_ON_FAILURE, "an undo does not await its run"),
+    "undo.begin: skip if": (_ON_FAILURE, "not with exactly one run"),
+    "undo.begin: turn result 1": (_ON_FAILURE, "told wrongly whether it had begun before"),
+    "undo.hold_doubts: drop assignment": (_ON_FAILURE, "an undo has begun over a doubt"),
+    "undo.keep_arguments: drop call": (_ON_FAILURE, "started without the arguments of its undo"),
+    "undo.undo: skip if 3": (_BY_OPERATORS, "a run goes on or has succeeded, though its undo has begun"),
+    "undo.undo: skip if 4": (_BY_OPERATORS, "an undo has begun over a doubt"),
+    "undo.undo: turn comparison 1": (_ON_FAILURE, "or has not though it may"),
+}
+"""These also name a part of the promise that must catch them, which shows that each promise can fail."""

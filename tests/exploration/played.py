@@ -19,6 +19,8 @@ from exploration.ledger import (
     Later,
     Purged,
     Rows,
+    UndoEnds,
+    Undoing,
     frozen_effect,
     outcome_key,
     plain,
@@ -27,7 +29,8 @@ from exploration.ledger import (
 from msgspec.structs import astuple, replace
 
 from effectlog.features.approvals.rules import id_of
-from effectlog.model import MarkKind, RunState
+from effectlog.features.undo.rules import child_key
+from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
 from effectlog.store.rules.holds_and_waits import FOREVER
@@ -68,6 +71,24 @@ def sampled(search: Search, count: int, seed: int = 13) -> list[Trace]:
         traces[tuple(search.commands(chance.choice(worlds)))] = None
         count -= 1
     return [_steps(search, commands) for commands in traces if commands]
+
+
+def about_undo(search: Search) -> list[Trace]:
+    """The shortest trace to each answer to a command that may begin an undo, or comes after one has begun."""
+    ledger = search.game.ledger
+    found: dict[Any, tuple[int, ...]] = {}
+    for (*answer, _), (world, number) in search.kinds.items():
+        rows, command = ledger.rows.things[world.rows], ledger.commands.things[number]
+        if rows.undos or isinstance(command, c.UndoRun) or getattr(command, "on_dead", None) is not None:
+            effect = rows.effect()
+            states = (
+                rows.run and rows.row().state,
+                effect and effect.state,
+                len(rows.undos),
+                rows.being_undone,
+            )
+            found.setdefault((*answer, *states), (*search.commands(world), number))
+    return [_steps(search, commands) for commands in found.values()]
 
 
 def _steps(search: Search, commands: Iterable[int]) -> Trace:
@@ -112,10 +133,12 @@ async def play(doors: Doors, traces: list[Trace], *, batched: bool, name: str) -
             part = _part(trace[places[number] :], 100 if batched else 1)
             parts.append((number, part))
             places[number] += len(part)
-            batch += [_for_run(step, runs[number]) for step in part]
+            batch += [command for step in part for command in _commands(step, runs[number])]
         outcomes = iter([outcome for some in _shares(batch) for outcome in await doors.apply(some)])
         for number, part in parts:
             for step in part:
+                if isinstance(step.command, UndoEnds):
+                    next(outcomes)  # If the claim failed, the end is refused.
                 told = _told(next(outcomes), doors, step.rows.now)
                 if told != _expected(step):
                     wrong.append(
@@ -124,10 +147,13 @@ async def play(doors: Doors, traces: list[Trace], *, batched: bool, name: str) -
     for run, trace in zip(runs, traces, strict=True):
         stored = await doors.get(run)
         rows = Rows(None, None, (), ()) if stored is None else _rows(stored, doors, trace[-1].rows.now)
-        if await doors.get(f"dead letter of {run}") is not None:
-            rows = rows._replace(children=DEAD_LETTER)
+        if (child := await doors.get(_child(run))) is not None:
+            undos = (Undoing(child.row.task, child.args, child.result),)
+            rows = rows._replace(
+                children=DEAD_LETTER, undos=undos if child.idempotency_key == child_key(run) else ()
+            )
         children = DEAD_LETTER if set(trace[-1].rows.children) - {IDENTITY} else ()
-        if rows != trace[-1].rows._replace(children=children):
+        if rows != trace[-1].rows._replace(children=children, awaited=False):
             wrong.append(
                 f"{run} after {[s.command for s in trace]}:\n  rules: {trace[-1].rows}\n  store: {rows}"
             )
@@ -175,6 +201,29 @@ def _creation(run: str) -> c.CreateRuns:
     return c.CreateRuns((NewRun(run, "task", b"[]"),), IDENTITY[0], f"key of {run}")
 
 
+def _child(run: str) -> str:
+    """The id of the run's ``on_dead`` run or undo. A second one would collide with the first."""
+    return f"dead letter of {run}"
+
+
+def _commands(step: Step, run: str) -> list[Any]:
+    if not isinstance(step.command, UndoEnds):
+        return [_for_run(step, run)]
+    claim = c.Claim(
+        "undoer", "worker", LONG, (c.TaskLimit((step.rows.undos[0].task,)),), 1, run_id=_child(run)
+    )
+    fence = c.Fence(_child(run), 1)
+    return [
+        claim,
+        c.EndAttempt(fence, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=step.command.result),
+    ]
+
+
+def _as_child(child: NewRun, run: str) -> NewRun:
+    key = (child.idempotency_key or "").replace(RUN, run)
+    return replace(child, id=_child(run), idempotency_key=key, parent_id=run)
+
+
 def _for_run(step: Step, run: str) -> Any:
     """The command of a trace as it is sent for one run of the real store."""
     command = step.command
@@ -196,16 +245,17 @@ def _for_run(step: Step, run: str) -> Any:
     if isinstance(command, c.EndAttempt):
         fields["delay"] = command.delay * LONG
         if command.on_dead is not None:
-            key = (command.on_dead.idempotency_key or "").replace(RUN, run)
-            fields["on_dead"] = replace(
-                command.on_dead, id=f"dead letter of {run}", idempotency_key=key, parent_id=run
-            )
+            fields["on_dead"] = _as_child(command.on_dead, run)
+    if isinstance(command, c.UndoRun):
+        fields["child"] = _as_child(command.child, run)
     return replace(command, **fields)
 
 
 def _expected(step: Step) -> Any:
     if isinstance(step.command, Purged):
-        return ("purged", 1)
+        return ("purged", int(step.rows.run is None))
+    if isinstance(step.command, UndoEnds):
+        return ("moved", RunState.SUCCEEDED, True)
     return step.outcome
 
 

@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 from exploration.ledger import IDENTITY, KEY, RUN, claim_by, owner_name
 from exploration.owners import AS_BEFORE, OTHERWISE, SETTLE, SIGNAL
 from exploration.safety import was_refused
+from exploration.undo_runs import keys_undone
 from exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, READY, VANISHED
 from msgspec.structs import replace
 
 from effectlog.attempt.attempt import StopReason
 from effectlog.features.approvals.rules import id_of, question_of
-from effectlog.model import AttemptOutcome, MarkKind, Policy, RunState
+from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 
@@ -37,6 +38,7 @@ class Probes:
         self._fences: dict[Any, str] = {}
         self._ends: dict[Any, str] = {}
         self._rests: dict[Any, str] = {}
+        self._undos: dict[int, str] = {}
         self._impatient = False
         """Every caller is cancelled at once, because something beside it fails each time."""
 
@@ -48,6 +50,8 @@ class Probes:
         found = self._fences.get(key)
         if found is None:
             found = self._fences[key] = self._who_owns_nothing_is_refused(world)
+        if not found and self._game.scope.case.undo:
+            found = self._what_happened_is_undone(world)
         if not found and (rests := self._at_rest(world)):
             found = self._rests.get(rests)
             if found is None:
@@ -87,6 +91,10 @@ class Probes:
         if facts.run is None:
             sent = self._outcome(world, _signal("first"))
             return "" if sent[:2] == ("refused", c.Refusal.NOT_FOUND) else "a signal is kept for no run"
+        rows, case = game.ledger.rows.things[world.rows], game.scope.case
+        has_child = len(rows.children) > 1
+        if rows.row().state is RunState.FAILED and not case.undo and has_child != case.on_dead:
+            return "a dead letter lacks the on_dead run that its task declares, or has one that it doesn't"
         for number in range(1, facts.attempt + 1):
             fence = c.Fence(RUN, number)
             owns = number == world.holder
@@ -166,6 +174,43 @@ class Probes:
                 return "the same answer is refused, or another one is not"
             if not taken and (told[4] is None or told[4].kind is not MarkKind.ANSWER):
                 return "who is refused is not told which answer stands"
+        return ""
+
+    # --- undo -----------------------------------------------------------------------------------
+
+    def _what_happened_is_undone(self, world: World) -> str:
+        """Compare what the undo has done, or would do now, with what the destination has accepted."""
+        game = self._game
+        found = self._undos.get(world.rows)
+        if found is None:
+            found = self._undos[world.rows] = self._the_undo_is_ready(world)
+        rows = game.ledger.rows.things[world.rows]
+        if found or not rows.undos:
+            return found
+        if not rows.being_undone:
+            return game.check_undone(world, keys_undone(rows.undos[0].result))
+        done = game.undo_runs.executed(world.rows)
+        return done.broken or game.check_undone(world, done.requests)
+
+    def _the_undo_is_ready(self, world: World) -> str:
+        game = self._game
+        rows, facts = game.ledger.rows.things[world.rows], game.fact(world.rows)
+        if facts.run is None:
+            return ""
+        if (facts.effect is None) != (facts.cents is None):
+            return "an effect was started without the arguments of its undo, or they are stored for none"
+        if game.scope.case.undoes and rows.row().state is RunState.FAILED and not rows.undos:
+            return "a run that is to be undone has failed, and its undo has not begun"
+        if not rows.undos:
+            return ""
+        for command in (c.RetryRun(RUN), c.RetryRun(RUN, force=True), c.CancelRun(RUN), claim_by(9)):
+            if broken := game.apply(world, game.command(command))[2]:
+                return broken
+        if rows.being_undone:
+            return ""
+        missed = facts.effect is EffectState.COMPLETED and not keys_undone(rows.undos[0].result)
+        if missed != game.undo_runs.asks_for_a_person(rows):
+            return "a success that was recorded after the undo is not shown, or a person is asked for nothing"
         return ""
 
     # --- calls at rest --------------------------------------------------------------------------
@@ -251,7 +296,7 @@ class Probes:
         run, effect = rows.row(), rows.effect()
         if run.state is not RunState.FAILED or run.attempt <= others or self._impatient:
             return ""
-        if (effect and effect.final) or was_refused(rows):
+        if (effect and effect.final) or was_refused(rows) or "fail" in self._game.scope.case.body:
             return ""
         return "an owner whom nothing disturbs fails its run"
 
@@ -266,7 +311,7 @@ class Probes:
         )
         if decided[0] != "effect":
             return "a run is held, and nobody can decide"
-        if held is not None and held.policy is Policy.HOLD and case.policy == Policy.HOLD:
+        if held is not None and held.policy is Policy.HOLD and (case.policy == Policy.HOLD or case.undoes):
             return ""
         if case.policy == Policy.LOOK_UP and (alive or asked_before):
             return ""

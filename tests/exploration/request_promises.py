@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from effectlog.model import AttemptOutcome, EffectState
 from effectlog.store import commands as c
+from effectlog.store.rules.late_outcomes import late_outcome_of
 
 if TYPE_CHECKING:
     from exploration.ledger import Rows
@@ -57,7 +58,9 @@ def outcome_noted(before: Rows, command: c.FinishEffect, outcome: Any, after: Ro
     if not by_late_value and late != (_state(was) == _state(now)):
         return "a late outcome was taken as timely, or one in time as late"
     if late:
-        kept = now.late_attempt == command.fence.attempt or now.evidence != was.evidence
+        attempt = command.fence.attempt
+        told_before = f"{late_outcome_of(attempt)}: {command.outcome}" in (now.evidence or "").splitlines()
+        kept = now.late_attempt == attempt or now.evidence != was.evidence or told_before
         return "" if kept else "a late outcome left no trace"
     if now.state is EffectState.FAILED and now.finished_at is None:
         return "a failure has no end"

@@ -6,8 +6,9 @@ from __future__ import annotations
 from typing import Any
 
 from exploration.command_promises import done_as_asked
-from exploration.ledger import PAUSES, Due, Lapse, Later, Purged, Rows, UsedUp
+from exploration.ledger import PAUSES, Due, Lapse, Later, Purged, Rows, UndoEnds, UsedUp
 from exploration.request_promises import is_timely, noted_as_sent, outcome_noted
+from exploration.undo_promises import undo_changes
 
 from effectlog.features.approvals.rules import question_of, verdict_of
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
@@ -29,13 +30,15 @@ def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
         return "a request was refused without a no that is recorded"
     if wrongly := _taken_late(before, command, outcome):
         return wrongly
-    if isinstance(command, Lapse | Due | Later | Purged | UsedUp):
+    if isinstance(command, Lapse | Due | Later | Purged | UndoEnds | UsedUp):
         return ""
     if before.run is None:
         return "a purged run came back" if after.run is not None else ""
     if isinstance(command, c.FinishEffect) and (broken := outcome_noted(before, command, outcome, after)):
         return broken
-    if broken := done_as_asked(before, command, outcome, after):
+    if broken := undo_changes(before, command, outcome, after) or done_as_asked(
+        before, command, outcome, after
+    ):
         return broken
     if isinstance(command, c.StartEffect) and outcome[:2] == ("refused", c.Refusal.UNAPPROVED):
         return _refused_for_nothing(before, command)

@@ -4,7 +4,7 @@ mutants."""
 from __future__ import annotations
 
 from exploration.owners import Case
-from exploration.world import FORGOTTEN, PAUSED, Scope
+from exploration.world import FORGOTTEN, MISLED, OVERRULED, PAUSED, REFUSED, REPEATED, Scope
 
 from effectlog.attempt.attempt import StopReason
 
@@ -26,6 +26,10 @@ LOOKED_UP_BESIDE = LOOK_UP._replace(beside=True, is_async=True)
 LIMITED = Case("resend", keyed=True, limited=True)
 WAITED_OUT = LOOK_UP._replace(parks=True)
 SETTLING = KEYED._replace(parks=True)
+UNDOABLE = Case("hold", body=("charge", "fail"), undo=True)
+UNDONE = UNDOABLE._replace(undoes=True, max_attempts=1)
+RESENT_AND_UNDONE = UNDONE._replace(policy="resend", max_attempts=2, max_crashes=2)
+KEYED_AND_UNDONE = RESENT_AND_UNDONE._replace(keyed=True)
 
 # left: decisions, actions of operators, lost answers, disturbances, look-ups that can't tell.
 DEFAULT: dict[str, Scope] = {
@@ -84,11 +88,23 @@ DEFAULT: dict[str, Scope] = {
     "a limit": Scope(LIMITED, 2, 2, left=(0, 0, 0, 0, 0), pauses=1, refusals=False, crashes=False),
     "a look-up that parks": Scope(WAITED_OUT, 3, 1, left=(0, 0, 0, 0, 0), refusals=False, crashes=False),
     "a resend that parks": Scope(SETTLING, 3, 2, left=(0, 0, 0, 0, 0), refusals=False, crashes=False),
+    "undo on failure, a person who may err": Scope(UNDONE, 2, 1, left=(1, 0, 0, 0, 0), errs=True),
+    "undo on failure, a resend with a key": Scope(
+        KEYED_AND_UNDONE, 2, 2, left=(0, 0, 0, 0, 0), crashes=False
+    ),
+    "undo on failure, a resend": Scope(
+        RESENT_AND_UNDONE, 2, 2, left=(0, 0, 0, 0, 0), refusals=False, crashes=False
+    ),
+    "undo by operators": Scope(UNDOABLE, 1, 1, left=(1, 2, 0, 0, 0), refusals=False, crashes=False),
 }
 
 OPEN = {
     "hold, a person": {PAUSED},
     "resend with a key that is forgotten": {FORGOTTEN},
+    "undo on failure, a person who may err": {PAUSED, MISLED},
+    "undo on failure, a resend with a key": {REFUSED, OVERRULED},
+    "undo on failure, a resend": {REPEATED},
+    "undo by operators": {PAUSED},
 }
 """The windows that are known, named in the documentation, and found in these scopes: what else goes through
 breaks a promise."""
@@ -139,6 +155,41 @@ LARGE: dict[str, Scope] = {
     "look-up, 3 attempts, 3 requests": Scope(LOOK_UP, 3, 3, left=(0, 0, 0, 0, 0)),
     "resend, 3 attempts, 3 requests": Scope(RESEND, 3, 3, left=(0, 0, 0, 0, 0)),
     "resend with a key, 3 attempts, 3 requests": Scope(KEYED, 3, 3, left=(0, 0, 0, 0, 0)),
+    "undo on failure, operators": Scope(UNDONE, 2, 1, left=(1, 2, 0, 0, 0), refusals=False),
+    "undo on failure, lost answers": Scope(UNDONE, 2, 2, left=(1, 0, 1, 0, 0)),
+    "undo on failure, a resend with a key, a person": Scope(KEYED_AND_UNDONE, 2, 2, left=(1, 0, 0, 0, 0)),
+    "undo on failure, a resend, a person": Scope(
+        RESENT_AND_UNDONE, 3, 2, left=(1, 0, 0, 0, 0), crashes=False
+    ),
+    "undo on failure, a resend, two tries": Scope(
+        UNDONE._replace(policy="resend", tries=2), 2, 2, left=(1, 0, 0, 0, 0), refusals=False, crashes=False
+    ),
+    "undo on failure, a look-up": Scope(
+        RESENT_AND_UNDONE._replace(policy="look-up", ignores=True), 2, 2, left=(1, 0, 0, 0, 0)
+    ),
+    "undo on failure, given back": Scope(
+        UNDONE._replace(is_async=True), 2, 1, left=(1, 1, 0, 1, 0), refusals=False, disturbances=GIVEN_BACK
+    ),
+    "undo by operators, a resend with a key": Scope(
+        UNDOABLE._replace(policy="resend", keyed=True), 2, 2, left=(0, 1, 0, 0, 0), crashes=False
+    ),
+    "undo by operators, a retry with other arguments": Scope(
+        UNDOABLE._replace(varies=True),
+        2,
+        2,
+        left=(0, 1, 0, 0, 0),
+        crashes=False,
+        actions=("retry", "force retry"),
+    ),
+    "undo of an approved effect whose list changes": Scope(
+        UNDOABLE._replace(approved=True),
+        2,
+        2,
+        left=(0, 1, 0, 1, 0),
+        answers=2,
+        crashes=False,
+        disturbances=(),
+    ),
 }
 
 WHOLE = "hold, 3 attempts, 3 requests, 2 decisions"
@@ -171,6 +222,11 @@ QUICK: dict[str, Scope] = {
     "a look-up beside an effect": Scope(LOOKED_UP_BESIDE, 2, 1, left=(0, 0, 0, 1, 0), refusals=False),
     "a limit": Scope(LIMITED, 2, 2, left=(0, 0, 0, 0, 0), pauses=2),
     "a doubt that parks": Scope(WAITED_OUT, 3, 1, left=(1, 0, 0, 0, 0)),
+    "undo on failure": Scope(UNDONE._replace(policy="resend"), 2, 1, left=(1, 0, 0, 0, 0)),
+    "undo by operators": Scope(UNDOABLE._replace(blind=True), 2, 1, left=(1, 1, 0, 0, 0), crashes=False),
+    "undo, other arguments": Scope(
+        UNDOABLE._replace(varies=True), 2, 2, owners=1, left=(0, 0, 0, 0, 0), crashes=False
+    ),
 }
 
 # Their traces are played against real stores, whose clocks go on.
@@ -178,4 +234,11 @@ PLAYED = [
     scope._replace(exactly=False)
     for scope in DEFAULT.values()
     if not (scope.case.parks or scope.case.limited or scope.case.within)  # All runs of a store share a limit.
+    and not scope.case.undo
 ]
+
+PLAYED_UNDO = [
+    Scope(UNDONE._replace(policy="resend"), 2, 1, left=(1, 0, 0, 0, 0), refusals=False, exactly=False),
+    DEFAULT["undo by operators"]._replace(exactly=False),
+]
+"""Searched to their end, because the nearest states have few undos."""

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any
 
 import asyncpg
 import pytest
-from exploration.played import Doors, Trace, play, sampled
-from exploration.scopes import PLAYED
+from exploration.ledger import Purged, UndoEnds
+from exploration.played import Doors, Trace, about_undo, play, sampled
+from exploration.scopes import PLAYED, PLAYED_UNDO
 from exploration.search import Search
 from support.ways import WAYS, OnThread, stored_at_once
 
+from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
@@ -52,6 +54,27 @@ def traces() -> Callable[[int], list[Trace]]:
     """As many traces of each scope, the shortest to each kind of change among them."""
     _sampled(80)  # Here, because a wait looks whether it is on a loop.
     return _sampled
+
+
+@pytest.fixture
+def undo_traces() -> list[Trace]:
+    """One trace for each answer that the store gives around an undo."""
+    found: list[Trace] = []
+    for scope in PLAYED_UNDO:
+        search = Search(scope, progress=False)
+        assert not search.run().broken
+        found += about_undo(search)
+    steps = [step for trace in found for step in trace]
+    assert {step.outcome[1:3] for step in steps if isinstance(step.command, c.UndoRun)} >= {
+        *((state, first) for state in (RunState.FAILED, RunState.CANCELLED) for first in (True, False)),
+        (c.Refusal.IN_DOUBT, RunState.CANCELLED),
+        (c.Refusal.WRONG_STATE, RunState.RUNNING),
+        (c.Refusal.NOT_FOUND, None),
+    }
+    begun = [step for step in steps if step.rows.undos]
+    assert {c.EndAttempt, c.FinishEffect, c.RetryRun, UndoEnds} <= {type(step.command) for step in begun}
+    assert {step.rows.run is None for step in begun if isinstance(step.command, Purged)} == {True, False}
+    return found
 
 
 _TIME = {"lapse": "lease_expires = 0", "due": "due_at = 0"}
@@ -174,6 +197,16 @@ async def test_postgresql_does_so_where_others_act_between_any_two_commands_of_a
     )
     assert not wrong, "\n".join(wrong[:3])
     assert set(stored) == {True, False}, "what is known was always right, or never"
+
+
+@pytest.mark.slow
+async def test_both_stores_hold_what_the_rules_say_of_an_undo(
+    tmp_path: Path, postgres_database: str, postgres_schema: str, undo_traces: list[Trace]
+) -> None:
+    wrong = await on_sqlite(tmp_path / "apart.db", undo_traces, batched=False)
+    wrong += await on_sqlite(tmp_path / "batched.db", undo_traces, batched=True)
+    wrong += await on_postgres(postgres_database, postgres_schema, undo_traces, batched=True, way=OnThread)
+    assert not wrong, "\n".join(wrong[:3])
 
 
 @pytest.mark.long

@@ -10,10 +10,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from exploration.ledger import KEY, RUN, Due, Lapse, Later, Ledger, Purged, UsedUp, claim_by, owner_name
+from exploration.ledger import (
+    KEY,
+    RUN,
+    Due,
+    Lapse,
+    Later,
+    Ledger,
+    Purged,
+    UndoEnds,
+    UsedUp,
+    claim_by,
+    owner_name,
+)
 from exploration.owners import AS_BEFORE, OTHERWISE, SETTLE, SIGNAL, Case, Moment, Owners
 from exploration.request_promises import told_again
 from exploration.safety import check_edge, open_question
+from exploration.undo_runs import UndoRuns, stored_cents
 
 from effectlog.attempt.attempt import StopReason
 from effectlog.features.approvals.rules import id_of, question_of, verdict_of
@@ -69,6 +82,8 @@ class World(NamedTuple):
     """How much may still happen: see ``Scope``."""
     said: str = ""
     """What waits have answered to some attempt, or the promise that an owner has broken."""
+    misled: bool = False
+    """A person has decided the opposite of what the destination had."""
 
 
 DECISIONS, ACTIONS, LOSSES, DISTURBANCES, UNKNOWNS, SIGNALS, ANSWERS, PAUSES = range(8)
@@ -95,6 +110,8 @@ class Scope(NamedTuple):
     crashes: bool = True
     refusals: bool = True
     same_process: bool = False
+    errs: bool = False
+    """A person may decide the opposite of what the destination has."""
     actions: tuple[str, ...] = ("cancel", "force cancel", "retry", "force retry", "purge")
     disturbances: tuple[StopReason, ...] = (StopReason.RELEASED,)
 
@@ -116,6 +133,7 @@ class Game:
         self.scope = scope
         self.ledger = Ledger()
         self.owners = Owners(self.ledger, scope.case)
+        self.undo_runs = UndoRuns(self.ledger, self.owners.task)
         self.edges: dict[tuple[int, int], str] = {}
         self.facts: dict[int, Facts] = {}
         self._kinds: dict[tuple[int, int], Any] = {}
@@ -275,7 +293,7 @@ class Game:
             things, thing = self.ledger.rows.things, self.ledger.commands.things[command]
             outcome = self.ledger.outcomes.things[outcome_number]
             told = outcome[:2] if outcome is not None and outcome[0] != "effect" else outcome and outcome[2]
-            shapes = (shape(things[rows]), shape(things[after]))
+            shapes = (shape(things[rows]), shape(things[after]), things[rows].being_undone)
             of_command = (
                 getattr(thing, "outcome", None),
                 getattr(thing, "state", None),
@@ -296,6 +314,8 @@ class Game:
         yield from self.of_requests(world)
         yield from self.of_crashes(world)
         yield from self.of_people(world)
+        if self.scope.case.undo:
+            yield from self.of_the_undo(world)
 
     def of_the_store(self, world: World) -> Iterator[Move]:
         facts = self.fact(world.rows)
@@ -410,6 +430,8 @@ class Game:
                     or thing.outcome is c.RequestOutcome.NOT_MADE
                 ):
                     after = self.settle_one(after, number)
+                elif self.scope.case.undo and self.fact(after.rows).final and not self.fact(world.rows).final:
+                    after = self.refused_after_others(world, after, number)
             case c.SettleEffect() if outcome[0] == "effect":
                 if world.holder != number:
                     broken = broken or "a look-up settled an effect without a live fence"
@@ -419,6 +441,14 @@ class Game:
             case _:
                 pass
         return after, outcome, broken
+
+    def refused_after_others(self, before: World, after: World, number: int) -> World:
+        """A permanent failure has closed the requests of earlier attempts, whatever became of them."""
+        is_known = self.ledger.rows.things[before.rows].effect().late_attempt is not None
+        for index, request in enumerate(before.requests):
+            if request.attempt != number and not request.settled and not request.overtaken:
+                after = self.change(after, index, overtaken=OVERRULED if is_known else REFUSED)
+        return after
 
     def settle_one(self, world: World, number: int) -> World:
         for index, request in enumerate(world.requests):
@@ -629,6 +659,9 @@ class Game:
         asks = self.scope.case.approved and owner != OVER and facts.run is not None
         if asks and self.owner_states[owner].arguments not in facts.approved:
             broken = "a request was made with arguments that nobody has approved"
+        keeps = self.scope.case.undo and owner != OVER and facts.run is not None
+        if keeps and self.owner_states[owner].cents != facts.cents:
+            broken = "a request was made with other arguments than its undo would get"
         return Move(f"request {index + 1} leaves attempt {request.attempt}", after, broken=broken)
 
     def arrives(self, world: World, index: int, request: Request) -> Move:
@@ -691,6 +724,9 @@ class Game:
             applied = sum(world.accepted) > 0
             for seen in (None, facts.version, facts.version - 1):
                 yield from self.decides(world, applied, seen, dead)
+            if self.scope.errs:
+                for move in self.decides(world, not applied, None, dead):
+                    yield move._replace(text=f"{move.text}, wrongly", after=move.after._replace(misled=True))
         if world.left[ANSWERS]:
             for question in facts.questions:
                 for approved in (True, False):
@@ -742,12 +778,24 @@ class Game:
                 command = self.command(c.RetryRun(RUN, force="force" in action, dead_owners=dead))
             after, _, broken = self.apply(world, command)
             if after is world and not broken:
+                if facts.undo_begun:  # It changes nothing, but a real store must refuse it too.
+                    yield Move(f"an operator does {action} in vain", world, command)
                 continue
             if "force" not in action and world.holder and after.holder != world.holder:
                 process = world.actors[world.holder - 1].process
                 if process not in world.dead:
                     broken = broken or "a live owner's run was taken from it without force"
             yield Move(f"an operator does {action}", self.spend(after, ACTIONS), command, broken)
+
+    def of_the_undo(self, world: World) -> Iterator[Move]:
+        """An operator asks for the undo, in any state and any number of times. The undo's run is executed."""
+        command = self.undo_runs.request
+        after, outcome, broken = self.apply(world, command)
+        yield Move(f"an operator's undo lands{told(outcome)}", after, command, broken)
+        if self.ledger.rows.things[world.rows].being_undone:
+            done = self.undo_runs.executed(world.rows)
+            command = self.command(UndoEnds(done.result))
+            yield Move("the undo's run is executed", self.apply(world, command)[0], command, done.broken)
 
     # --- promises that only the whole world can tell ---------------------------------------------
 
@@ -797,13 +845,32 @@ class Game:
             return ""  # Nobody promises anything: a repeat is a second effect.
         if sum(world.accepted) <= 1:
             return ""
-        if request.overtaken:
-            self.windows.add(request.overtaken)
+        if world.misled or request.overtaken:
+            self.windows.add(MISLED if world.misled else request.overtaken)
             return ""
         if any(r.overtaken and r.status == ACCEPTED for r in world.requests):
             self.windows.update(r.overtaken for r in world.requests if r.overtaken)
             return ""
         return "the destination accepted a second effect"
+
+    def check_undone(self, world: World, undone: int) -> str:
+        """As many undos as the destination has accepted effects, but for the windows that have a name."""
+        stay = sum(world.accepted) - undone
+        if not stay:
+            return ""
+        if world.misled:
+            self.windows.add(MISLED)
+            return ""
+        if stay < 0:
+            return "an effect is undone that did not happen"
+        if undone and self.scope.case.policy == Policy.RESEND and not self.deduplicates:
+            self.windows.add(REPEATED)
+            return ""
+        through = [r.overtaken for r in world.requests if r.overtaken and r.status == ACCEPTED]
+        if len(through) < stay:
+            return "an effect that happened stays done"
+        self.windows.update(through)
+        return ""
 
 
 CONTRADICTION = "a wait has told two attempts different things"
@@ -813,6 +880,10 @@ OTHER_WAY = "a body may take another way, though a person is asked about this on
 BROKEN = (CONTRADICTION, LEFT, CLOSED, OTHER_WAY)
 PAUSED = "a paused owner sends after 'not applied' was decided"
 FORGOTTEN = "a paused owner sends after the destination forgot the key"
+REFUSED = "a permanent failure follows a request without an outcome"
+OVERRULED = "a permanent failure follows a request whose success was reported late"
+REPEATED = "a resend without a key happens twice, and is undone once"
+MISLED = "a person decides wrongly"
 
 
 def overtake(world: World) -> World:
@@ -912,6 +983,9 @@ class Facts(NamedTuple):
     """The one that waits for an answer."""
     approved: frozenset[Any]
     """The arguments that somebody has approved, as their fingerprints."""
+    undo_begun: bool
+    cents: int | None
+    """The argument that is stored for the effect's undo."""
 
 
 def facts_of(rows: Any) -> Facts:
@@ -936,6 +1010,8 @@ def facts_of(rows: Any) -> Facts:
             for asked in questions
             if (answer := rows.mark(MarkKind.ANSWER, asked.key)) and verdict_of(answer).approved
         ),
+        rows.undo_begun,
+        stored_cents(rows),
     )
     if rows.run is None:
         return Facts(None, False, False, False, True, False, 0, False, False, *common)
