@@ -20,6 +20,7 @@ from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.protocol import BlockingTransactions
 from effectlog.store.rules.execute import FEATURES
+from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -40,9 +41,14 @@ class Boundary:
     ``"mark"``, ``"wait"`` or ``"end"``."""
     key: str = ""
     ordinal: int = 0
+    run: str = MAIN
+    """The name of the run that writes the record, unless that is the run under test."""
 
     def __str__(self) -> str:
-        what = "the end" if self.record == "end" else f"{self.record} {self.key}".strip()
+        if self.record == "end":
+            what = f"the end of {self.run}" if self.run else "the end"
+        else:
+            what = label(self.run, f"{self.record} {self.key}".strip())
         return f"{self.moment} {what}" + (f" (request {self.ordinal + 1})" if self.ordinal else "")
 
 
@@ -51,15 +57,24 @@ class Boundaries:
 
     def __init__(self) -> None:
         self.passed: list[Boundary] = []
-        self._seen: dict[tuple[str, str], int] = {}
-        self._run_id: str | None = None
-        """The id of the run under test, once it is created. Boundaries of its child runs are ignored."""
+        self._seen: dict[tuple[str, str, str], int] = {}
+        self._names: dict[str, str] = {}
+        """The names of the followed runs by id, once the run under test is created. Others are ignored."""
+
+    def follow(self, commands: Sequence[c.Command], outcomes: Sequence[c.Outcome]) -> None:
+        """Follow each claimed run that undoes a followed run, or that such a run has joined by ``once``."""
+        for command, outcome in zip(commands, outcomes, strict=True):
+            if isinstance(command, c.Claim) and isinstance(outcome, c.Claimed):
+                for run in outcome.runs:
+                    # ``once`` claims its run by id. An enqueued child is claimed by a worker, which doesn't.
+                    if run.parent_id in self._names and (command.run_id is not None or is_undo(run)):
+                        self._names[run.row.id] = name_of(run, self._names)
 
     def around(self, command: c.Command) -> tuple[Boundary, Boundary] | None:
-        """Return the boundaries before and after the command, or None if it isn't a step of the run."""
-        if isinstance(command, c.CreateRuns) and command.fence is None:
-            self._run_id = self._run_id or command.runs[0].id
-        if self._run_id not in (None, _run_of(command)):
+        """Return the boundaries before and after the command, or None if it isn't a followed run's step."""
+        if isinstance(command, c.CreateRuns) and command.fence is None and not self._names:
+            self._names[command.runs[0].id] = MAIN
+        if self._names and _run_of(command) not in self._names:
             return None
         match command:
             case c.StartEffect():
@@ -81,16 +96,17 @@ class Boundaries:
                 record, key = _OF_FEATURES[type(command)], getattr(command, "key", "")
             case _:
                 return None
-        return self._passed(record, key)
+        return self._passed(command, record, key)
 
     def around_commit(self, command: c.FinishEffect) -> tuple[Boundary, Boundary]:
         """Return the boundaries before and after the commit of a transactional effect."""
-        return self._passed("committed", command.key)
+        return self._passed(command, "committed", command.key)
 
-    def _passed(self, record: str, key: str) -> tuple[Boundary, Boundary]:
-        ordinal = self._seen.get((record, key), 0)
-        self._seen[record, key] = ordinal + 1
-        pair = (Boundary("before", record, key, ordinal), Boundary("after", record, key, ordinal))
+    def _passed(self, command: c.Command, record: str, key: str) -> tuple[Boundary, Boundary]:
+        run = self._names.get(_run_of(command) or "", MAIN)
+        ordinal = self._seen.get((run, record, key), 0)
+        self._seen[run, record, key] = ordinal + 1
+        pair = (Boundary("before", record, key, ordinal, run), Boundary("after", record, key, ordinal, run))
         self.passed.extend(pair)
         return pair
 
@@ -135,10 +151,13 @@ class StoppingStore:
             if pair is not None and self._at in pair:
                 at = index + pair.index(self._at)
         if at is None:
-            return await store.apply(commands)
-        first = await store.apply(commands[:at]) if at else []
-        await self.stop()
-        return first + await store.apply(commands[at:])
+            outcomes = await store.apply(commands)
+        else:
+            first = await store.apply(commands[:at]) if at else []
+            await self.stop()
+            outcomes = first + await store.apply(commands[at:])
+        self.boundaries.follow(commands, outcomes)
+        return outcomes
 
     def stops_before(self, transaction: Any, commands: Sequence[c.Command]) -> bool:
         """Record the boundaries of an effect's commit, and return whether to stop before the commit."""

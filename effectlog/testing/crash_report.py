@@ -7,23 +7,32 @@ import contextlib
 import re
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
-from effectlog.model import EffectState, Policy, RunState
+from effectlog.error_info import type_name
+from effectlog.errors import EffectConflict
+from effectlog.features.undo.rules import PREFIX
+from effectlog.model import WORKER_LOST, EffectState, Policy, RunState
 from effectlog.printable import awaited
+from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping
 
     from effectlog.context import Request
     from effectlog.decorators.spec import EffectSpec
     from effectlog.model import RunRecord
+
+    Runs: TypeAlias = Mapping[str, RunRecord]
+    """The followed runs of one round, by name."""
 
 
 LOST_ANSWER = "lost answer"
 DESTINATION_DOWN = "destination down"
 WITHOUT_FAULT = "none"
 """The name of the first round."""
+MADE_TO_FAIL = "task made to fail"
+"""Begins the name of each round in which a task that would succeed fails at its end, so that it is undone."""
 _SHOWN_ROUNDS = 3
 _OF_THE_RUN = "the run "
 _VARYING = re.compile(r"[0-9a-f-]*\d[0-9a-f-]*")
@@ -40,7 +49,11 @@ class EffectCount:
 
 @dataclass(frozen=True, slots=True)
 class CrashResult:
-    """The result of one round of a crash matrix: the injected fault and its consequences."""
+    """The result of one round of a crash matrix: the injected fault and its consequences.
+
+    ``state`` is also ``held`` if the run's undo is held, or a run that it waits for by ``once``. In
+    ``effects``, the key of another run's effect is followed by ``in`` and the name of that run.
+    """
 
     fault: str
     state: RunState
@@ -63,7 +76,7 @@ class CrashReport:
         texts: dict[str, str] = {}
         for result in self.results:
             for problem in result.problems:
-                kind = _VARYING.sub("", problem) if problem.startswith(_OF_THE_RUN) else problem
+                kind = _VARYING.sub("", problem) if problem.startswith((_OF_THE_RUN, UNDO)) else problem
                 texts.setdefault(kind, problem)
                 rounds.setdefault(kind, []).append(result.fault)
         return [f"{texts[kind]} [{_where(faults)}]" for kind, faults in rounds.items()]
@@ -104,7 +117,7 @@ def _where(faults: list[str]) -> str:
 
 @dataclass(slots=True)
 class Calls:
-    """One run's calls of effect functions, by effect key."""
+    """One round's calls of effect functions, by the label of the effect."""
 
     requests: Counter[str] = field(default_factory=Counter)
     accepted: Counter[str] = field(default_factory=Counter)
@@ -115,63 +128,152 @@ class Calls:
     outside: set[str] = field(default_factory=set)
     """Network and subprocess calls that the task body made outside any effect."""
     fault: tuple[str, str] | None = None
-    """The single fault to inject, as (effect key, fault kind)."""
+    """The single fault to inject, as (label of the effect, fault kind)."""
+    injected: bool = False
+    names: dict[str, str] = field(default_factory=dict)
+    """The names of the runs that have called an effect, by id."""
 
     @contextlib.contextmanager
     def around(self, request: Request) -> Iterator[None]:
-        """Count one call of an effect function and inject its fault, if any. Child runs are ignored."""
-        if request.attempt is not None and request.attempt.run.parent_id is not None:
-            yield
-            return
-        self.requests[request.key] += 1
-        self.specs[request.key] = request.spec
-        if self._injects(request, DESTINATION_DOWN):
+        """Count one call of an effect function and inject its fault, if any."""
+        name = MAIN
+        if request.attempt is not None:
+            name = self.names[request.attempt.run_id] = name_of(request.attempt.run, self.names)
+        effect = label(name, request.key)
+        self.requests[effect] += 1
+        self.specs[effect] = request.spec
+        if self._injects(effect, DESTINATION_DOWN):
             raise ConnectionRefusedError(f"simulated: the destination of {request.key!r} is down")
         try:
             yield
         except asyncio.CancelledError:
-            self.accepted[request.key] += request.transaction is None  # The request may have arrived.
+            self.accepted[effect] += request.transaction is None  # The request may have arrived.
             raise
         finally:
             if request.operation_id_read:
-                self.keyed.add(request.key)
-        self.accepted[request.key] += 1
-        if self._injects(request, LOST_ANSWER):
+                self.keyed.add(effect)
+        self.accepted[effect] += 1
+        if self._injects(effect, LOST_ANSWER):
             raise ConnectionResetError(f"simulated: the response to {request.key!r} was lost")
 
-    def _injects(self, request: Request, kind: str) -> bool:
-        """Whether to inject this kind of fault into the request. A fault is injected only once."""
-        if self.fault != (request.key, kind):
+    def _injects(self, effect: str, kind: str) -> bool:
+        """Whether to inject this kind of fault into the effect's request. A fault is injected only once."""
+        if self.injected or self.fault != (effect, kind):
             return False
-        self.fault = None
+        self.injected = True
         return True
 
+    def count(self, effect: str) -> EffectCount:
+        accepted = _accepted(self.accepted[effect], self.specs.get(effect), effect in self.keyed)
+        return EffectCount(self.requests[effect], accepted)
 
-def judge(fault: str, record: RunRecord, calls: Calls, expected: dict[str, str]) -> CrashResult:
-    """Evaluate one round. ``expected`` maps the effect keys of the fault-free round to effect names."""
-    counts = {
-        effect.key: EffectCount(
-            calls.requests[effect.key],
-            _accepted(calls.accepted[effect.key], calls.specs.get(effect.key), effect.key in calls.keyed),
-        )
-        for effect in record.effects
-    }
-    problems = [*_changed_keys(record, expected), *_sent_outside_effects(calls), *_unencodable(record)]
-    for effect in record.effects:
-        problems += _sent_twice(effect.key, counts[effect.key], calls.specs.get(effect.key))
+    def has_undo(self, effect: str) -> bool:
+        return effect in self.specs and self.specs[effect].undo is not None
+
+
+def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
+    """Evaluate one round. ``expected`` are the runs of the fault-free round."""
+    counts: dict[str, EffectCount] = {}
+    problems: list[str] = []
+    for name, record in runs.items():
+        if name in expected and not is_undo(record):  # An undo's keys follow from those of its run.
+            problems += _changed_keys(name, record, expected[name])
+    problems += _sent_outside_effects(calls)
+    for name, record in runs.items():
+        if not is_undo(record):  # Nobody needs the result of an undo.
+            problems += _unencodable(name, record)
+        for effect in record.effects:
+            own = label(name, effect.key)
+            counts[own] = calls.count(own)
+            problems += _sent_twice(_effect(name, effect.key), counts[own], calls.specs.get(own))
+    problems += unfinished(runs, calls, expected)
+    for name, record in runs.items():
+        if undo_name(name) in runs:
+            problems += _not_undone(name, record, runs[undo_name(name)], calls)
+    state = RunState.HELD if _is_held(runs) else runs[MAIN].state
+    return CrashResult(fault, state, len(runs[MAIN].attempts), counts, tuple(problems))
+
+
+def _effect(name: str, key: str) -> str:
+    return label(name, f"effect {key!r}")
+
+
+def _is_held(runs: Runs) -> bool:
+    """Whether the run under test, or its undo, can't go on until a person has decided."""
+    last = runs.get(UNDO, runs[MAIN])
+    return last.state is RunState.HELD or any(run.state is RunState.HELD for run in _awaited(runs).values())
+
+
+def _awaited(runs: Runs) -> dict[str, RunRecord]:
+    """Return the run under test and the followed runs that it waits for, directly or through others."""
+    found, run_ids = {}, {runs[MAIN].id}
+    for name, record in runs.items():
+        if record.id in run_ids:
+            found[name] = record
+            run_ids.update(record.waiting.run_ids if record.waiting else ())
+    return found
+
+
+def unfinished(runs: Runs, calls: Calls, expected: Runs) -> list[str]:
+    """Say why the run under test has neither succeeded, nor is held, nor has failed as it may."""
+    record = runs[MAIN]
+    if not record.state.ended:
+        waits = [_waits(f"{_OF_THE_RUN}{name}".strip(), run) for name, run in _awaited(runs).items()]
+        # The last run is the one that keeps the others waiting.
+        return [] if _is_held(runs) else next(filter(None, reversed(waits)), _ended(record))
+    if record.state is RunState.SUCCEEDED or (UNDO in runs and _may_fail(record, calls, expected)):
+        return []
+    return _ended(record)
+
+
+def _ended(record: RunRecord) -> list[str]:
+    return [f"{_OF_THE_RUN}ended {record.state}: {record.error.message if record.error else ''}"]
+
+
+def _may_fail(record: RunRecord, calls: Calls, expected: Runs) -> bool:
+    """Whether an undone run failed by itself or by the fault, and not because its body can't be replayed."""
+    error = "" if record.error is None else f"{record.error.type}: {record.error.message}"
+    return type_name(EffectConflict) not in error and (
+        UNDO in expected or calls.injected or WORKER_LOST in error
+    )
+
+
+def _waits(who: str, record: RunRecord) -> list[str]:
     if record.state is RunState.PENDING:
-        problems.append(
-            f"{_OF_THE_RUN}waits until {record.due_at:%H:%M:%S} UTC, so its later steps were not tested: "
-            "give the task a shorter delay in tests"
-        )
+        what, advice = f"until {record.due_at:%H:%M:%S} UTC", "give the task a shorter delay in tests"
     elif record.waiting is not None:
-        problems.append(
-            f"{_OF_THE_RUN}waits for {awaited(record.waiting)}, so its later steps were not tested: pass "
-            "the signal's value in signals="
-        )
-    elif record.state not in (RunState.SUCCEEDED, RunState.HELD):
-        problems.append(f"{_OF_THE_RUN}ended {record.state}: {record.error.message if record.error else ''}")
-    return CrashResult(fault, record.state, len(record.attempts), counts, tuple(problems))
+        what, advice = f"for {awaited(record.waiting)}", "pass the signal's value in signals="
+    else:
+        return []
+    return [f"{who} waits {what}, so its later steps were not tested: {advice}"]
+
+
+def _not_undone(name: str, record: RunRecord, undo: RunRecord, calls: Calls) -> list[str]:
+    """Report an undo that failed, and each effect with ``undo=`` that happened and stays done."""
+    if not undo.state.ended:
+        return _waits(undo_name(name), undo)
+    problems = [] if undo.state is RunState.SUCCEEDED else [f"{undo_name(name)} {_failure(undo)}"]
+    undone = {effect.key for effect in undo.effects if effect.state is EffectState.COMPLETED}
+    for effect in record.effects:
+        own = label(name, effect.key)
+        if not calls.has_undo(own) or PREFIX + effect.key in undone:
+            continue
+        if effect.state is EffectState.COMPLETED:
+            problems.append(f"{_effect(name, effect.key)} has an undo= but stays done")
+        elif calls.accepted[own]:
+            problems.append(
+                f"{_effect(name, effect.key)} happened but is recorded as failed, so it stays done: "
+                "not_applied= and final= must name only errors after which nothing has happened"
+            )
+    return problems
+
+
+def _failure(undo: RunRecord) -> str:
+    """Prefer the effect's error to the run's, which has advice about a store that is gone after the round."""
+    for effect in undo.effects:
+        if effect.state is not EffectState.COMPLETED and effect.error is not None:
+            return f"failed: effect {effect.key!r} raised {effect.error.type}: {effect.error.message}"
+    return f"{undo.state}: {undo.error.message if undo.error else ''}"
 
 
 def other_runs(made: Counter[str], expected: Counter[str]) -> list[str]:
@@ -193,12 +295,12 @@ def _accepted(returned: int, spec: EffectSpec | None, keyed: bool) -> int:
     return min(returned, 1) if deduplicates else returned
 
 
-def _sent_twice(key: str, count: EffectCount, spec: EffectSpec | None) -> list[str]:
+def _sent_twice(effect: str, count: EffectCount, spec: EffectSpec | None) -> list[str]:
     if spec is None:
         return []
     if count.accepted <= 1:
         if count.requests > 1 and spec.policy is not Policy.RESEND and spec.look_up is None:
-            return [f"effect {key!r} declares in_doubt='hold' and was requested {count.requests} times"]
+            return [f"{effect} declares in_doubt='hold' and was requested {count.requests} times"]
         return []
     if spec.declared_doubt and spec.policy is Policy.RESEND:
         return []  # The effect's author declared that a duplicate is acceptable.
@@ -206,18 +308,20 @@ def _sent_twice(key: str, count: EffectCount, spec: EffectSpec | None) -> list[s
         "send operation_id() as the destination's key, name a destination= that deduplicates, "
         "or declare in_doubt="
     )
-    return [f"effect {key!r} would happen {count.accepted} times: {advice}"]
+    return [f"{effect} would happen {count.accepted} times: {advice}"]
 
 
-def _changed_keys(record: RunRecord, expected: dict[str, str]) -> list[str]:
-    found = {effect.key: effect.name for effect in record.effects}
+def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord) -> list[str]:
+    expected = {effect.key: label(run, effect.name) for effect in without_fault.effects}
+    found = {effect.key: label(run, effect.name) for effect in record.effects}
     new = {key: name for key, name in found.items() if key not in expected}
     problems = []
-    for key, name in new.items():
+    for name in new.values():
         if name in expected.values():
+            # Omit the key: one that depends on the time differs in every round, but is one problem.
             problems.append(
-                f"effect {name} has another key in another attempt or run ({key!r}): a key must not depend "
-                "on time, chance or the attempt"
+                f"effect {name} has another key in another attempt or run: a key must not depend on time, "
+                "chance or the attempt"
             )
         else:
             problems.append(f"the body took another branch after the crash: effect {name} is new")
@@ -227,13 +331,7 @@ def _changed_keys(record: RunRecord, expected: dict[str, str]) -> list[str]:
             for key, name in expected.items()
             if key not in found and name not in {found[k] for k in new}
         ]
-    # Strip the keys: a time-based key differs in every round, but should be reported as one problem.
-    return [_without_key(problem) for problem in problems]
-
-
-def _without_key(problem: str) -> str:
-    head, _, tail = problem.partition(" (")
-    return head + ":" + tail.partition("):")[2] if tail.partition("):")[2] else problem
+    return problems
 
 
 def _sent_outside_effects(calls: Calls) -> list[str]:
@@ -243,9 +341,9 @@ def _sent_outside_effects(calls: Calls) -> list[str]:
     ]
 
 
-def _unencodable(record: RunRecord) -> list[str]:
+def _unencodable(name: str, record: RunRecord) -> list[str]:
     return [
-        f"the result of effect {effect.key!r} can't be stored: {effect.evidence}"
+        f"the result of {_effect(name, effect.key)} can't be stored: {effect.evidence}"
         for effect in record.effects
         if effect.state is EffectState.COMPLETED
         and effect.evidence

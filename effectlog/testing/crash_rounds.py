@@ -3,6 +3,9 @@
 Each round has its own store: a temporary file or a PostgreSQL schema. Crashes are simulated in process by
 default. With ``kill=True``, each crash round runs in a child process that receives a real SIGKILL. The
 child's counts are then derived from its journal and from the point at which it was killed.
+
+The rounds are played once with the task as it is. If the task undoes its failures and succeeds, they are
+played again with a copy that fails at its end.
 """
 
 from __future__ import annotations
@@ -21,9 +24,11 @@ import warnings
 from collections import Counter
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+
+from msgspec import structs
 
 from effectlog import context
 from effectlog.attempt.calls import running_loop
@@ -31,6 +36,8 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.engine.batches import ENGINE_THREAD
 from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectLogWarning, RunHeld
+from effectlog.features.undo.request import undo_of
+from effectlog.features.undo.task import with_undo_tasks
 from effectlog.log import EffectLog
 from effectlog.model import EffectState, RunState
 from effectlog.store.from_url import resolve_store, sqlite_path
@@ -41,13 +48,16 @@ from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
 from effectlog.testing.crash_report import (
     DESTINATION_DOWN,
     LOST_ANSWER,
+    MADE_TO_FAIL,
     WITHOUT_FAULT,
     Calls,
     CrashReport,
     CrashResult,
     judge,
     other_runs,
+    unfinished,
 )
+from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
@@ -58,7 +68,7 @@ if TYPE_CHECKING:
     from effectlog.store.protocol import Store
     from effectlog.store.rows import StoredSummary
 
-    Ended: TypeAlias = tuple[RunRecord, Counter[str]]
+    Ended: TypeAlias = tuple[dict[str, RunRecord], Counter[str]]
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)
 KEY = "matrix"
@@ -80,7 +90,10 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
 ) -> CrashReport:
     """Run a task once without a fault, then once per fault and fault location, and return a report.
 
-    If the task fails without a fault, only that failure is reported.
+    Faults are also injected into the runs that the task joins by ``once``, and into undos. A task with
+    ``on_failure="undo"`` may fail, with or without a fault, provided that it is undone. If it succeeds,
+    further rounds make it fail at the end of its body, and inject faults only into its undo. If any other
+    task fails without a fault, or an undo does, only that failure is reported.
 
     The task's effects are really called, several times each, so point them at test destinations. Both sync
     and async tests can call this function. In an async test it blocks the event loop, so use ``run_matrix``
@@ -99,8 +112,8 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
             "UPS"}``. Each signal is sent once the run waits for it.
 
     Time is fast-forwarded: a run that sleeps for a year wakes immediately, and a deadline passes if its
-    signal is not in ``signals``. Every approval that the task asks for is granted, in every round. The task's
-    child runs are compared between rounds, and are executed only if the task waits for them.
+    signal is not in ``signals``. Every approval is granted, in every round. Runs that the task enqueues get
+    no faults. They are compared between rounds, and are executed only if the task waits for them.
     """
     matrix = run_matrix(
         task, *args, faults=faults, kill=kill, setup=setup, store=store, signals=signals, **kwargs
@@ -135,30 +148,17 @@ async def run_matrix(
     **kwargs: Any,
 ) -> CrashReport:
     """Run a crash matrix on the current event loop. This is the async version of ``crash_matrix``."""
-    spec_of(task)  # Raises if the argument is not a task.
+    spec = spec_of(task)  # Raises if the argument is not a task.
     if not set(faults) <= set(FAULTS):
         raise ConfigurationError(
             f"crash_matrix(faults={faults!r}): give a tuple of some of these: {', '.join(map(repr, FAULTS))}"
         )
     with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet():
         rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {})
-        await rounds.without_fault()
-        # A failure without a fault would recur in every round and hide other problems.
-        if rounds.results[0].state not in (RunState.SUCCEEDED, RunState.HELD):
-            return rounds.report()
-        if "crash" in faults:
-            for boundary in rounds.boundaries[:-1]:  # The last boundary comes after the run has ended.
-                await (rounds.kill(boundary) if kill else rounds.crash(boundary))
-        if "stale owner" in faults:
-            for boundary in rounds.boundaries[:-1]:
-                # An owner paused inside a transaction would block the next owner for the whole pause.
-                if boundary.moment == "before" and boundary.record not in ("started", "committed"):
-                    await rounds.stale_owner(boundary)
-        for kind in (LOST_ANSWER, DESTINATION_DOWN):
-            if kind in faults:
-                for key in rounds.expected:
-                    await rounds.request_fault(key, kind)
-    return rounds.report()
+        results = await rounds.play(faults, kill=kill)
+        if spec.undoes and results[0].state is RunState.SUCCEEDED:
+            results += await replace(rounds, made_to_fail=True).play(faults, kill=kill)
+    return CrashReport(spec.name, results)
 
 
 @contextlib.contextmanager
@@ -185,12 +185,47 @@ class _Rounds:
     new_place: Callable[[], Place]
     setup: Callable[[str], object] | None
     signals: Mapping[str, Any]
-    results: list[CrashResult] = field(default_factory=list)
-    # The fault-free round sets the remaining fields: its boundaries, effects, calls and child runs.
-    boundaries: list[Boundary] = field(default_factory=list)
-    expected: dict[str, str] = field(default_factory=dict)
-    calls: Calls = field(default_factory=Calls)
-    made: Counter[str] | None = None
+    made_to_fail: bool = False
+    """Whether the task fails at the end of its body, and only its undo gets faults."""
+    results: list[CrashResult] = field(init=False, default_factory=list)
+    # The fault-free round sets the remaining fields: its boundaries, runs, calls and child runs.
+    boundaries: list[Boundary] = field(init=False, default_factory=list)
+    expected: dict[str, RunRecord] = field(init=False, default_factory=dict)
+    calls: Calls = field(init=False, default_factory=Calls)
+    made: Counter[str] = field(init=False, default_factory=Counter)
+
+    async def play(self, faults: tuple[str, ...], *, kill: bool) -> tuple[CrashResult, ...]:
+        """Play the fault-free round, and then one round per fault and fault location."""
+        await self.without_fault()
+        # A failure without a fault would recur in every round and hide other problems.
+        if not self._is_sound():
+            return tuple(self.results)
+        # The last boundary comes after the last run has ended.
+        boundaries = [boundary for boundary in self.boundaries[:-1] if self._gets_faults(boundary.run)]
+        if "crash" in faults:
+            for boundary in boundaries:
+                await (self.kill(boundary) if kill else self.crash(boundary))
+        if "stale owner" in faults:
+            for boundary in boundaries:
+                # An owner paused inside a transaction would block the next owner for the whole pause.
+                if boundary.moment == "before" and boundary.record not in ("started", "committed"):
+                    await self.stale_owner(boundary)
+        names = filter(self._gets_faults, self.expected)
+        effects = [label(name, effect.key) for name in names for effect in self.expected[name].effects]
+        for kind in (LOST_ANSWER, DESTINATION_DOWN):
+            if kind in faults:
+                for effect in effects:
+                    await self.request_fault(effect, kind)
+        return tuple(self.results)
+
+    def _is_sound(self) -> bool:
+        """Whether the fault-free round ended with a run that has succeeded, is undone or is held."""
+        undo = self.expected.get(UNDO)
+        undone = undo is None or undo.state in (RunState.SUCCEEDED, RunState.HELD)
+        return undone and not unfinished(self.expected, self.calls, self.expected)
+
+    def _gets_faults(self, name: str) -> bool:
+        return name == UNDO or not self.made_to_fail
 
     @contextlib.asynccontextmanager
     async def _place(self) -> AsyncIterator[Place]:
@@ -203,11 +238,14 @@ class _Rounds:
         finally:
             await place.remove()
 
-    async def _execute(self, log: _WatchedLog, place: Place) -> None:
-        await _Surroundings(place, self.signals).execute(log, self.task, *self.args, **self.kwargs)
+    def _around(self, place: Place) -> _Surroundings:
+        return _Surroundings(place, self.signals, self.made_to_fail)
 
-    async def _record(self, log: EffectLog) -> RunRecord:
-        return await (await log.find_run(self.task, KEY)).record()
+    async def _execute(self, log: _WatchedLog, place: Place) -> None:
+        await self._around(place).execute(log, self.task, *self.args, **self.kwargs)
+
+    async def _runs(self, log: EffectLog) -> dict[str, RunRecord]:
+        return await followed(log.run_service, (await log.find_run(self.task, KEY)).id)
 
     async def _finish(self, place: Place, calls: Calls) -> Ended:
         """Take over the run as a new owner and execute it to the end."""
@@ -217,19 +255,22 @@ class _Rounds:
             return await self._ended(log)
 
     async def _ended(self, log: EffectLog) -> Ended:
-        """Return the run's record, and count its child runs by task name and idempotency key."""
-        record = await self._record(log)
-        made = await log.list_runs(parent_id=record.id, limit=1000, values=False)
-        return record, Counter(f"{run.task} {run.idempotency_key!r}" for run in made)
-
-    def report(self) -> CrashReport:
-        return CrashReport(spec_of(self.task).name, tuple(self.results))
+        """Return the followed runs, and count their child runs by task name and idempotency key."""
+        runs, made = await self._runs(log), Counter[str]()
+        for record in runs.values():
+            children = await log.list_runs(parent_id=record.id, limit=1000, values=False)
+            made.update(f"{run.task} {run.idempotency_key!r}" for run in children if not is_undo(run))
+        return runs, made
 
     def _judge(self, fault: str, ended: Ended, calls: Calls) -> None:
-        record, made = ended
-        found = judge(fault, record, calls, self.expected)
-        if record.state is RunState.SUCCEEDED and self.made is not None:
-            found = replace(found, problems=(*found.problems, *other_runs(made, self.made)))
+        runs, made = ended
+        if self.made_to_fail:
+            fault = MADE_TO_FAIL if fault == WITHOUT_FAULT else f"{MADE_TO_FAIL}, {fault}"
+        found = judge(fault, runs, calls, self.expected)
+        if runs[MAIN].state is RunState.SUCCEEDED or UNDO in runs:
+            # A run that has failed may not have come to all of its children.
+            expected = self.made & made if UNDO in runs else self.made
+            found = replace(found, problems=(*found.problems, *other_runs(made, expected)))
         self.results.append(found)
 
     async def without_fault(self) -> None:
@@ -239,9 +280,8 @@ class _Rounds:
                 log = _WatchedLog(store, calls)
                 async with log:
                     await self._execute(log, place)
-                    record, self.made = ended = await self._ended(log)
+                    self.expected, self.made = ended = await self._ended(log)
         self.boundaries = store.boundaries.passed
-        self.expected = {effect.key: effect.name for effect in record.effects}
         self.calls = calls
         self._judge(WITHOUT_FAULT, ended, calls)
 
@@ -268,11 +308,13 @@ class _Rounds:
     async def _kill_at(self, place: Place, boundary: Boundary) -> None:
         child = multiprocessing.get_context("spawn").Process(
             target=_execute_until_killed,
-            args=(_Surroundings(place, self.signals), boundary, self.task, self.args, self.kwargs),
+            args=(self._around(place), boundary, self.task, self.args, self.kwargs),
         )
         await asyncio.to_thread(child.start)
         await asyncio.to_thread(child.join, ROUND_TIMEOUT)
-        if child.exitcode != -signal.SIGKILL:
+        # A caller of ``once`` is parked only if the joined run takes long enough, which differs by round.
+        may_be_missed = boundary.record == "wait" and len(self.expected) > 1
+        if child.exitcode != -signal.SIGKILL and not (child.exitcode == 0 and may_be_missed):
             child.kill()
             raise RuntimeError(
                 f"the child process did not reach the boundary '{boundary}': exit {child.exitcode}"
@@ -282,12 +324,17 @@ class _Rounds:
         """Reconstruct a killed process's effect calls from its journal and its crash point."""
         calls = Calls(keyed=set(self.calls.keyed), specs=dict(self.calls.specs))
         async with EffectLog(place.store(), lease=LEASE, check_store=False) as log:
-            effects = {effect.key: effect for effect in (await self._record(log)).effects}
-        for key, effect in effects.items():
-            announced_only = boundary == Boundary("after", "started", key, effect.requests - 1)
-            calls.requests[key] = effect.requests - announced_only
-            returned_last = boundary == Boundary("before", "completed", key, effect.requests - 1)
-            calls.accepted[key] = int(effect.state is EffectState.COMPLETED or returned_last)
+            runs = await self._runs(log)
+        for name, record in runs.items():
+            calls.names[record.id] = name
+            for effect in record.effects:
+                own, last = label(name, effect.key), effect.requests - 1
+                announced_only = boundary == Boundary("after", "started", effect.key, last, name)
+                calls.requests[own] = effect.requests - announced_only
+                # An effect that always raises must not be reported as one that stays done.
+                raises = calls.has_undo(own) and not self.calls.accepted[own]
+                returned = boundary == Boundary("before", "completed", effect.key, last, name) and not raises
+                calls.accepted[own] = int(effect.state is EffectState.COMPLETED or returned)
         return calls
 
     async def stale_owner(self, boundary: Boundary) -> None:
@@ -318,11 +365,11 @@ class _Rounds:
                     ended = await self._ended(log)
         self._judge(f"stale owner {boundary}", ended, calls)
 
-    async def request_fault(self, key: str, kind: str) -> None:
+    async def request_fault(self, effect: str, kind: str) -> None:
         async with self._place() as place:
-            with _recording_sends(Calls(fault=(key, kind))) as calls:
+            with _recording_sends(Calls(fault=(effect, kind))) as calls:
                 ended = await self._finish(place, calls)
-        self._judge(f"{kind} {key}", ended, calls)
+        self._judge(f"{kind} {effect}", ended, calls)
 
 
 def _execute_until_killed(
@@ -343,6 +390,31 @@ def _execute_until_killed(
     asyncio.run(main())
 
 
+class MadeToFailError(Exception):
+    """Ends the body of a task whose undo is under test."""
+
+
+def _failing(task: Task[..., Any, Any]) -> Task[..., Any, Any]:
+    """Return a copy of the task that fails for good once its body has returned."""
+    spec = task.spec
+
+    @wraps(spec.function)
+    def fail(*args: Any, **kwargs: Any) -> None:
+        spec.function(*args, **kwargs)
+        raise MadeToFailError(MADE_TO_FAIL)
+
+    @wraps(spec.function)
+    async def fail_async(*args: Any, **kwargs: Any) -> None:
+        await spec.function(*args, **kwargs)
+        raise MadeToFailError(MADE_TO_FAIL)
+
+    retry = replace(spec.retry, give_up_on=(*spec.retry.give_up_on, MadeToFailError))
+    failing = structs.replace(spec, function=fail_async if spec.is_async else fail, retry=retry)
+    copy = task.with_options()
+    copy._self_spec = failing  # noqa: SLF001 - declaring the copy would replace the task in the registry
+    return copy
+
+
 # --- Observing the task -------------------------------------------------------------------------------------
 
 
@@ -355,10 +427,12 @@ class _WatchedLog(EffectLog):
     def __init__(self, store: Any, calls: Calls) -> None:
         super().__init__(store, lease=LEASE, check_store=False)
         self._runtime = replace(self._runtime, around_request=calls.around, longest_settle=0.0, patience=0.02)
+        self.under_test = ""
+        """The id of the run under test, once it has been found."""
 
     def worker_for(self, tasks: Iterable[str]) -> Worker:
-        """Return a worker that executes only the declared tasks with these names."""
-        declared = registered()
+        """Return a worker that executes only the declared tasks, or undo tasks, with these names."""
+        declared = with_undo_tasks(registered())
         specs = {name: declared[name] for name in tasks if name in declared}
 
         async def nothing() -> None:
@@ -493,25 +567,37 @@ class _Surroundings:
 
     place: Place
     signals: Mapping[str, Any]
+    made_to_fail: bool
 
     async def execute(self, log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
-        """Execute the task until its run ends or needs an unavailable input.
+        """Execute the task until its run and the undos have ended, or need an unavailable input.
 
         The caller reads the outcome from the run's record.
         """
         task = task.with_options(idempotency_key=KEY)
-        running = asyncio.ensure_future(_run_approved(log, task, *args, **kwargs))
+        executed = _failing(task) if self.made_to_fail else task
+        running = asyncio.ensure_future(_run_approved(log, executed, *args, **kwargs))
         try:
             while not (await asyncio.wait({running}, timeout=_POLL_INTERVAL))[0]:
                 # The read fails if the run doesn't exist yet or its simulated process has died.
                 with contextlib.suppress(EffectLogError):
-                    run = await log.find_run(task, KEY)
-                    if not await self._provide(log, run.id):
+                    run_id = log.under_test = (await log.find_run(task, KEY)).id
+                    undo = await undo_of(log.run_service, run_id) if task.spec.undoes else None
+                    if not await self._provide(log, run_id if undo is None else undo.row.id):
                         break
         finally:
             running.cancel()
         with contextlib.suppress(EffectLogError, asyncio.CancelledError):
             await running
+        with contextlib.suppress(EffectLogError):
+            log.under_test = (await log.find_run(task, KEY)).id
+            await self._finish_undos(log)
+
+    async def _finish_undos(self, log: _WatchedLog) -> None:
+        """Execute the undos that ``log.run`` and ``once`` leave to a worker, such as after an approval."""
+        for run in (await followed(log.run_service, log.under_test)).values():
+            if is_undo(run) and not run.state.ended and await _approve(log, run.id):
+                await self._execute_awaited(log, [run.id])
 
     async def _provide(self, log: _WatchedLog, run_id: str) -> bool:
         """Supply any input that the run is waiting for. Return False if that input is unavailable."""
@@ -522,15 +608,18 @@ class _Surroundings:
                 return await self._end_wait(log, run, due_in)
             case RunState.PENDING:
                 return due_in <= _LONGEST_DELAY
-            case RunState.RUNNING if run.running_since is not None:
+            case RunState.RUNNING if run.running_since is not None and not is_undo(run):
                 if datetime.now(UTC).timestamp() - run.running_since > _IN_PLACE:
                     for key in self.signals:
                         await self._send(log, run_id, key)
+                    for joined in (await followed(log.run_service, run_id)).values():
+                        if joined.id != run_id and joined.state is RunState.RUNNING:
+                            await self._provide(log, joined.id)
         return True
 
     async def _end_wait(self, log: _WatchedLog, run: StoredSummary, due_in: float) -> bool:
         waiting = run.row.waiting
-        if run.awaited:
+        if run.awaited and not is_undo(run):  # An undo awaits its run only to keep it from being purged.
             return await self._execute_awaited(log, run.awaited)
         if waiting is not None and waiting.key in self.signals:
             await self._send(log, run.row.id, waiting.key)
@@ -546,7 +635,11 @@ class _Surroundings:
 
     async def _execute_awaited(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
         runs = [await log.run_service.summary(run_id) for run_id in run_ids]
-        async with log.worker_for({run.row.task for run in runs}):
+        # ``log.run`` executes the joined runs. A worker beside it would make the records differ by round.
+        known = (await followed(log.run_service, log.under_test)).values()
+        joined = {run.id for run in known if not is_undo(run)}
+        tasks = {run.row.task for run in runs if run.row.id not in joined}
+        async with log.worker_for(tasks) if tasks else contextlib.nullcontext():
             while runs:
                 for run in runs:
                     held = run.row.state is RunState.HELD and not await _approve(log, run.row.id)

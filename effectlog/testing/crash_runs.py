@@ -1,0 +1,65 @@
+"""Finds and names the runs that a crash matrix follows: its own, those joined by ``once``, and their undos.
+
+Run ids differ between rounds, so a run is named by its task and its idempotency key. The name of the run
+under test is empty.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from effectlog.features.once.marks import joined_runs
+from effectlog.features.undo.request import undo_of
+from effectlog.features.undo.rules import begun_mark, is_child
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from effectlog.model import RunRecord, RunSummary
+    from effectlog.runs.service import RunService
+    from effectlog.store.rows import StoredRun, StoredSummary
+
+MAIN = ""
+UNDO = "the undo"
+"""The name of the run that undoes the run under test."""
+
+
+def undo_name(name: str) -> str:
+    """Return the name of the run that undoes the run with this name."""
+    return f"{UNDO} of {name}" if name else UNDO
+
+
+def is_undo(run: StoredRun | StoredSummary | RunSummary) -> bool:
+    return is_child(run.parent_id, run.idempotency_key)
+
+
+def name_of(run: StoredRun, known: Mapping[str, str]) -> str:
+    """Name a run. ``known`` maps run ids to names, because an undo is named after the run that it undoes."""
+    if run.parent_id is None:
+        return MAIN
+    if is_undo(run):
+        return undo_name(known.get(run.parent_id, run.parent_id))
+    return f"{run.row.task} {run.idempotency_key!r}"
+
+
+def label(name: str, key: str) -> str:
+    """Add the run's name to an effect's key, which counts only within its run."""
+    return f"{key} in {name}" if name else key
+
+
+async def followed(log: RunService, run_id: str) -> dict[str, RunRecord]:
+    """Return the run and the runs that it leads to, by name. Each comes after a run that leads to it."""
+    names: dict[str, str] = {}
+    records: dict[str, RunRecord] = {}
+    todo = [await log.stored(run_id)]
+    while todo:
+        run = todo.pop(0)
+        if run.row.id in names:
+            continue
+        name = names[run.row.id] = name_of(run, names)
+        records[name] = await log.record_of(run)
+        joined = [await log.stored(one) for one in joined_runs(run.marks, log.codec)]
+        todo += sorted(joined, key=lambda one: name_of(one, names))
+        if begun_mark(run.marks) is not None and (undo := await undo_of(log, run.row.id)) is not None:
+            todo.append(await log.stored(undo.row.id))
+    return records
