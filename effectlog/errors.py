@@ -257,12 +257,16 @@ class NoSubscriber(EffectLogError):
 
 
 class RunFailed(EffectLogError):
-    """The run ended ``failed``. Fields: ``run_id``, ``type_name``, ``message``, ``traceback``."""
+    """The run ended ``failed``. Fields: ``run_id``, ``type_name``, ``message``, ``traceback``, ``undone``.
+
+    ``undone`` is true if ``log.run`` or ``once`` has seen the run's undo succeed.
+    """
 
     run_id: str
     type_name: str
     message: str
     traceback: str
+    undone: bool = False
 
 
 class RunCancelled(EffectLogError):

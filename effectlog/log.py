@@ -316,8 +316,11 @@ class EffectLog:
     async def _own(self) -> Owner:
         if self._owner is None:
             self._owner = Owner(self._runtime, f"{socket.gethostname()}:{os.getpid()}:run")
-        await self._owner.start()
-        return self._owner
+        owner = self._owner
+        await owner.start()
+        if owner is not self._owner:  # The log is being closed.
+            raise self._engine.closed_error()
+        return owner
 
     def worker(
         self,
@@ -496,8 +499,9 @@ class EffectLog:
     async def purge(self, older_than: Duration, state: RunState | str | None = None) -> int:
         """Delete runs that ended at least ``older_than`` ago (a timedelta or seconds), with all their data.
 
-        Unfinished runs and runs with an effect in doubt are kept. Returns the number of deleted runs. Raises
-        ConfigurationError if the age is invalid or ``state`` is not a final state.
+        Unfinished runs, runs with an effect in doubt, and runs whose undo is unfinished or has failed are
+        kept. Returns the number of deleted runs. Raises ConfigurationError if the age is invalid or
+        ``state`` is not a final state.
         """
         age = timedelta(seconds=seconds(older_than, "purge(older_than"))
         states = ENDED if state is None else (known_state(state),)

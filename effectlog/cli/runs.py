@@ -19,11 +19,18 @@ from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog.features.schedules.ticker import list_schedules
-from effectlog.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
+from effectlog.features.undo.request import (
+    begin_undo,
+    check_by,
+    check_undoable,
+    handled_before,
+    until_cancelled,
+)
 from effectlog.model import RunState
 from effectlog.printable import ago, counted, one_line, shell_word, span
 from effectlog.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
 from effectlog.runs.records import dumps, dumps_each, run_summary
+from effectlog.runs.run import served_tasks
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
@@ -258,13 +265,21 @@ def undo(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters, by: str
     """
     _check_selection(cli, run_ids, filters)
     filters["state"] = filters["state"] or RunState.FAILED
-    _apply_to_runs(cli, partial(_undo, by=check_by(by)), "being undone", run_ids, filters)
+    _apply_to_runs(
+        cli, partial(_undo, by=check_by(by), named=bool(run_ids)), "being undone", run_ids, filters
+    )
 
 
-async def _undo(log: EffectLog, run_id: str, by: str) -> str:
+async def _undo(log: EffectLog, run_id: str, by: str, named: bool = True) -> str:
+    if not named:
+        await check_undoable(log.run_service, run_id)
     if (since := await handled_before(log.run_service, run_id)) is not None:
         confirm(since, "Undo all the same?")
     child, created = await begin_undo(log.run_service, run_id, by)
+    if created and named:
+        task = (await log.run_service.summary(child)).row.task
+        if task not in await log.run_service.engine.read(served_tasks(log.run_service)):
+            echo("effectlog: the undo waits for a worker that imports the run's task and its undo=", err=True)
     return (
         f"run {run_id} is being undone by run {child}"
         if created

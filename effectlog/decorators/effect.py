@@ -103,9 +103,9 @@ def effect(
         approval_if: takes the call's arguments by name and returns True to require approval. Default: always.
         approval_within: the seconds (or a timedelta) allowed for answering the question, and then again for
             using the approval. By default, questions and approvals don't expire.
-        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. It gets those of this
-            effect's arguments whose parameters it names, which are stored with the *started* record. It gets
-            the result as its first parameter or as ``result``, unless this effect has a parameter so named.
+        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. Its parameters that
+            this effect has too get this effect's arguments, which are stored with the *started* record. One
+            more parameter, the first or ``result``, gets this effect's result.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
@@ -227,12 +227,9 @@ class _Caller:
             self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
 
-    def call_under(self, key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall:
-        """Return a call that has this key instead of the declared one."""
-        arguments = self._binder.named(*args, **kwargs)
-        given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
-        defaults = self._default_fingerprints
-        return EffectCall(self.spec, key, given, defaults, self.function, args, kwargs, None, arguments)
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall:
+        """Return a call of this effect without making it."""
+        return self._bind(self.function, None, args, kwargs)
 
     def _default_fingerprints(self) -> dict[str, str]:
         if self._defaults is None:

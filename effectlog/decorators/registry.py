@@ -38,7 +38,7 @@ class DeclaredEffect(Protocol):
     function: Callable[..., Any]
     is_method: bool
 
-    def call_under(self, key: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall: ...
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall: ...
 
 
 class _Tasks:

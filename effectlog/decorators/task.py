@@ -414,6 +414,10 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         """
         what = f"{short_name(self._self_spec.function)}.once(...)"
         check_name(f"{what}: the key, its first argument,", key)
+        try:
+            bound(self._self_spec, args, kwargs)
+        except TypeError as error:
+            raise TypeError(f"{error}; {what} takes a key first, and then the task's arguments") from None
         keyed = self.with_options(idempotency_key=key)
         return typing.cast("Call_co", log_for_once(what)._once(what, keyed, args, kwargs))  # noqa: SLF001 - ours
 

@@ -11,6 +11,7 @@ from effectlog.features.approvals.answers import open_questions
 from effectlog.features.children.tree import aftermath_among
 from effectlog.features.children.wait import any_ring
 from effectlog.features.schedules.rules import is_ahead
+from effectlog.features.undo.request import undos_of
 from effectlog.features.undo.rules import PREFIX
 from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
@@ -116,6 +117,8 @@ class Health:
     """Tasks whose schedule is paused."""
     schedules_ahead: tuple[str, ...] = ()
     """Tasks whose stored next tick is later than their schedule specifies."""
+    dead_undone: int = 0
+    """The number of the newest dead letters whose undo has begun."""
     aftermath: str | None = None
     """Describes the effects of ``on_dead=`` runs for recent dead letters. A retry ignores these effects."""
     problems: list[str] = field(default_factory=list)
@@ -175,6 +178,7 @@ async def examine(log: RunService, since: timedelta) -> Health:
         oldest_doubt_at=None if doubt is None else utc(doubt),
         dead_letters=(dead_letters := await log.engine.read(log.engine.reads.dead_letters(failed_after))),
         dead_in_doubt=len(dead),
+        dead_undone=await _count_undone(log, failed_after) if dead_letters else 0,
         doubts=len(left),
         questions=len(await open_questions(log.engine)),
         aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
@@ -191,6 +195,11 @@ async def examine(log: RunService, since: timedelta) -> Health:
     )
     found.problems.extend(problems(found, now, _since_option(since)))
     return found
+
+
+async def _count_undone(log: RunService, failed_after: float) -> int:
+    newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
+    return len(await undos_of(log, (run for run in newest if (run.finished_at or 0.0) >= failed_after)))
 
 
 def _since_option(span: timedelta) -> str:
@@ -404,6 +413,8 @@ def _dead_letters(found: Health, since: str) -> str:
         f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
         f"{sent_by_retry(found.dead_in_doubt)}"
     )
+    if found.dead_undone:
+        text += f". Undo has begun for {found.dead_undone:,} of the newest; those are over, and a retry skips them"
     return text if found.aftermath is None else f"{text}. But look first: {found.aftermath}"
 
 

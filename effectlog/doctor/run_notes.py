@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
 from effectlog.doctor.examination import known_tasks, slot_usage, workers_of
+from effectlog.features.undo.request import state_in_words, undos_of
 from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import ago, awaited, counted, error_text
 from effectlog.runs.records import doubts, run_summary
@@ -29,7 +30,9 @@ async def notes_about(
     known = known_tasks(workers)
     due = [run.row for run in runs if run.row.state is RunState.PENDING and run.row.due_at <= now]
     slots = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
-    return Notes(gone, held, known, slots, now, short)
+    undos = await undos_of(service, (run.row for run in runs))
+    undone = {run_id: state_in_words(undo.row.state) for run_id, undo in undos.items()}
+    return Notes(gone, held, known, slots, undone, now, short)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +47,8 @@ class Notes:
     """The tasks that live workers can execute."""
     slots: Mapping[str, SlotUsage]
     """The slot usage of each task that has a due run in the list."""
+    undone: Mapping[str, str]
+    """How far the undo is, for each listed run that has one."""
     now: float = field(compare=False)
     """The wall-clock time at which this data was read."""
     short: Callable[[str], str]
@@ -65,7 +70,7 @@ class Notes:
         if summary.waiting is not None:
             served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
             return f"waits for {awaited(summary.waiting, self.held, self.short)}{served}"
-        return error
+        return "; ".join(filter(None, (self.undone.get(run.row.id), error)))
 
     def why_not_begun(self, run: StoredSummary) -> str:
         """Describe whether a pending run is waiting for a worker, its due time, or a slot."""

@@ -29,6 +29,7 @@ from effectlog.features.undo.request import (
     check_by,
     check_not_own,
     handled_before,
+    state_in_words,
     until_cancelled,
 )
 from effectlog.features.undo.rules import PREFIX
@@ -58,7 +59,7 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """One durable call of a task. ``created`` is false if an idempotency key matched an existing run."""
 
-    __slots__ = ("_log", "_returns", "_undoes", "created", "id")
+    __slots__ = ("_log", "_returns", "_undo", "_undoes", "created", "id")
 
     def __init__(
         self,
@@ -72,6 +73,8 @@ class Run(Generic[R_co]):
         self._log = log
         self._returns = returns
         self._undoes = undoes
+        self._undo: RunState | None = None
+        """The state of the run's undo, if the caller has waited for it."""
         self.id = run_id
         self.created = created
 
@@ -155,16 +158,18 @@ class Run(Generic[R_co]):
         retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
-        if self._undoes:
-            retry = (
-                f"; its task undoes its effects, and 'effectlog show {self.id}{store}' says how far that is"
-            )
+        if self._undo is RunState.SUCCEEDED:
+            retry = "; it is undone"
+        elif self._undoes or self._undo is not None:
+            how = "its task undoes its effects" if self._undo is None else state_in_words(self._undo)
+            retry = f"; {how}; see 'effectlog show {self.id}{store}'"
         failed = RunFailed(
             f"run {self.id} failed with {kind}: {message}{retry}",
             run_id=self.id,
             type_name=kind,
             message=message,
             traceback=traceback,
+            undone=self._undo is RunState.SUCCEEDED,
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
@@ -229,6 +234,11 @@ class Run(Generic[R_co]):
         if (since := await aftermath_of(self._log, [self.id], done=True)) is not None:
             warn_caller(since, {})
         await self._log.retry(self.id, force=force)
+
+
+def note_undo(run: Run[Any], state: RunState) -> None:
+    """Let the run's RunFailed say how its undo has ended."""
+    run._undo = state  # noqa: SLF001 - same module
 
 
 # --- Why a run stopped --------------------------------------------------------------------------------------

@@ -23,7 +23,7 @@ from effectlog.features.undo.declared import undos
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import undo_task
 from effectlog.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
-from effectlog.runs.run import why_held
+from effectlog.runs.run import note_undo, why_held
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.user_warnings import warn
@@ -88,7 +88,7 @@ class RunHere:
         state = await self._finish(_Next(run.id, self._spec))
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
-            await self._finish(_Next(undo.row.id, undo_task(self._spec)))
+            note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
         return run
 
     async def _finish(self, run: _Next) -> RunState:
@@ -185,9 +185,12 @@ class RunHere:
                 seen.add(run_id)
                 run = await self._service.summary(run_id)
                 task = registered().get(run.row.task)
+                failed = task is not None and task.undoes and run.row.state is RunState.FAILED
+                if task is not None and failed and (undo := await undo_of(self._service, run_id)) is not None:
+                    run, task = undo, undo_task(task)
                 if task is not None and await claimable_in(self._service, run.row, task) == 0:
-                    return _Next(run_id, task)
-                held = run_id if run.row.state is RunState.HELD else held
+                    return _Next(run.row.id, task)
+                held = run.row.id if run.row.state is RunState.HELD else held
                 todo.append(run)
         if held is not None and (stored := await self._service.stored(held)).row.state is RunState.HELD:
             raise await why_held(self._service, stored)

@@ -23,6 +23,7 @@ from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.features.children.wait import break_ring
 from effectlog.features.undo.rules import begun_mark
+from effectlog.features.undo.task import is_undo_task, limit_names
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.user_warnings import warn
@@ -32,6 +33,7 @@ from effectlog.worker.outcome import (
     crashed_too_often,
     damaged,
     end_of,
+    failed_after_all,
     has_crashed_too_often,
     is_control,
     report_end,
@@ -119,8 +121,10 @@ class AttemptExecutor:
             return damaged(attempt, attempt.run.damage)
         if attempt.run.marks and begun_mark(attempt.run.marks) is not None:
             return undone(attempt)
+        if attempt.run.row.errors and (failed := failed_after_all(attempt)) is not None:
+            return failed
         try:
-            args, kwargs = call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
+            args, kwargs = _arguments(attempt)
         except (DecodingError, TypeError) as error:
             return unreadable_arguments(attempt, error)
         if has_crashed_too_often(attempt.task.retry, attempt.run):
@@ -334,6 +338,12 @@ class AttemptExecutor:
         logger.log(level, "effectlog: %s", self.attempt.signal(), extra=self.attempt.extra)
 
 
+def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    if is_undo_task(attempt.task):
+        return (), {}
+    return call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
+
+
 def _set_done(future: asyncio.Future[None]) -> None:
     if not future.done():
         future.set_result(None)
@@ -386,8 +396,9 @@ class RunningAttempts:
 
     def claim_of(self, run_id: str, task: TaskSpec) -> c.Claim:
         """Return the claim that takes this one run, if it is due and its task has room."""
-        owner = self.owner
-        return c.Claim(owner.id, owner.name, owner.lease, task_limits({task.name: task}), 1, run_id=run_id)
+        owner, names = self.owner, task.names if task.concurrency is None else limit_names(task)
+        limit = c.TaskLimit(names, task.concurrency, task.concurrency_key is not None)
+        return c.Claim(owner.id, owner.name, owner.lease, (limit,), 1, run_id=run_id)
 
     def start(self, run: StoredRun, task: TaskSpec, sent: float) -> asyncio.Task[c.Outcome | None]:
         """Begin to execute a run that was claimed at ``sent`` (monotonic)."""
@@ -492,7 +503,13 @@ def named(attempts: Sequence[Attempt]) -> str:
 
 
 def task_limits(tasks: Mapping[str, TaskSpec]) -> tuple[c.TaskLimit, ...]:
-    specs = {spec.name: spec for spec in tasks.values()}
-    return tuple(
-        c.TaskLimit(spec.names, spec.concurrency, spec.concurrency_key is not None) for spec in specs.values()
-    )
+    """Return what a claim needs to know of each task. One limit covers a task and its undo task."""
+    limits = []
+    for spec in {spec.name: spec for spec in tasks.values()}.values():
+        names = spec.names
+        if spec.concurrency is not None:
+            if is_undo_task(spec):
+                continue
+            names = tuple(name for name in limit_names(spec) if name in spec.names or name in tasks)
+        limits.append(c.TaskLimit(names, spec.concurrency, spec.concurrency_key is not None))
+    return tuple(limits)

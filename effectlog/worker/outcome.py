@@ -40,6 +40,7 @@ from effectlog.model import (
     UNREADABLE_HERE,
     WORKER_LOST,
     AttemptOutcome,
+    EffectState,
     ErrorInfo,
     MarkKind,
     Policy,
@@ -49,6 +50,7 @@ from effectlog.printable import sent_by_retry
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
+from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.user_warnings import warn
 
@@ -269,6 +271,20 @@ def undone(attempt: Attempt) -> c.EndAttempt:
     return _end(attempt, AttemptOutcome.ERROR, RunState.FAILED, error=error)
 
 
+def failed_after_all(attempt: Attempt) -> c.EndAttempt | None:
+    """Fail a run that was held instead of undone, once its last error has turned out to be a real failure.
+
+    If the effect in doubt was applied instead, the error meant nothing, and the body continues.
+    """
+    run = attempt.run
+    if not attempt.task.undoes or not attempt.task.retry.ends_after_error(run.row.errors):
+        return None
+    error = next((earlier.error for earlier in reversed(run.attempts) if earlier.error), None)
+    if error is None or not any(one.state is EffectState.FAILED and is_decided(one) for one in run.effects):
+        return None
+    return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
+
+
 def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:
     """End an attempt after an unexpected failure outside the task body. The failure counts as an error."""
     return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=False)
@@ -284,7 +300,7 @@ def crashed_too_often(attempt: Attempt) -> c.EndAttempt:
 def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Codec) -> NewRun | None:
     """Build the task's undo or ``on_dead`` run, which is created in the transaction that fails the run."""
     if task.undoes:
-        return undo_run(run, codec)
+        return undo_run(run)
     if task.on_dead is None:
         return None
     if run.depth >= MAX_DEPTH:
@@ -564,7 +580,8 @@ def _named(attempt: Attempt) -> str:
 
 def _try(attempt: Attempt, command: c.EndAttempt) -> str:
     """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
-    made, retry = attempt.run.row.errors + 1, attempt.task.retry
+    retry = attempt.task.retry
+    made = min(attempt.run.row.errors + 1, retry.max_attempts)
     if command.error is not None and command.error.type == WORKER_LOST:
         return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
     text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"

@@ -65,6 +65,9 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
         begun = terminal.inside("undo", run_id[-8:], "--by", "ann")
         (child,) = await log.list_runs(parent_id=run_id)
         assert begun.out == f"run {run_id} is being undone by run {child.id}\n"
+        assert "the undo waits for a worker" in begun.err
+        assert "being undone; LookupError" in terminal.inside("runs").out
+        assert "Undo has begun for 1 of the newest" in " ".join(terminal.inside("doctor").out.split())
         assert "already has its undo" in terminal.inside("undo", run_id, "--by", "bob").out
         shown = terminal.inside("show", run_id).out
         assert "undo        being undone\n" in shown
@@ -90,7 +93,7 @@ async def test_show_follows_an_undo_from_its_request_to_its_end(terminal) -> Non
 
         await log.purge(0, "succeeded")
         assert "undo begun by ann; its run has been purged" in terminal.inside("show", run_id).out
-        assert "that was done before" in terminal.inside("undo", run_id, "--by", "ann").err
+        assert "an undo was begun before" in terminal.inside("undo", run_id, "--by", "ann").err
 
 
 async def test_a_doubt_is_named_and_a_late_success_is_shown(terminal) -> None:
@@ -107,6 +110,21 @@ async def test_a_doubt_is_named_and_a_late_success_is_shown(terminal) -> None:
         shown = terminal.inside("show", run_id).out
     assert undone == ["flight"]
     assert "undo needs a person: effect 'book:hotel' was reported as applied after" in shown
+
+
+async def test_a_filter_skips_runs_that_would_only_lose_their_retry(terminal) -> None:
+    @durable_task(name="nothing to undo", retry=Retry(max_attempts=1))
+    async def mails() -> None:
+        await mail()
+        raise LookupError
+
+    async with terminal.log() as log:
+        with pytest.raises(RunFailed):
+            await log.run(mails)
+        run_id = await failed_trip(log)
+    found = terminal.inside("undo", "--state", "failed", "--by", "ann", "--json").json
+    assert found["done"] == [run_id]
+    assert ["none of its effects was made with undo=" in why for why in found["refused"].values()] == [True]
 
 
 async def test_cancel_with_undo_ends_a_waiting_run_and_undoes_it(terminal) -> None:

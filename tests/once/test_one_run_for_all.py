@@ -130,6 +130,24 @@ async def test_a_class_method_finds_the_run_of_its_former_name(log: EffectLog) -
     assert await Shop.refund.once("refund:B", "B") == "B:1"
 
 
+@durable_task(name="once.refund of")
+async def refund_of(order: str) -> str:
+    return "another task's"
+
+
+async def test_a_name_and_a_key_do_not_run_into_each_other(log: EffectLog) -> None:
+    @durable_task(name="once.both")
+    async def both() -> list[str]:
+        return [await refund.once("of A", "A"), await refund_of.once("A", "A")]
+
+    assert await log.run(both) == ["A:500", "another task's"]
+
+
+def test_a_forgotten_key_is_pointed_out() -> None:
+    with pytest.raises(TypeError, match=r"missing a required argument: 'order'.*takes a key first"):
+        refund.once("A")
+
+
 async def test_other_arguments_under_the_key_are_refused_and_leave_no_record(log: EffectLog) -> None:
     await refund.once("refund:A", "A")
     with pytest.raises(IdempotencyConflict, match="another cents"):

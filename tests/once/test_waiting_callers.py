@@ -256,6 +256,30 @@ async def test_a_timeout_around_it_runs_no_fallback(log: EffectLog, while_it: st
     assert sent == ["first", "second"]
 
 
+@pytest.mark.parametrize("leaves_by", ["wait", "cancel"])
+async def test_a_body_that_goes_on_without_it_runs_no_fallback(log: EffectLog, leaves_by: str) -> None:
+    begun, free = gate("first")
+    gave_up = asyncio.Event()
+
+    @durable_task(name="waiting.goes on")
+    async def goes_on() -> str:
+        call = asyncio.ensure_future(two_steps.once("k"))
+        await (begun.wait() if leaves_by == "wait" else asyncio.sleep(0))
+        await asyncio.sleep(0)
+        if call.done():
+            return call.result()
+        if leaves_by == "cancel":
+            call.cancel()
+        gave_up.set()
+        return await send("fallback")
+
+    running = asyncio.ensure_future(log.run(goes_on))
+    await gave_up.wait()
+    free.set()
+    assert await running == "firstsecond"
+    assert sent == ["first", "second"]
+
+
 async def test_a_sibling_that_always_fails_at_once_fails_the_run_in_the_end(log: EffectLog) -> None:
     async def fails() -> None:
         raise ValueError("always")

@@ -33,8 +33,8 @@ def takes_result_last(order: str, /, result: str, *, note: str = "own default") 
     got.append((order, result, note))
 
 
-def takes_nothing(**others: Any) -> None:
-    got.append(others)
+def takes_nothing(*, reason: str = "own", **others: Any) -> None:
+    got.append((reason, others))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def takes_nothing(**others: Any) -> None:
         (takes_result, "ch_1"),
         (takes_arguments, (500, "A")),
         (takes_result_last, ("A", "ch_1", "own default")),
-        (takes_nothing, {}),
+        (takes_nothing, ("own", {})),
     ],
 )
 def test_it_gets_the_result_and_the_parameters_that_it_names(
@@ -84,6 +84,10 @@ class Shop:
 def has_an_undo(order: str) -> str: ...
 
 
+@effect(key="unclear")
+def unclear(reason: str = "asked for") -> None: ...
+
+
 @effect(key="typo")
 def typo(charge: str, ordr: str) -> None: ...
 
@@ -97,6 +101,7 @@ def typo(charge: str, ordr: str) -> None: ...
         ({"undo": Shop().method}, "a method can't have or be an undo"),
         ({"undo": Shop.method}, "a method can't have or be an undo"),
         ({"undo": has_an_undo}, "an undo is never undone"),
+        ({"undo": unclear}, "may or may not want the effect's result as 'reason'"),
         ({"undo": typo}, "needs 'ordr'.*by name: order"),
         ({"undo": give_back, "ignore": "order"}, "names order, which ignore="),
         ({"undo": effect(key="nameless")(lambda: None)}, "no name of its own"),

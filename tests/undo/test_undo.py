@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -22,6 +23,7 @@ from effectlog import (
     Rate,
     Retry,
     RunFailed,
+    RunHeld,
     current_attempt,
     current_log,
     durable_task,
@@ -29,6 +31,7 @@ from effectlog import (
     operation_id,
     signal,
 )
+from effectlog.codec import JsonCodec
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
 
@@ -140,9 +143,9 @@ async def test_a_worker_undoes_the_completed_effects_the_last_first(log: EffectL
 async def test_a_script_undoes_before_it_raises_and_never_again(log: EffectLog) -> None:
     trouble["car"] = RefusedError("sold out")
     for _ in range(2):
-        with pytest.raises(RunFailed, match="sold out; its task undoes its effects") as raised:
+        with pytest.raises(RunFailed, match="sold out; it is undone") as raised:
             await trip.once("me")
-        assert "retry" not in str(raised.value)
+        assert raised.value.undone
         assert done == BOTH_UNDONE
 
 
@@ -155,6 +158,115 @@ async def test_a_run_joined_by_once_is_undone_without_a_worker(log: EffectLog) -
 
     trouble["car"] = RefusedError("sold out")
     assert await log.run(agent) == BOTH_UNDONE
+
+
+@pytest.mark.parametrize("by", ["log.run", "worker"])
+async def test_a_caller_of_once_waits_for_an_undo_that_takes_a_while(log: EffectLog, by: str) -> None:
+    @durable_task(name="undo.patient agent")
+    async def agent() -> list[str]:
+        with pytest.raises(RunFailed, match="it is undone"):
+            await trip.once("me")
+        return list(done)
+
+    trouble.update({"car": RefusedError(), "undo hotel": ConnectionResetError()})
+    log._runtime = replace(log._runtime, patience=0.05)
+    keyed = agent.with_options(idempotency_key="agent")
+    if by == "log.run":
+        with pytest.raises(RunHeld) as held:
+            await log.run(keyed)
+        await log.resolve(held.value.run_id, "undo:book:hotel", Applied(None), by="ann")
+        assert await log.run(keyed) == BOTH_UNDONE
+        return
+    async with log.worker():
+        run = await log.enqueue(keyed)
+        await reached(run, "waiting")
+        (doubt,) = await log.list_doubts()
+        await log.resolve(doubt.run_id, "undo:book:hotel", Applied(None), by="ann")
+        assert await run.result(20) == BOTH_UNDONE
+
+
+@effect(key="refund:{charge}")
+def refund(charge: str, cents: int) -> None:
+    request(f"refund {cents} of {charge}")
+
+
+@effect(key="charge:{cents}", undo=refund)
+def charge_card(cents: int) -> str:
+    return f"ch_{cents}"
+
+
+@durable_task(name="undo.blocking", on_failure="undo", retry=ONE_TRY)
+def pays_and_fails(refunds_itself: int = 0) -> None:
+    first = charge_card(100)
+    if refunds_itself:
+        refund(first, refunds_itself)
+        charge_card(80)
+    raise RefusedError
+
+
+async def test_a_sync_undo_needs_no_thread_of_the_pool_that_its_callers_fill(log: EffectLog) -> None:
+    @durable_task(name="undo.fills the pool", retry=ONE_TRY)
+    async def fills() -> None:
+        await asyncio.to_thread(pays_and_fails.once, "me")
+
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    with pytest.raises(RunFailed, match="it is undone"):
+        await log.run(fills)
+    assert done == ["refund 100 of ch_100"]
+
+
+async def test_what_the_body_has_undone_itself_is_not_undone_again(log: EffectLog) -> None:
+    with pytest.raises(RunFailed) as raised:
+        await log.run(pays_and_fails, 100)
+    assert done == ["refund 100 of ch_100", "refund 80 of ch_80"]
+    result = await (await undo_of(log, await log.get_run(raised.value.run_id))).result()
+    assert (result["undone"], result["kept"]) == (["charge:80", "charge:100"], [])
+
+
+async def test_what_the_body_has_undone_in_part_is_a_question(log: EffectLog) -> None:
+    with pytest.raises(RunFailed, match="undo needs a person"):
+        await log.run(pays_and_fails, 30)
+    assert done == ["refund 30 of ch_100", "refund 80 of ch_80"]
+    (question,) = await log.list_questions()
+    assert "the run itself made refund:ch_100, with other arguments" in question.text
+
+
+async def test_an_undo_counts_towards_its_tasks_concurrency(log: EffectLog) -> None:
+    begun, free = asyncio.Event(), asyncio.Event()
+
+    @durable_task(name="undo.alone", concurrency=1, retry=ONE_TRY)
+    async def alone(fails: bool) -> None:
+        if fails:
+            raise RefusedError
+        begun.set()
+        await free.wait()
+
+    async with log.worker(tasks=[alone, plain_trip]):
+        first = await log.enqueue(alone, True)
+        await reached(first, "failed")
+        await log.enqueue(alone, False)
+        await begun.wait()
+        child = await first.undo(by="ann")
+        await (await log.enqueue(plain_trip)).result(20)  # The claim that takes it passes the older run over.
+        assert (await child.record()).state == "pending"
+        free.set()
+        await child.result(20)
+
+
+async def test_an_undo_is_requested_without_the_workers_codec(store: str) -> None:
+    class Reversed(JsonCodec):
+        def encode(self, value: Any) -> bytes:
+            return super().encode(value)[::-1]
+
+        def decode(self, data: bytes, *hint: Any) -> Any:
+            return super().decode(data[::-1], *hint)
+
+    trouble["car"] = RefusedError()
+    async with EffectLog(store, codec=Reversed()) as log, EffectLog(store) as command_line:
+        run = await failed(log, plain_trip)
+        await (await command_line.get_run(run.id)).undo(by="ann")
+        await failed(log, plain_trip)
+    assert done == BOTH_UNDONE
 
 
 async def test_nothing_is_undone_while_attempts_are_left_or_after_success(log: EffectLog) -> None:
@@ -280,7 +392,7 @@ async def test_even_a_resendable_doubt_holds_the_run_and_is_undone_if_it_happene
         await reached(run, "held")
         with pytest.raises(ActionRefused, match="it is held"):
             await run.undo(by="ann")
-        trouble["hotel"] = RefusedError("sold out")
+        trouble["hotel"] = AssertionError("it is sent again, though no attempt is left")
         await log.resolve(
             run.id, "book:hotel", Applied({"code": "HOTEL"}) if happened else NotApplied(), by="ann"
         )
@@ -310,8 +422,10 @@ async def test_an_undo_that_keeps_failing_is_a_dead_letter_whose_retry_goes_on(l
     child = await undo_of(log, run)
     record = await child.record()
     assert (record.state, len(record.attempts), done) == ("failed", 3, ["flight", "hotel"])
-    assert await log.purge(0, "failed") == 1  # The child, which a person may still retry, keeps the run.
-    assert (await run.record()).state == "failed"
+    assert await log.purge(0) == 0  # A person may still retry the undo.
+    with pytest.raises(RunFailed, match="undo needs a person: its run is failed") as raised:
+        await trip.once("me")
+    assert not raised.value.undone
 
 
 async def test_a_retry_of_the_undo_goes_on_where_it_stopped(log: EffectLog) -> None:

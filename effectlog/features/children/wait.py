@@ -65,7 +65,8 @@ class RunWait:
 
     async def begin(self) -> None:
         """Make sure that the call may wait for ``run_ids``."""
-        if self._left():
+        if left := self._left():
+            self.work(left)
             await refuse_ancestors(self.attempt, self.what, self.run_ids)
 
     async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
@@ -81,7 +82,7 @@ class RunWait:
     async def ends_in_body(self) -> list[RunEnd]:
         """Wait like a sleep or a signal does: park the run as soon as it has no other work."""
         attempt, parking = self.attempt, Parking(self.attempt)
-        await self.begin()
+        await refuse_ancestors(attempt, self.what, self.run_ids)
         while left := self._left():
             attempt.check_open()
             ended = await self.look(left)
@@ -118,19 +119,20 @@ class RunWait:
             attempt.resting.leave(self._key)
             attempt.leave(self._key)
 
-    def work(self) -> None:
-        """Note that the call has stopped resting, because it executes an awaited run itself."""
-        self.attempt.resting.leave(self._key)
+    def work(self, run_ids: tuple[str, ...]) -> None:
+        """Note that the call isn't idle. If the body goes on without it, the run parks for these runs."""
+        self.attempt.resting.open(self._key, awaited=Awaited(run_ids, (), self.look_in))
         self._since = math.inf
 
     async def _rest(self) -> None:
         attempt, pause, ring_in = self.attempt, _FIRST_LOOK, None
         while left := self._left():
-            attempt.check_open()
             ended = await self.look(left)
             if len(ended) == len(left):
-                _learn(attempt, ended)
+                self._learn_for_good(ended)
+                attempt.check_open()
                 return
+            attempt.check_open()
             self._since = min(self._since, time.monotonic())
             waited = (time.monotonic() - self._since) / attempt.runtime.patience
             unfinished = tuple(run_id for run_id in left if run_id not in ended)
@@ -144,6 +146,12 @@ class RunWait:
             await Sleep(attempt, pause * attempt.runtime.patience)
             pause = min(1.5 * pause, _LAST_LOOK)
 
+    def _learn_for_good(self, ended: Mapping[str, RunEnd]) -> None:
+        """Learn the outcomes. If the attempt is parking, record failures too, or the next might as well."""
+        _learn(self.attempt, ended)
+        if self.attempt.stop_reason in (StopReason.WAITING, StopReason.HELD):
+            record_failures(self.attempt)
+
     def _is_idle(self) -> bool:
         """Whether nothing else goes on. A call in doubt parks the run by itself, until its next look-up."""
         return self.attempt.resting.first()[1] == math.inf and not others_progressing(self.attempt)
@@ -154,13 +162,14 @@ class RunWait:
         Known outcomes are recorded, or a caller that is always cancelled would never get them.
         """
         attempt, left = self.attempt, self._left()
-        with contextlib.suppress(EffectLogError):
-            ended = _known(attempt, self.what, await _ShieldedReadEnds(attempt, left))
-            if len(ended) == len(left):
-                _learn(attempt, ended)
-                record_failures(attempt)
-        attempt.resting.open(self._key, awaited=Awaited(left or self.run_ids, (), self.look_in))
-        self._close(f"the caller of {self.what} was cancelled")
+        self.work(left or self.run_ids)
+        try:
+            self._close(f"the caller of {self.what} was cancelled")
+        finally:
+            with contextlib.suppress(EffectLogError):
+                ended = _known(attempt, self.what, await _ShieldedReadEnds(attempt, left))
+                if len(ended) == len(left):
+                    self._learn_for_good(ended)
 
     def _close(self, why: str) -> NoReturn:
         attempt = self.attempt

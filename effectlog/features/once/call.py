@@ -16,7 +16,7 @@ from effectlog.features.once.marks import fact_key, fact_value, read_fact
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import undo_task
 from effectlog.model import MarkKind, RunState
-from effectlog.runs.run import results_of
+from effectlog.runs.run import note_undo, results_of
 from effectlog.runs.run_here import claimable_in, trace_joined
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
@@ -36,7 +36,41 @@ _LONGEST_UNATTENDED = 600.0
 """Seconds between attempts of a caller whose worker doesn't have the task, and so won't notice its run."""
 
 
-class OnceCall(RunWait):
+class _ExecutingWait(RunWait):
+    """A wait for one run, which executes that run whenever it can be claimed."""
+
+    def __init__(
+        self, attempt: Attempt, what: str, run_ids: tuple[str, ...], service: RunService, task: TaskSpec
+    ) -> None:
+        super().__init__(attempt, what, run_ids)
+        self._service = service
+        self._spec = task
+        self._guest: InFlight | None = None
+
+    async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
+        while True:
+            if self._guest is not None:
+                self.work(run_ids)
+                await Join(self._guest, self.what)
+                self._guest = None
+            if (ended := await super().look(run_ids)) or not await self._take(*run_ids):
+                return ended
+
+    async def _take(self, run_id: str) -> bool:
+        """Begin an attempt of the run here. Return False if it isn't due, or its task has no room."""
+        attempt, task = self.attempt, self._spec
+        attempt.check_open()
+        due_in = await _ClaimableIn(attempt, self._service, run_id, task)
+        if not attempt.host.takes_up(task.name):
+            unknown = min(2.0 ** min(attempt.fence.attempt, 10), _LONGEST_UNATTENDED)
+            self.look_in = due_in if 0 < due_in < math.inf else unknown
+        if due_in == 0:
+            attempt.check_open()
+            _, self._guest = await Take(attempt, task, run_id)
+        return self._guest is not None
+
+
+class OnceCall(_ExecutingWait):
     """One call of ``once``, or of ``log.run``, inside an attempt. ``task`` has the key among its options."""
 
     _run: Run[Any]
@@ -50,9 +84,8 @@ class OnceCall(RunWait):
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
     ) -> None:
-        super().__init__(attempt, what, ())
+        super().__init__(attempt, what, (), enqueuer.service, spec_of(task))
         key = options_of(task).idempotency_key
-        self._spec = spec_of(task)
         if key is None:
             raise ConfigurationError(
                 f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each attempt "
@@ -62,7 +95,8 @@ class OnceCall(RunWait):
         self._facts = [fact_key(name, key) for name in self._spec.names]
         self._enqueuer = enqueuer
         self._call = task, args, kwargs
-        self._guest: InFlight | None = None
+        if not attempt.host.takes_up(self._spec.name):
+            self.look_in = 1.0  # Until the first look tells more.
 
     def make(self, *, is_async: bool) -> Any:
         """Return the run's result, or a coroutine that does."""
@@ -76,8 +110,18 @@ class OnceCall(RunWait):
         self.attempt.unawaited.pop(id(self), None)
         self.attempt.waits.note_caller()
         self.attempt.check_open()
-        ends = await self.ends()
-        return results_of([self._run], ends)[0]
+        (end,) = await self.ends()
+        if end.state is RunState.FAILED and self._spec.undoes:
+            await self._await_undo()
+        return results_of([self._run], [end])[0]
+
+    async def _await_undo(self) -> None:
+        """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
+        undo = await _FindUndo(self.attempt, self._service, self._run.id)
+        if undo is not None:
+            wait = _ExecutingWait(self.attempt, self.what, (undo,), self._service, undo_task(self._spec))
+            (end,) = await wait.ends()
+            note_undo(self._run, end.state)
 
     async def begin(self) -> None:
         attempt = self.attempt
@@ -93,21 +137,25 @@ class OnceCall(RunWait):
             self._spec, command, c.Created((run_id,), False, fingerprints), None
         )
         self.run_ids = (run_id,)
+        if attempt.waits.end_of(run_id) is None:
+            self.work(self.run_ids)
 
     async def _create_or_find(self) -> None:
         attempt, spec = self.attempt, self._spec
         with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
             command = self._enqueuer.command(*self._call, attempt, producer.trace)
+            self.work((command.runs[0].id,))
             (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,))
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
             self.run_ids = (run.id,)
+            self.work(self.run_ids)
             producer.made([run.id], created=run.created)
             if not run.created:
                 await refuse_ancestors(attempt, self.what, (run.id,))
             self._remember(fact_value(run.id, outcome.fingerprints))
             if not run.created and telemetry.traces():
-                await _TraceJoined(attempt, self._enqueuer.service, run.id, producer)
+                await _TraceJoined(attempt, self._service, run.id, producer)
 
     def _remember(self, value: dict[str, str]) -> None:
         """Record which run it is. After a crash before that, the key finds the run again."""
@@ -116,38 +164,6 @@ class OnceCall(RunWait):
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
         attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
         attempt.waits.note_reached(MarkKind.FACT, key)
-
-    async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
-        await self._await_guest()
-        while not (ended := await super().look(run_ids)):
-            if not await self._execute(self._run.id, self._spec):
-                return ended
-        if self._spec.undoes and ended[self._run.id].state is RunState.FAILED:
-            undo = await _FindUndo(self.attempt, self._enqueuer.service, self._run.id)
-            while undo is not None and await self._execute(undo, undo_task(self._spec)):
-                pass
-        return ended
-
-    async def _execute(self, run_id: str, task: TaskSpec) -> bool:
-        """Execute an attempt of the run here. Return False if it isn't due, or its task has no room."""
-        attempt = self.attempt
-        attempt.check_open()
-        due_in = await _ClaimableIn(attempt, self._enqueuer.service, run_id, task)
-        if due_in == 0:
-            attempt.check_open()
-            _, self._guest = await Take(attempt, task, run_id)
-        if not attempt.host.takes_up(task.name):
-            unknown = min(2.0 ** min(attempt.fence.attempt, 10), _LONGEST_UNATTENDED)
-            self.look_in = due_in if 0 < due_in < math.inf else unknown
-        return await self._await_guest()
-
-    async def _await_guest(self) -> bool:
-        if self._guest is None:
-            return False
-        self.work()
-        await Join(self._guest, self.what)
-        self._guest = None
-        return True
 
 
 class _ClaimableIn(Read[float]):

@@ -16,7 +16,9 @@ _PREFIX = "effectlog:once:"
 
 
 def fact_key(task: str, key: str) -> str:
-    return f"{_PREFIX}{task} {key}"
+    """Escape the blanks in the task's name, so that the first plain blank always begins the key."""
+    name = task.replace("\\", "\\\\").replace(" ", "\\ ")
+    return f"{_PREFIX}{name} {key}"
 
 
 def fact_value(run_id: str, fingerprints: str) -> dict[str, str]:

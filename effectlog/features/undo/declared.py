@@ -39,7 +39,7 @@ def undo_of(undo: DeclaredEffect, spec: EffectSpec, function: Callable[..., Any]
     result = _result_parameter(what, signature, binder.parameters)
     accepts = Annotation(annotated(function), argument_annotations)
     undos.add(undo)
-    return Undo(undo.spec.name, signature, names, result, accepts, undo.call_under)
+    return Undo(undo.spec.name, signature, names, result, accepts, undo.call_with)
 
 
 def _check_effects(what: str, undo: DeclaredEffect, spec: EffectSpec, binder: Binder) -> None:
@@ -65,6 +65,14 @@ def _result_parameter(what: str, signature: inspect.Signature, given: Sequence[s
     own = [one for one in signature.parameters.values() if one.kind not in _VARIADIC]
     others = {one.name: one for one in own if one.name not in given}
     result = next((name for name in ("result", *(one.name for one in own[:1])) if name in others), None)
+    if result not in (None, "result") and others[result].default is not inspect.Parameter.empty:
+        if others[result].kind is inspect.Parameter.KEYWORD_ONLY:
+            result = None
+        else:
+            raise ConfigurationError(
+                f"{what} may or may not want the effect's result as {result!r}, which has a default; remove "
+                "the default to get the result, or put '*' before the parameter to keep the default"
+            )
     for name, parameter in others.items():
         if name != result and parameter.default is parameter.empty:
             raise ConfigurationError(

@@ -11,7 +11,7 @@ from effectlog import telemetry
 from effectlog.context import attempt_or_none
 from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
 from effectlog.features.children.tree import aftermath
-from effectlog.features.undo.rules import arguments_id, begun_mark, child_key, is_child
+from effectlog.features.undo.rules import PREFIX, arguments_id, begun_mark, child_key, is_child
 from effectlog.features.undo.task import undo_run
 from effectlog.model import EffectState, RunState
 from effectlog.printable import effect_command
@@ -24,10 +24,10 @@ from effectlog.store.working_set import mark_id
 from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from effectlog.runs.service import RunService
-    from effectlog.store.rows import StoredRun, StoredSummary
+    from effectlog.store.rows import RunRow, StoredRun, StoredSummary
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
 """Seconds between checks whether a cancelled attempt has ended."""
@@ -45,7 +45,7 @@ async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
     run = await log.stored(run_id)
     if is_child(run.parent_id, run.idempotency_key):
         _refuse(run_id, f"it is the undo of run {run.parent_id}; retry it to continue")
-    command = c.UndoRun(run_id, undo_run(run, log.codec), by)
+    command = c.UndoRun(run_id, undo_run(run), by)
     with telemetry.deciding(command, run) as decider:
         child = replace(command.child, trace=decider.carried_by(command.child.trace, "undo"))
         (outcome,) = await log.engine.commit(replace(command, child=child))
@@ -55,7 +55,7 @@ async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
         return child.id, True
     earlier = await undo_of(log, run_id)
     if earlier is None:
-        _refuse(run_id, "that was done before, and the run that did it has been purged")
+        _refuse(run_id, "an undo was begun before, and its run has been purged")
     return earlier.row.id, False
 
 
@@ -78,6 +78,14 @@ async def _raise_refused(log: RunService, run_id: str, outcome: c.Outcome) -> No
 
 def _refuse(run_id: str, reason: str) -> NoReturn:
     raise ActionRefused(f"run {run_id} is not undone: {reason}", run_id=run_id, reason=reason)
+
+
+async def check_undoable(log: RunService, run_id: str) -> None:
+    """Refuse a run that has no effect with an undo, which would only lose its chance of a retry."""
+    run = await log.stored(run_id)
+    marks = set(map(mark_id, run.marks))
+    if not any(arguments_id(run_id, effect.key) in marks for effect in run.effects):
+        _refuse(run_id, "none of its effects was made with undo=; name the run to undo it all the same")
 
 
 def check_not_own(run_id: str) -> None:
@@ -125,6 +133,21 @@ async def undo_of(log: RunService, run_id: str) -> StoredSummary | None:
     return found[0] if found else None
 
 
+async def undos_of(log: RunService, runs: Iterable[RunRow]) -> dict[str, StoredSummary]:
+    """Map each of these runs that has an undo to that undo's run."""
+    ended = [run for run in runs if run.state in (RunState.FAILED, RunState.CANCELLED)]
+    tasks = await log.engine.read(log.engine.reads.task_names()) if ended else ()
+    ids = [run.id for run in ended if PREFIX + run.task in tasks]
+    found = await asyncio.gather(*(undo_of(log, run_id) for run_id in ids))
+    return {run_id: undo for run_id, undo in zip(ids, found, strict=True) if undo is not None}
+
+
+def state_in_words(undo: RunState) -> str:
+    if undo is RunState.SUCCEEDED:
+        return "undone"
+    return f"undo needs a person: its run is {undo}" if undo.settled else "being undone"
+
+
 async def progress_of(log: RunService, run: StoredRun) -> Progress | None:
     """Describe how far the run's undo is. Return None if none has begun."""
     begun = begun_mark(run.marks)
@@ -133,12 +156,9 @@ async def progress_of(log: RunService, run: StoredRun) -> Progress | None:
     child = await undo_of(log, run.row.id)
     if child is None:
         return Progress(f"undo begun by {begun.by}; its run has been purged", None)
-    state = child.row.state
-    if state is RunState.SUCCEEDED:
-        text = _outcome(log, run, await log.stored(child.row.id))
-    else:
-        text = f"undo needs a person: its run is {state}" if state.settled else "being undone"
-    return Progress(text, child.row.id)
+    if child.row.state is RunState.SUCCEEDED:
+        return Progress(_outcome(log, run, await log.stored(child.row.id)), child.row.id)
+    return Progress(state_in_words(child.row.state), child.row.id)
 
 
 def _outcome(log: RunService, run: StoredRun, child: StoredRun) -> str:
@@ -151,7 +171,11 @@ def _outcome(log: RunService, run: StoredRun, child: StoredRun) -> str:
         return f"undo needs a person: effect {_listed(late)} was reported as applied after the undo had ended"
     stay = [
         f"{what} {_listed(result[name])}"
-        for name, what in (("failed", "failed to undo"), ("kept", "no undo for"), ("runs", "left run"))
+        for name, what in (
+            ("failed", "but its undo failed for"),
+            ("kept", "no undo for"),
+            ("runs", "left run"),
+        )
         if result[name]
     ]
     return "; ".join(["undone", *stay])

@@ -8,16 +8,28 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
+import threading
+from concurrent.futures import Future
 from functools import cache, lru_cache
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, cast
 
+from msgspec.structs import replace
+
 from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import declared_effects
 from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
-from effectlog.effects.journal import recorded_result, released
+from effectlog.effects.journal import next_step, recorded_result, released
 from effectlog.error_info import describe
-from effectlog.errors import DecodingError, EffectFailed, EffectLogError, EffectRejected, RunNotFound
+from effectlog.errors import (
+    DecodingError,
+    EffectConflict,
+    EffectFailed,
+    EffectLogError,
+    EffectRejected,
+    RunNotFound,
+)
 from effectlog.features.approvals.declared import Approval
 from effectlog.features.once.marks import joined_runs
 from effectlog.features.undo.declared import undos
@@ -34,21 +46,27 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from effectlog.attempt.attempt import Attempt
-    from effectlog.codec import Codec
     from effectlog.store.commands import Undoable
     from effectlog.store.rows import EffectRow, StoredRun
 
+logger = logging.getLogger("effectlog")
+
 _MOST_LISTED = 1000
 """The length of each list in an undo's result, so that the result of a long run can still be stored."""
+_SPENT = "spent"
+"""The fate of an effect with which the run's own body has undone another."""
 
 
-def undo_run(run: StoredRun, codec: Codec) -> NewRun:
-    """Build the child that undoes this run, in the trace of the run's last attempt."""
+def undo_run(run: StoredRun) -> NewRun:
+    """Build the child that undoes this run, in the trace of the run's last attempt.
+
+    It copies the run's arguments only for display, so a command without the workers' codec can build it.
+    """
     task = PREFIX + run.row.task
     return NewRun(
         id=new_run_id(),
         task=task,
-        args=codec.encode({"run_id": run.row.id}),
+        args=run.args,
         scope=f"task:{task}",
         idempotency_key=child_key(run.row.id),
         parent_id=run.row.id,
@@ -66,23 +84,36 @@ def with_undo_tasks(tasks: Mapping[str, TaskSpec]) -> Mapping[str, TaskSpec]:
 
 
 def undo_task(task: TaskSpec) -> TaskSpec:
-    return _undo_task(task.names, task.retry)
+    return _undo_task(task.names, task.retry, task.concurrency)
+
+
+def is_undo_task(task: TaskSpec) -> bool:
+    return task.function is _undo_all
+
+
+def limit_names(task: TaskSpec) -> tuple[str, ...]:
+    """Return the names of a task and of its undo task, whose runs share the task's ``concurrency=``."""
+    own = tuple(name.removeprefix(PREFIX) for name in task.names) if is_undo_task(task) else task.names
+    return (*own, *(PREFIX + name for name in own))
 
 
 @lru_cache(maxsize=4096)  # A worker asks for its tasks before each claim.
-def _undo_task(names: tuple[str, ...], retry: Retry) -> TaskSpec:
+def _undo_task(names: tuple[str, ...], retry: Retry, concurrency: int | None) -> TaskSpec:
     name, *aliases = (PREFIX + name for name in names)
     anything = Annotation(_undo_all, lambda _: Any)
     # A task may give up at its first error, but its undo shouldn't.
     attempts = max(retry.max_attempts, Retry().max_attempts)
     patient = Retry(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
     signature = inspect.signature(_undo_all)
-    return TaskSpec(name, _undo_all, True, signature, anything, anything, patient, tuple(aliases))
+    return TaskSpec(
+        name, _undo_all, True, signature, anything, anything, patient, tuple(aliases), concurrency=concurrency
+    )
 
 
-async def _undo_all(run_id: str) -> dict[str, list[str]]:
-    """Undo the run's effects. Return the keys of those undone, failed and kept, and the runs that stay."""
+async def _undo_all() -> dict[str, list[str]]:
+    """Undo the parent's effects. Return the keys of those undone, failed and kept, and the runs that stay."""
     attempt = cast("Attempt", attempt_or_none())
+    run_id = attempt.run.parent_id or ""
     fates: dict[str, str] = {}
     while True:  # A former owner may report late that one more effect happened.
         run = await _read(attempt, run_id)
@@ -90,8 +121,14 @@ async def _undo_all(run_id: str) -> dict[str, list[str]]:
         left = [effect for effect in _last_first(run, stored) if effect.key not in fates]
         if not left:
             break
+        unspent = {effect.key: effect for effect in run.effects if fates.get(effect.key) != _SPENT}
         for effect in left:
-            fates[effect.key] = await _undo_one(attempt, effect, stored.get(effect.key))
+            call, by_body = _call_for(attempt, effect, stored.get(effect.key), unspent)
+            if by_body is not None:
+                del unspent[by_body.key]
+                fates |= {effect.key: "undone", by_body.key: _SPENT}
+            else:
+                fates[effect.key] = await _undo_one(attempt, effect, call)
     children = await attempt.engine.read(
         attempt.engine.store.find(RunFilter(limit=_MOST_LISTED, parent_id=run_id))
     )
@@ -141,11 +178,10 @@ def _last_first(run: StoredRun, stored: Mapping[str, Undoable]) -> list[EffectRo
     return (done if set_back else sorted(done, key=lambda effect: effect.finished_at or 0.0))[::-1]
 
 
-async def _undo_one(attempt: Attempt, effect: EffectRow, stored: Undoable | None) -> str:
+async def _undo_one(attempt: Attempt, effect: EffectRow, call: EffectCall | None) -> str:
     """Undo one effect, and return what became of it: ``undone``, ``failed`` or ``kept``."""
     key = PREFIX + effect.key
     if not _is_completed(attempt, key):
-        call = _call_for(attempt, effect, stored)
         if call is None:
             return "kept"
         try:
@@ -165,8 +201,19 @@ def _is_completed(attempt: Attempt, key: str) -> bool:
 async def _perform(attempt: Attempt, call: EffectCall) -> None:
     if call.spec.is_async:
         await attempt.call_effect(call)
-    else:
-        await asyncio.to_thread(attempt.view.bind(attempt.call_effect), call)
+        return
+    # Not the loop's pool: callers of ``once`` may occupy all of its threads while they wait for this undo.
+    bound, done = attempt.view.bind(attempt.call_effect), Future[object]()
+
+    def main() -> None:
+        try:
+            done.set_result(bound(call))
+        except BaseException as error:
+            done.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+
+    done.set_running_or_notify_cancel()
+    threading.Thread(target=main, name=f"effectlog-{attempt.task.name}", daemon=True).start()
+    await asyncio.wrap_future(done)
 
 
 def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
@@ -179,6 +226,11 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
         raise error
     start = f"effect {effect.key!r} of run {effect.run_id} is not undone: "
     if any(earlier.error and earlier.error.message.startswith(start) for earlier in attempt.run.attempts):
+        logger.warning(
+            "effectlog: effect %r of run %s stays done: its undo failed permanently, and run %s was retried",
+            *(effect.key, effect.run_id, attempt.run_id),
+            extra=attempt.extra,
+        )
         return
     cause = describe(error)
     why = (
@@ -195,12 +247,16 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
     ) from error
 
 
-def _call_for(attempt: Attempt, effect: EffectRow, stored: Undoable | None) -> EffectCall | None:
-    """Return the call that undoes the effect, or None if it has no undo."""
+def _call_for(
+    attempt: Attempt, effect: EffectRow, stored: Undoable | None, journal: Mapping[str, EffectRow]
+) -> tuple[EffectCall | None, EffectRow | None]:
+    """Return the call that undoes the effect, or the record in ``journal`` that has undone it already."""
+    if _is_completed(attempt, PREFIX + effect.key):
+        return None, None  # Its declaration may have changed since.
     with_undo = [(spec, spec.undo) for spec in reversed(declared_effects()) if spec.undo is not None]
     own = [(spec, undo) for spec, undo in with_undo if is_same_function(effect.name, spec.name)]
     if stored is None:
-        return _by_hand(effect) if own else None
+        return _by_hand(effect, _NOT_STORED) if own else None, None
     named = [(spec, undo) for spec, undo in (*own, *with_undo) if is_same_function(stored.name, undo.name)]
     if not named:
         raise released(
@@ -216,22 +272,34 @@ def _call_for(attempt: Attempt, effect: EffectRow, stored: Undoable | None) -> E
             raise
         raise released(attempt, f"{error}; the undo of effect {effect.key!r} needs that type") from error
     if not arguments.keys() >= set(undo.names):
-        return _by_hand(effect)
+        return _by_hand(effect, _NOT_STORED), None
     result = None if undo.result is None else recorded_result(attempt, spec, effect)
-    return undo.call(PREFIX + effect.key, result, arguments)
+    call = undo.call(result, arguments)
+    own_call = journal.get(call.key)
+    if own_call is None or not _came_after(own_call, effect, call):
+        return replace(call, key=PREFIX + effect.key), None
+    try:
+        next_step(own_call, call, attempt.runtime.seals)
+    except EffectConflict:  # Such as a partial refund.
+        return _by_hand(effect, f"the run itself made {own_call.key}, with other arguments"), None
+    return None, own_call
 
 
-# --- Effects whose arguments weren't stored -----------------------------------------------------------------
-# The code that made such an effect had no ``undo=`` for it, or an undo with fewer parameters.
+def _came_after(record: EffectRow, effect: EffectRow, undo: EffectCall) -> bool:
+    """Whether the record is a completed call of the undo's function that began after the effect."""
+    is_undo = record.state is EffectState.COMPLETED and is_same_function(record.name, undo.spec.name)
+    return is_undo and record.started_at >= effect.started_at
+
+
+# --- Effects that only a person can undo --------------------------------------------------------------------
 
 _BY_HAND = "effectlog.undone_by_hand"
-_QUESTION = (
-    "Effect {effect} of run {run} was made without storing the arguments of its undo. Undo it by hand, then "
-    "approve."
-)
+_QUESTION = "Effect {effect} of run {run} needs a person: {why}. Undo it by hand, then approve."
+_NOT_STORED = "the arguments of its undo were not stored"
+"""The code that made the effect had no ``undo=`` for it, or an undo with fewer parameters."""
 
 
-async def _undone_by_hand(effect: str, run: str) -> None:
+async def _undone_by_hand(effect: str, run: str, why: str) -> None:
     """Do nothing: the approval is the record that a person has undone the effect."""
 
 
@@ -243,15 +311,15 @@ def _by_hand_spec() -> EffectSpec:
         None,
         function=_undone_by_hand,
         owner=_BY_HAND,
-        parameters=("effect", "run"),
+        parameters=("effect", "run", "why"),
         ignore=frozenset(),
     )
     returns = Annotation(_undone_by_hand, lambda _: Any)
     return EffectSpec(_BY_HAND, True, returns, Policy.RESEND, declared_doubt=True, approval=approval)
 
 
-def _by_hand(effect: EffectRow) -> EffectCall:
-    arguments = {"effect": effect.key, "run": effect.run_id}
+def _by_hand(effect: EffectRow, why: str) -> EffectCall:
+    arguments = {"effect": effect.key, "run": effect.run_id, "why": why}
     given = fingerprints(arguments, frozenset(), owner=_BY_HAND)
     key = PREFIX + effect.key
     return EffectCall(_by_hand_spec(), key, given, dict, _undone_by_hand, (), arguments, None, arguments)

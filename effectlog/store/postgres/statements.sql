@@ -960,6 +960,9 @@ WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND (state = 'succeeded' OR NOT EXISTS (
       SELECT 1 FROM {schema}.runs AS undo
       WHERE undo.idempotency_key = 'dead:' || {schema}.runs.id || ':undo' AND undo.state <> 'succeeded'))
+  AND (state <> 'failed' OR NOT EXISTS (
+      SELECT 1 FROM {schema}.runs AS undone
+      WHERE undone.id = {schema}.runs.parent_id AND {schema}.runs.idempotency_key = 'dead:' || undone.id || ':undo'))
 ORDER BY finished_at LIMIT $3::bigint FOR UPDATE SKIP LOCKED;
 
 -- name: purge_runs

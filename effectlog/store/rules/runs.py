@@ -158,7 +158,8 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     if run.cancel_requested and state is not RunState.SUCCEEDED:
         state, due_at = RunState.CANCELLED, None
     _close_attempt(working_set, run, outcome, command.error)
-    _count(run, outcome)
+    # An error that only a doubt kept from beginning the undo still counts, or each decision would buy a try.
+    _count(run, command.outcome if undoes and state is RunState.HELD else outcome)
     if outcome is AttemptOutcome.WAITED and command.got_on:
         run.errors = run.crashes = 0
     if due_at is not None:

@@ -505,6 +505,10 @@ JOIN effectlog_runs AS r ON r.seq IN (
           SELECT 1 FROM effectlog_runs AS undo INDEXED BY effectlog_runs_by_idempotency_key
           WHERE undo.idempotency_key = 'dead:' || ended.id || ':undo' AND undo.state <> 'succeeded'
       ))
+      AND (wanted.value <> 'failed' OR NOT EXISTS (
+          SELECT 1 FROM effectlog_runs AS undone
+          WHERE undone.id = ended.parent_id AND ended.idempotency_key = 'dead:' || undone.id || ':undo'
+      ))
     ORDER BY finished_at LIMIT :limit
 )
 WHERE NOT EXISTS (
