@@ -121,7 +121,7 @@ class AttemptExecutor:
             return damaged(attempt, attempt.run.damage)
         if attempt.run.marks and begun_mark(attempt.run.marks) is not None:
             return undone(attempt)
-        if attempt.run.row.errors and (failed := failed_after_all(attempt)) is not None:
+        if (failed := failed_after_all(attempt)) is not None:
             return failed
         try:
             args, kwargs = _arguments(attempt)

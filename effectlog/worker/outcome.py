@@ -279,9 +279,10 @@ def failed_after_all(attempt: Attempt) -> c.EndAttempt | None:
     run = attempt.run
     if not attempt.task.undoes or not attempt.task.retry.ends_after_error(run.row.errors):
         return None
-    error = next((earlier.error for earlier in reversed(run.attempts) if earlier.error), None)
-    if error is None or not any(one.state is EffectState.FAILED and is_decided(one) for one in run.effects):
+    if not any(effect.state is EffectState.FAILED and is_decided(effect) for effect in run.effects):
         return None
+    errors = (earlier.error for earlier in reversed(run.attempts) if earlier.error is not None)
+    error = next(errors, ErrorInfo("", "its last request was not applied"))
     return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
 
 

@@ -30,8 +30,10 @@ async def cancel_booking(what: str) -> None:
         raise TimeoutError
 
 
-@effect(key="book:{what}", undo=cancel_booking)
+@effect(key="book:{what}", final=LookupError, undo=cancel_booking)
 async def book(what: str) -> None:
+    if "sold out" in lost:
+        raise LookupError
     if what in lost:
         raise TimeoutError
 
@@ -110,6 +112,27 @@ async def test_a_doubt_is_named_and_a_late_success_is_shown(terminal) -> None:
         shown = terminal.inside("show", run_id).out
     assert undone == ["flight"]
     assert "undo needs a person: effect 'book:hotel' was reported as applied after" in shown
+
+
+@pytest.mark.parametrize("reported", [True, False])
+async def test_a_request_before_a_final_error_is_undone_if_reported_and_else_named(
+    terminal, reported
+) -> None:
+    lost.add("hotel")
+    async with terminal.log() as log:
+        run = await log.get_run(await failed_trip(log))
+        lost.add("sold out")
+        await run.retry()
+        await failed_trip(log)
+        if reported:
+            late = c.FinishEffect(
+                c.Fence(run.id, 1), "book:hotel", c.RequestOutcome.COMPLETED, result=b"null"
+            )
+            await log.run_service.engine.commit(late)
+        await run.undo(by="ann")
+        await failed_trip(log)
+    assert undone == (["hotel", "flight"] if reported else ["flight"])
+    assert ("may have applied 'book:hotel'" in terminal.inside("show", run.id).out) != reported
 
 
 async def test_a_filter_skips_runs_that_would_only_lose_their_retry(terminal) -> None:

@@ -571,6 +571,9 @@ class _Driven:
     async def _body(self, owners: Owners) -> None:
         """What the executor does with an attempt."""
         attempt = self.attempt
+        if (failed := outcome_module.failed_after_all(attempt)) is not None:
+            await self._end(failed)
+            return
         if has_crashed_too_often(owners.task.retry, attempt.run):
             await self._end(crashed_too_often(attempt))
             return

@@ -208,7 +208,8 @@ class Probes:
                 return broken
         if rows.being_undone:
             return ""
-        missed = facts.effect is EffectState.COMPLETED and not keys_undone(rows.undos[0].result)
+        reported = facts.effect is EffectState.FAILED and rows.effect().late_attempt is not None
+        missed = (facts.effect is EffectState.COMPLETED or reported) and not keys_undone(rows.undos[0].result)
         if missed != game.undo_runs.asks_for_a_person(rows):
             return "a success that was recorded after the undo is not shown, or a person is asked for nothing"
         return ""

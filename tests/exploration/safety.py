@@ -200,7 +200,10 @@ def _counts_agree(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
     if isinstance(command, c.RetryRun):
         errors, crashes = 0, 0
     else:
-        errors = was.errors + (ended and of_attempts in (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT))
+        child = getattr(command, "on_dead", None)
+        not_yet_undone = now.state is RunState.HELD and child is not None and child.task.startswith("undo:")
+        counted = command.outcome if not_yet_undone else of_attempts
+        errors = was.errors + (ended and counted in (AttemptOutcome.ERROR, AttemptOutcome.TIMED_OUT))
         crashes = was.crashes + (
             ended and isinstance(command, c.EndAttempt) and of_attempts is AttemptOutcome.EXPIRED
         )

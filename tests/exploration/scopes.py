@@ -4,7 +4,7 @@ mutants."""
 from __future__ import annotations
 
 from exploration.owners import Case
-from exploration.world import FORGOTTEN, MISLED, OVERRULED, PAUSED, REFUSED, REPEATED, Scope
+from exploration.world import FORGOTTEN, MISLED, PAUSED, REFUSED, REPEATED, Scope
 
 from effectlog.attempt.attempt import StopReason
 
@@ -102,7 +102,7 @@ OPEN = {
     "hold, a person": {PAUSED},
     "resend with a key that is forgotten": {FORGOTTEN},
     "undo on failure, a person who may err": {PAUSED, MISLED},
-    "undo on failure, a resend with a key": {REFUSED, OVERRULED},
+    "undo on failure, a resend with a key": {REFUSED},
     "undo on failure, a resend": {REPEATED},
     "undo by operators": {PAUSED},
 }

@@ -65,7 +65,7 @@ class UndoRuns:
         self._ledger = ledger
         self._task = task
         self.known: dict[int, Executed] = {}
-        child = undo_run(ledger.rows.things[ledger.start].whole(), JsonCodec())
+        child = undo_run(ledger.rows.things[ledger.start].whole())
         self.request = ledger.command(c.UndoRun(RUN, replace(child, id=UNDO), "ann"))
         """An operator's command."""
 
@@ -88,7 +88,8 @@ class UndoRuns:
         if first != second or len(sent) != keys_undone(result):
             return Executed(len(sent), result, "an undo's result does not say what it has sent")
         effect = rows.effect()
-        value = effect and effect.result and json.loads(effect.result)
+        data = effect and (effect.late_result if effect.final else effect.result)
+        value = data and json.loads(data)
         recorded = ([stored_cents(rows)], value)
         if any(arguments != recorded[: len(arguments)] for arguments in sent):
             return Executed(len(sent), result, "an undo gets another result or argument than was recorded")
@@ -105,14 +106,14 @@ class UndoRuns:
         engine.store.rows = rows
         attempt = Attempt(
             Runtime(engine, JsonCodec(), Seals(), 1 << 20, lease=30.0, heartbeat=10.0),  # type: ignore[arg-type]
-            StoredRun(row, child.args, 0.0, attempts=attempts, effects=effects),
+            StoredRun(row, child.args, 0.0, parent_id=RUN, attempts=attempts, effects=effects),
             task,
             owner=FakeOwner(),
             others=lambda: 0,
             lease_until=float("inf"),
             make_call=lambda attempt, call: Call(attempt, call, in_time=True).run(),
         )
-        program = task.function(**JsonCodec().decode(child.args))
+        program = task.function()
         token, answer = place.set(attempt), None
         try:
             while True:

@@ -444,10 +444,10 @@ class Game:
 
     def refused_after_others(self, before: World, after: World, number: int) -> World:
         """A permanent failure has closed the requests of earlier attempts, whatever became of them."""
-        is_known = self.ledger.rows.things[before.rows].effect().late_attempt is not None
+        reported = self.ledger.rows.things[before.rows].effect().late_attempt
         for index, request in enumerate(before.requests):
-            if request.attempt != number and not request.settled and not request.overtaken:
-                after = self.change(after, index, overtaken=OVERRULED if is_known else REFUSED)
+            if request.attempt not in (number, reported) and not request.settled and not request.overtaken:
+                after = self.change(after, index, overtaken=REFUSED)
         return after
 
     def settle_one(self, world: World, number: int) -> World:
@@ -881,7 +881,6 @@ BROKEN = (CONTRADICTION, LEFT, CLOSED, OTHER_WAY)
 PAUSED = "a paused owner sends after 'not applied' was decided"
 FORGOTTEN = "a paused owner sends after the destination forgot the key"
 REFUSED = "a permanent failure follows a request without an outcome"
-OVERRULED = "a permanent failure follows a request whose success was reported late"
 REPEATED = "a resend without a key happens twice, and is undone once"
 MISLED = "a person decides wrongly"
 

@@ -11,14 +11,15 @@ from effectlog import telemetry
 from effectlog.context import attempt_or_none
 from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
 from effectlog.features.children.tree import aftermath
-from effectlog.features.undo.rules import PREFIX, arguments_id, begun_mark, child_key, is_child
+from effectlog.features.undo.rules import PREFIX, arguments_id, begun_mark, child_key, happened, is_child
 from effectlog.features.undo.task import undo_run
-from effectlog.model import EffectState, RunState
+from effectlog.model import RunState
 from effectlog.printable import effect_command
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.effects import WITHOUT_OUTCOME
 from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.working_set import mark_id
 from effectlog.validation import is_storable
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from effectlog.runs.service import RunService
-    from effectlog.store.rows import RunRow, StoredRun, StoredSummary
+    from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
 """Seconds between checks whether a cancelled attempt has ended."""
@@ -82,9 +83,7 @@ def _refuse(run_id: str, reason: str) -> NoReturn:
 
 async def check_undoable(log: RunService, run_id: str) -> None:
     """Refuse a run that has no effect with an undo, which would only lose its chance of a retry."""
-    run = await log.stored(run_id)
-    marks = set(map(mark_id, run.marks))
-    if not any(arguments_id(run_id, effect.key) in marks for effect in run.effects):
+    if not _with_undo(await log.stored(run_id)):
         _refuse(run_id, "none of its effects was made with undo=; name the run to undo it all the same")
 
 
@@ -166,32 +165,28 @@ def _outcome(log: RunService, run: StoredRun, child: StoredRun) -> str:
         result: dict[str, Any] = log.codec.decode(child.result or b"")
     except DecodingError:  # The workers use another codec.
         return "undone"
-    seen = {*result["undone"], *result["failed"]}
-    if late := [key for key in _completed_since(run, child.created_at) if key not in seen]:
+    effects, seen = _with_undo(run), {*result["undone"], *result["failed"]}
+    # Only a late report can have escaped the undo. Other effects are missing only if the lists are cut off.
+    late = [one.key for one in effects if one.key not in seen and happened(one) and _is_late(one)]
+    if late:
         return f"undo needs a person: effect {_listed(late)} was reported as applied after the undo had ended"
-    stay = [
-        f"{what} {_listed(result[name])}"
-        for name, what in (
-            ("failed", "but its undo failed for"),
-            ("kept", "no undo for"),
-            ("runs", "left run"),
-        )
-        if result[name]
-    ]
-    return "; ".join(["undone", *stay])
+    unknown = [one.key for one in effects if not happened(one) and WITHOUT_OUTCOME in (one.evidence or "")]
+    stay = {
+        "but its undo failed for": result["failed"],
+        "a request before the final error may have applied": unknown,
+        "no undo for": result["kept"],
+        "left run": result["runs"],
+    }
+    return "; ".join(["undone", *(f"{what} {_listed(names)}" for what, names in stay.items() if names)])
 
 
-def _completed_since(run: StoredRun, moment: float) -> list[str]:
-    """Return the effects with an undo whose success a former owner reported after this time."""
+def _with_undo(run: StoredRun) -> list[EffectRow]:
     marks = set(map(mark_id, run.marks))
-    return [
-        effect.key
-        for effect in run.effects
-        if effect.state is EffectState.COMPLETED
-        and arguments_id(run.row.id, effect.key) in marks
-        and (effect.finished_at or 0.0) >= moment
-        and is_late_outcome(effect.resolved_by or "")
-    ]
+    return [effect for effect in run.effects if arguments_id(run.row.id, effect.key) in marks]
+
+
+def _is_late(effect: EffectRow) -> bool:
+    return effect.final or is_late_outcome(effect.resolved_by or "")
 
 
 def _listed(names: Sequence[str]) -> str:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from effectlog.features import Feature
-from effectlog.model import MarkKind, Policy, RunState
+from effectlog.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
 from effectlog.store.working_set import insert_runs
@@ -20,7 +20,7 @@ from effectlog.store.working_set import insert_runs
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from effectlog.store.rows import NewRun, RunRow
+    from effectlog.store.rows import EffectRow, NewRun, RunRow
     from effectlog.store.working_set import MarkId, RowsNeeded, WorkingSet
 
 PREFIX = "undo:"
@@ -67,6 +67,11 @@ def keep_arguments(working_set: WorkingSet, command: c.StartEffect, undo: c.Undo
 
 def undoable_of(mark: MarkRow) -> c.Undoable:
     return c.Undoable(mark.by or "", int(mark.evidence or ""), mark.value or b"")
+
+
+def happened(effect: EffectRow) -> bool:
+    """Whether a request succeeded. A former owner's may have, although a resend then failed for good."""
+    return effect.state is EffectState.COMPLETED or (effect.final and effect.late_attempt is not None)
 
 
 def hold_doubts(working_set: WorkingSet, run: RunRow) -> None:

@@ -33,7 +33,7 @@ from effectlog.errors import (
 from effectlog.features.approvals.declared import Approval
 from effectlog.features.once.marks import joined_runs
 from effectlog.features.undo.declared import undos
-from effectlog.features.undo.rules import PREFIX, arguments_id, child_key, undoable_of
+from effectlog.features.undo.rules import PREFIX, arguments_id, child_key, happened, undoable_of
 from effectlog.keys import fingerprints, is_same_function, new_run_id
 from effectlog.model import EffectState, Policy
 from effectlog.retry import Retry
@@ -170,7 +170,7 @@ def _last_first(run: StoredRun, stored: Mapping[str, Undoable]) -> list[EffectRo
     def number(effect: EffectRow) -> int:
         return stored[effect.key].number if effect.key in stored else -1
 
-    done = sorted((effect for effect in run.effects if effect.state is EffectState.COMPLETED), key=number)
+    done = sorted(filter(happened, run.effects), key=number)
     numbered = [effect for effect in done if effect.key in stored]
     set_back = any(
         number(one) < number(later) and later.started_at < one.started_at for one, later in pairwise(numbered)
@@ -273,6 +273,10 @@ def _call_for(
         raise released(attempt, f"{error}; the undo of effect {effect.key!r} needs that type") from error
     if not arguments.keys() >= set(undo.names):
         return _by_hand(effect, _NOT_STORED), None
+    if effect.final:
+        effect = replace(effect, result=effect.late_result, resolved_by=None)
+    if effect.final and effect.result is None and undo.result is not None:
+        return _by_hand(effect, "its result was not stored"), None
     result = None if undo.result is None else recorded_result(attempt, spec, effect)
     call = undo.call(result, arguments)
     own_call = journal.get(call.key)

@@ -40,6 +40,8 @@ BY_LOOK_UP = "look-up"
 """The ``resolved_by`` value of an effect that a look-up settled."""
 _VALUE_WAS_MISSING = "completed, but its result could not be stored: "
 """Begins the evidence line of a completed effect whose value an operator had to supply."""
+WITHOUT_OUTCOME = "earlier request(s) had no outcome"
+"""Ends the evidence of a permanent failure that followed a request which may have succeeded."""
 _GIVEN_AWAY = frozenset(
     {AttemptOutcome.RELEASED, AttemptOutcome.CANCELLED, AttemptOutcome.HELD, AttemptOutcome.WAITED}
 )
@@ -177,7 +179,7 @@ def _record(
             return True
         case c.RequestOutcome.FINAL:
             if effect.open_requests > 1:
-                add_evidence(effect, f"{effect.open_requests - 1} earlier request(s) had no outcome")
+                add_evidence(effect, f"{effect.open_requests - 1} {WITHOUT_OUTCOME}")
             _fail(working_set, effect, command, final=True)
         case c.RequestOutcome.NOT_APPLIED | c.RequestOutcome.NOT_MADE:
             effect.open_requests -= 1
