@@ -89,6 +89,7 @@ MUTABLE: list[Any] = [
     limit_rules.free_at,
     undo_rules.keep_arguments,
     undo_rules.happened,
+    undo_rules.applied_after_all,
     undo_rules.hold_doubts,
     undo_rules.begin,
     undo_rules.undo,

@@ -75,7 +75,7 @@ AGAINST_UNDO = {
     "undo.begin: drop call 3": (_ON_FAILURE, "an undo does not await its run"),
     "undo.begin: skip if": (_ON_FAILURE, "not with exactly one run"),
     "undo.begin: turn result 1": (_ON_FAILURE, "told wrongly whether it had begun before"),
-    "undo.happened: turn comparison 1": (_BY_OPERATORS, "an effect is undone that did not happen"),
+    "undo.happened: turn comparison": (_BY_OPERATORS, "an effect is undone that did not happen"),
     "undo.hold_doubts: drop assignment": (_ON_FAILURE, "an undo has begun over a doubt"),
     "undo.keep_arguments: drop call": (_ON_FAILURE, "started without the arguments of its undo"),
     "undo.undo: skip if 3": (_BY_OPERATORS, "a run goes on or has succeeded, though its undo has begun"),

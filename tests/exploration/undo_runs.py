@@ -25,7 +25,7 @@ from effectlog.features.undo import request as request_module
 from effectlog.features.undo.rules import arguments_id
 from effectlog.features.undo.task import undo_run, undo_task
 from effectlog.keys import Seals
-from effectlog.model import RunState
+from effectlog.model import EffectState, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
 from effectlog.store.rules.execute import execute
@@ -88,7 +88,7 @@ class UndoRuns:
         if first != second or len(sent) != keys_undone(result):
             return Executed(len(sent), result, "an undo's result does not say what it has sent")
         effect = rows.effect()
-        data = effect and (effect.late_result if effect.final else effect.result)
+        data = effect and (effect.late_result if effect.state is EffectState.FAILED else effect.result)
         value = data and json.loads(data)
         recorded = ([stored_cents(rows)], value)
         if any(arguments != recorded[: len(arguments)] for arguments in sent):

@@ -11,7 +11,15 @@ from effectlog import telemetry
 from effectlog.context import attempt_or_none
 from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
 from effectlog.features.children.tree import aftermath
-from effectlog.features.undo.rules import PREFIX, arguments_id, begun_mark, child_key, happened, is_child
+from effectlog.features.undo.rules import (
+    PREFIX,
+    applied_after_all,
+    arguments_id,
+    begun_mark,
+    child_key,
+    happened,
+    is_child,
+)
 from effectlog.features.undo.task import undo_run
 from effectlog.model import RunState
 from effectlog.printable import effect_command
@@ -186,7 +194,7 @@ def _with_undo(run: StoredRun) -> list[EffectRow]:
 
 
 def _is_late(effect: EffectRow) -> bool:
-    return effect.final or is_late_outcome(effect.resolved_by or "")
+    return applied_after_all(effect) or is_late_outcome(effect.resolved_by or "")
 
 
 def _listed(names: Sequence[str]) -> str:

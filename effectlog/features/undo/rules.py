@@ -70,8 +70,13 @@ def undoable_of(mark: MarkRow) -> c.Undoable:
 
 
 def happened(effect: EffectRow) -> bool:
-    """Whether a request succeeded. A former owner's may have, although a resend then failed for good."""
-    return effect.state is EffectState.COMPLETED or (effect.final and effect.late_attempt is not None)
+    """Whether a request succeeded. A former owner's may have, although the effect is recorded as failed."""
+    return effect.state is EffectState.COMPLETED or applied_after_all(effect)
+
+
+def applied_after_all(effect: EffectRow) -> bool:
+    """Whether a former owner reported a success, while a resend's error or a decision failed the effect."""
+    return effect.state is EffectState.FAILED and effect.late_attempt is not None
 
 
 def hold_doubts(working_set: WorkingSet, run: RunRow) -> None:

@@ -33,7 +33,14 @@ from effectlog.errors import (
 from effectlog.features.approvals.declared import Approval
 from effectlog.features.once.marks import joined_runs
 from effectlog.features.undo.declared import undos
-from effectlog.features.undo.rules import PREFIX, arguments_id, child_key, happened, undoable_of
+from effectlog.features.undo.rules import (
+    PREFIX,
+    applied_after_all,
+    arguments_id,
+    child_key,
+    happened,
+    undoable_of,
+)
 from effectlog.keys import fingerprints, is_same_function, new_run_id
 from effectlog.model import EffectState, Policy
 from effectlog.retry import Retry
@@ -273,10 +280,10 @@ def _call_for(
         raise released(attempt, f"{error}; the undo of effect {effect.key!r} needs that type") from error
     if not arguments.keys() >= set(undo.names):
         return _by_hand(effect, _NOT_STORED), None
-    if effect.final:
+    if applied_after_all(effect):
         effect = replace(effect, result=effect.late_result, resolved_by=None)
-    if effect.final and effect.result is None and undo.result is not None:
-        return _by_hand(effect, "its result was not stored"), None
+        if effect.result is None and undo.result is not None:
+            return _by_hand(effect, "its result was not stored"), None
     result = None if undo.result is None else recorded_result(attempt, spec, effect)
     call = undo.call(result, arguments)
     own_call = journal.get(call.key)

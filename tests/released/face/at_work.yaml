@@ -19,11 +19,11 @@ commands:
       promised.attempts, promised.effects, promised.requests, title]
     status: 0
   doctor:
-    object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, doubts, held,
-      oldest_doubt_at, paused, pending, problems, questions, ring, schedules_ahead, states.failed, states.held,
-      states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt, store.waiting.rate,
-      store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_schedules, unserved_waits,
-      workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off, workers.host, workers.limits.released.face.shop.yearly,
+    object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
+      doubts, held, oldest_doubt_at, paused, pending, problems, questions, ring, schedules_ahead, states.failed,
+      states.held, states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt,
+      store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_schedules,
+      unserved_waits, workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off, workers.host, workers.limits.released.face.shop.yearly,
       workers.name, workers.pid, workers.reported_at, workers.silent, workers.tasks]
     status: 1
   doubts:

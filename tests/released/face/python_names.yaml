@@ -210,7 +210,7 @@ effectlog.RunCancelling:
 effectlog.RunFailed:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
-  values: [message, run_id, traceback, type_name]
+  values: [message, run_id, traceback, type_name, undone]
 effectlog.RunHeld:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
