@@ -213,7 +213,9 @@ class _Caller:
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         return here.call_effect(self._bind(wrapped, instance, args, kwargs))
 
-    def _bind(self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> EffectCall:
+    def _bind(
+        self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any, key: str | None = None
+    ) -> EffectCall:
         owner = self._binder.first
         if owner is not None and instance is None and args and getattr(wrapped, "__self__", None) is None:
             # Python 3.13's classmethod passes the class as an ordinary first argument.
@@ -222,14 +224,14 @@ class _Caller:
         arguments = self._binder.named(*args, **kwargs)
         given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
         named = arguments if owner is None else {owner: instance, **arguments}
-        key = self._template.render(named, args, kwargs)
+        key = key or self._template.render(named, args, kwargs)
         return EffectCall(
             self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
 
-    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall:
-        """Return a call of this effect without making it."""
-        return self._bind(self.function, None, args, kwargs)
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall:
+        """Return a call of this effect without making it. ``key`` replaces the declared key."""
+        return self._bind(self.function, None, args, kwargs, key)
 
     def _default_fingerprints(self) -> dict[str, str]:
         if self._defaults is None:

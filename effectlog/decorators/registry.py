@@ -38,7 +38,7 @@ class DeclaredEffect(Protocol):
     function: Callable[..., Any]
     is_method: bool
 
-    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> EffectCall: ...
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall: ...
 
 
 class _Tasks:

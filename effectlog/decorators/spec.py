@@ -94,16 +94,16 @@ class Undo(Struct, frozen=True):
     result: str | None
     """The undo's parameter that gets the effect's result, if it has one."""
     accepts: Annotation
-    call_with: Callable[[tuple[Any, ...], dict[str, Any]], EffectCall]
+    call_with: Callable[[tuple[Any, ...], dict[str, Any], str | None], EffectCall]
 
-    def call(self, result: object, stored: Mapping[str, Any]) -> EffectCall:
-        """Return the call of the undo, under the key that it declares."""
+    def call(self, result: object, stored: Mapping[str, Any], key: str | None = None) -> EffectCall:
+        """Return the call of the undo, under ``key`` or else the key that it declares."""
         bound = self.signature.bind_partial()
         bound.arguments.update({name: stored[name] for name in self.names})
         if self.result is not None:
             bound.arguments[self.result] = result
         bound.apply_defaults()
-        return self.call_with(bound.args, bound.kwargs)
+        return self.call_with(bound.args, bound.kwargs, key)
 
 
 class SleepCall(Struct, frozen=True):

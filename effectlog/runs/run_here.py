@@ -18,7 +18,7 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.errors import EffectLogError
 from effectlog.features.children.wait import wake_parents
-from effectlog.features.once.marks import joined_runs
+from effectlog.features.once.marks import joined_runs, undone_runs
 from effectlog.features.undo.declared import undos
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import undo_task
@@ -66,8 +66,8 @@ class RunHere:
         self._executor = executor
         self._task = task
         self._spec = spec_of(task)
-        self._joined: dict[tuple[str, int], set[str]] = {}
-        """The runs that a run had joined by ``once`` when its attempt of this number parked it."""
+        self._joined: dict[tuple[str, int], dict[str, str]] = {}
+        """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
         self._finishing: asyncio.Task[None] | None = None
         """The asyncio task that releases the run if the caller is cancelled."""
 
@@ -199,10 +199,10 @@ class RunHere:
     async def _awaited_by_once(self, run: StoredSummary) -> set[str]:
         parked = run.row.id, run.row.attempt
         if run.awaited and parked not in self._joined:
-            self._joined[parked] = joined_runs(
-                (await self._service.stored(run.row.id)).marks, self._service.codec
-            )
-        return self._joined.get(parked, set()).intersection(run.awaited)
+            marks, codec = (await self._service.stored(run.row.id)).marks, self._service.codec
+            self._joined[parked] = {one: one for one in joined_runs(marks, codec)} | undone_runs(marks, codec)
+        joined = self._joined.get(parked, {})
+        return {joined[one] for one in run.awaited if one in joined}
 
 
 def _report_wait(row: RunRow, seconds: float) -> None:

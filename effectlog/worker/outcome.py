@@ -274,16 +274,22 @@ def undone(attempt: Attempt) -> c.EndAttempt:
 def failed_after_all(attempt: Attempt) -> c.EndAttempt | None:
     """Fail a run that was held instead of undone, once its last error has turned out to be a real failure.
 
-    If the effect in doubt was applied instead, the error meant nothing, and the body continues.
+    If any effect in doubt was applied instead, the error may have meant nothing, and the body continues.
     """
     run = attempt.run
     if not attempt.task.undoes or not attempt.task.retry.ends_after_error(run.row.errors):
         return None
-    if not any(effect.state is EffectState.FAILED and is_decided(effect) for effect in run.effects):
+    last = next((earlier for earlier in reversed(run.attempts) if earlier.error is not None), None)
+    if last is None or last.error is None:
         return None
-    errors = (earlier.error for earlier in reversed(run.attempts) if earlier.error is not None)
-    error = next(errors, ErrorInfo("", "its last request was not applied"))
-    return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
+    settled = [
+        effect
+        for effect in run.effects
+        if effect.resolved_by is not None and (effect.finished_at or 0.0) >= (last.ended_at or 0.0)
+    ]
+    if not any(map(is_decided, settled)) or any(one.state is EffectState.COMPLETED for one in settled):
+        return None
+    return _after_error(attempt, last.error, AttemptOutcome.ERROR, give_up=True)
 
 
 def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:

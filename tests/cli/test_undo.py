@@ -10,6 +10,7 @@ import pytest
 from support.on_each_store import reached
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, sleep
+from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.ui import asgi
 
@@ -133,6 +134,28 @@ async def test_a_request_before_a_final_error_is_undone_if_reported_and_else_nam
         await failed_trip(log)
     assert undone == (["hotel", "flight"] if reported else ["flight"])
     assert ("may have applied 'book:hotel'" in terminal.inside("show", run.id).out) != reported
+
+
+async def test_a_success_that_is_reported_between_a_decision_and_a_takeover_is_undone(terminal) -> None:
+    lost.add("hotel")
+    async with terminal.log() as log:
+        run = await log.get_run(await failed_trip(log))
+        await run.retry()
+        (row,) = [row for row in (await log.run_service.stored(run.id)).effects if row.unsettled]
+        second, gone = c.Fence(run.id, 2), frozenset({"gone"})
+        resend = (row.name, row.operation_id, row.generation, row.fingerprints, row.policy, row.first_request)
+        for command in (
+            c.Claim("gone", "worker", 30.0, (c.TaskLimit(("operated trip",)),), 1),
+            c.StartEffect(second, row.key, row.version, *resend),
+            c.SettleEffect(run.id, row.key, applied=False, by="ann", dead_owners=gone),
+            c.FinishEffect(c.Fence(run.id, 1), row.key, c.RequestOutcome.COMPLETED, result=b"null"),
+            c.EndAttempt(second, AttemptOutcome.ERROR, RunState.FAILED, c.Guard.LAPSED, gone),
+        ):
+            (outcome,) = await log.run_service.engine.commit(command)
+            assert not isinstance(outcome, c.Refused), command
+        await run.undo(by="ann")
+        await failed_trip(log)
+    assert undone == ["hotel", "flight"]
 
 
 async def test_a_filter_skips_runs_that_would_only_lose_their_retry(terminal) -> None:

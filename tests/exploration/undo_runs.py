@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
+from unittest.mock import patch
 
 from exploration.ledger import CLOCK, KEY, RUN, Rows
 from exploration.owners import FakeEngine, FakeOwner, standing_still
@@ -17,11 +18,13 @@ from msgspec.structs import replace
 from effectlog.attempt.attempt import Attempt
 from effectlog.codec import JsonCodec
 from effectlog.context import place
+from effectlog.decorators.registry import declared_effects
 from effectlog.effects.call import Call
 from effectlog.effects.sync_or_async import Commit, Invoke
 from effectlog.engine.engine import Runtime
 from effectlog.errors import EffectLogControl
 from effectlog.features.undo import request as request_module
+from effectlog.features.undo import task as task_module
 from effectlog.features.undo.rules import arguments_id
 from effectlog.features.undo.task import undo_run, undo_task
 from effectlog.keys import Seals
@@ -79,8 +82,10 @@ class UndoRuns:
         """Run two attempts, as if the end of the first was lost. The second must only replay."""
         own = WorkingSet(now=0.0, lease_now=0.0, lease_clock=CLOCK)
         sent: list[tuple[Any, ...]] = []
+        # Another test's effect may have the explored one's name, and an undo of its own.
+        ours = [spec for spec in declared_effects() if spec.name.startswith(f"{KEY} ")]
         try:
-            with standing_still(parks=False):
+            with standing_still(parks=False), patch.object(task_module, "declared_effects", lambda: ours):
                 first, second = (self._attempt(rows, own, number, sent) for number in (1, 2))
         except (Exception, EffectLogControl) as error:
             return Executed(len(sent), b"", f"an undo that nothing disturbs raises {type(error).__name__}")

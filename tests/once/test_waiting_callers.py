@@ -280,6 +280,25 @@ async def test_a_body_that_goes_on_without_it_runs_no_fallback(log: EffectLog, l
     assert sent == ["first", "second"]
 
 
+async def test_a_body_that_goes_on_still_retries_a_run_that_its_worker_lacks(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    @durable_task(name="waiting.fails at first", retry=Retry(delay=0.1))
+    async def fails_at_first() -> int:
+        return 1 // (current_attempt().number - 1)
+
+    @durable_task(name="waiting.hasty", retry=ONE_TRY)
+    async def hasty() -> int:
+        calling = asyncio.ensure_future(fails_at_first.once("k"))
+        await asyncio.sleep(0)
+        await send("next")
+        return await calling
+
+    monkeypatch.setattr("effectlog.features.once.call._LONGEST_UNATTENDED", 0.05)
+    async with log.worker(tasks=[hasty]):
+        assert await (await log.enqueue(hasty)).result(20) == 1
+
+
 async def test_a_sibling_that_always_fails_at_once_fails_the_run_in_the_end(log: EffectLog) -> None:
     async def fails() -> None:
         raise ValueError("always")

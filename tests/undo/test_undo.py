@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -185,6 +186,38 @@ async def test_a_caller_of_once_waits_for_an_undo_that_takes_a_while(log: Effect
         assert await run.result(20) == BOTH_UNDONE
 
 
+@pytest.mark.parametrize("by", ["log.run", "a worker", "a worker without the task"])
+@pytest.mark.parametrize("leaves_by", ["going on", "a timeout"])
+async def test_a_caller_that_leaves_once_does_not_overtake_the_undo(
+    log: EffectLog, by: str, leaves_by: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def call() -> None:
+        with pytest.raises(RunFailed, match="it is undone"):
+            await trip.once("me")
+
+    @durable_task(name="undo.hasty agent", retry=ONE_TRY)
+    async def agent() -> None:
+        if leaves_by == "a timeout":
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await call()
+        else:
+            calling = asyncio.ensure_future(call())
+            await asyncio.sleep(0)
+        await mail()
+        if leaves_by == "going on":
+            await calling
+
+    monkeypatch.setattr("effectlog.features.once.call._LONGEST_UNATTENDED", 0.05)
+    trouble["car"] = RefusedError("sold out")
+    if by == "log.run":
+        await log.run(agent)
+    else:
+        async with log.worker(tasks=[agent, trip] if by == "a worker" else [agent]):
+            await (await log.enqueue(agent)).result(20)
+    assert done == [*BOTH_UNDONE, "mail"]
+
+
 @effect(key="refund:{charge}")
 def refund(charge: str, cents: int) -> None:
     request(f"refund {cents} of {charge}")
@@ -229,6 +262,45 @@ async def test_what_the_body_has_undone_in_part_is_a_question(log: EffectLog) ->
     assert done == ["refund 30 of ch_100", "refund 80 of ch_80"]
     (question,) = await log.list_questions()
     assert "the run itself made refund:ch_100, with other arguments" in question.text
+
+
+async def test_a_clean_up_before_the_effect_completed_is_a_question(log: EffectLog) -> None:
+    @durable_task(name="undo.cleans up", on_failure="undo", retry=Retry(max_attempts=2, delay=0))
+    async def cleans_up() -> None:
+        try:
+            await book("hotel")
+        except TimeoutError:
+            del trouble["hotel"]
+            await cancel_booking(Booking("HOTEL"), "hotel")
+            raise
+        raise RefusedError
+
+    trouble["hotel"] = TimeoutError()
+    with pytest.raises(RunFailed, match="undo needs a person"):
+        await log.run(cleans_up)
+    assert done == ["undo hotel", "hotel"]
+    (question,) = await log.list_questions()
+    assert "the run itself made cancel:HOTEL before this effect completed" in question.text
+
+
+@pytest.mark.parametrize("storable", [True, False])
+async def test_a_result_that_fits_no_key_is_undone_and_one_that_is_missing_is_a_question(
+    log: EffectLog, storable: bool
+) -> None:
+    @effect(key="odd", undo=refund)
+    async def odd(cents: int) -> Any:
+        return "x" * 600 if storable else object()
+
+    @durable_task(name="undo.odd result", on_failure="undo", retry=ONE_TRY)
+    async def oddly() -> None:
+        await odd(1)
+        raise RefusedError
+
+    with pytest.raises(RunFailed) as raised:
+        await log.run(oddly)
+    assert (raised.value.undone, len(done)) == (storable, int(storable))
+    questions = ["its result was not stored" in one.text for one in await log.list_questions()]
+    assert questions == ([] if storable else [True])
 
 
 async def test_an_undo_counts_towards_its_tasks_concurrency(log: EffectLog) -> None:
@@ -398,6 +470,23 @@ async def test_even_a_resendable_doubt_holds_the_run_and_is_undone_if_it_happene
         )
         await (await undo_of(log, run)).result(20)
     assert done == (BOTH_UNDONE if happened else ["flight", "undo flight"])
+
+
+async def test_a_run_goes_on_if_one_of_its_doubts_was_applied(log: EffectLog) -> None:
+    @durable_task(name="undo.two doubts", on_failure="undo", retry=ONE_TRY)
+    async def two_doubts() -> None:
+        with contextlib.suppress(TimeoutError):
+            await mail()
+        await book("hotel")
+
+    trouble.update(mail=TimeoutError(), hotel=ConnectionResetError())
+    with pytest.raises(RunHeld) as held:
+        await two_doubts.once("me")
+    trouble.clear()
+    await log.resolve(held.value.run_id, "mail", NotApplied(), by="ann")
+    await log.resolve(held.value.run_id, "book:hotel", Applied({"code": "HOTEL"}), by="ann")
+    await two_doubts.once("me")
+    assert done == ["hotel", "mail"]
 
 
 @pytest.mark.parametrize("happened", [True, False])

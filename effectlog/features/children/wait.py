@@ -129,7 +129,7 @@ class RunWait:
         while left := self._left():
             ended = await self.look(left)
             if len(ended) == len(left):
-                self._learn_for_good(ended)
+                await self.learn(ended)
                 attempt.check_open()
                 return
             attempt.check_open()
@@ -146,7 +146,7 @@ class RunWait:
             await Sleep(attempt, pause * attempt.runtime.patience)
             pause = min(1.5 * pause, _LAST_LOOK)
 
-    def _learn_for_good(self, ended: Mapping[str, RunEnd]) -> None:
+    async def learn(self, ended: Mapping[str, RunEnd]) -> None:
         """Learn the outcomes. If the attempt is parking, record failures too, or the next might as well."""
         _learn(self.attempt, ended)
         if self.attempt.stop_reason in (StopReason.WAITING, StopReason.HELD):
@@ -169,7 +169,7 @@ class RunWait:
             with contextlib.suppress(EffectLogError):
                 ended = _known(attempt, self.what, await _ShieldedReadEnds(attempt, left))
                 if len(ended) == len(left):
-                    self._learn_for_good(ended)
+                    await self.learn(ended)
 
     def _close(self, why: str) -> NoReturn:
         attempt = self.attempt

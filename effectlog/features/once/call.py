@@ -12,7 +12,7 @@ from effectlog.effects.sync_or_async import Join, Read, run_async, run_blocking
 from effectlog.errors import ConfigurationError
 from effectlog.features.children.wait import RunWait, refuse_ancestors
 from effectlog.features.once.guest import Take
-from effectlog.features.once.marks import fact_key, fact_value, read_fact
+from effectlog.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import undo_task
 from effectlog.model import MarkKind, RunState
@@ -22,6 +22,8 @@ from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from effectlog.attempt.attempt import Attempt
     from effectlog.attempt.calls import InFlight
     from effectlog.decorators.spec import TaskSpec
@@ -46,6 +48,17 @@ class _ExecutingWait(RunWait):
         self._service = service
         self._spec = task
         self._guest: InFlight | None = None
+        self._unattended = not attempt.host.takes_up(task.name)
+        self._backoff = min(2.0 ** min(attempt.fence.attempt - 1, 10), _LONGEST_UNATTENDED)
+        if self._unattended:
+            self.look_in = self._backoff
+
+    async def begin(self) -> None:
+        (run_id,) = self.run_ids
+        if self.attempt.waits.end_of(run_id) is None:
+            self.work(self.run_ids)
+            if self._unattended:  # The body may park the run before the first look, in every attempt.
+                _, self._guest = await Take(self.attempt, self._spec, run_id)
 
     async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
         while True:
@@ -61,9 +74,8 @@ class _ExecutingWait(RunWait):
         attempt, task = self.attempt, self._spec
         attempt.check_open()
         due_in = await _ClaimableIn(attempt, self._service, run_id, task)
-        if not attempt.host.takes_up(task.name):
-            unknown = min(2.0 ** min(attempt.fence.attempt, 10), _LONGEST_UNATTENDED)
-            self.look_in = due_in if 0 < due_in < math.inf else unknown
+        if self._unattended:
+            self.look_in = due_in if 0 < due_in < math.inf else self._backoff
         if due_in == 0:
             attempt.check_open()
             _, self._guest = await Take(attempt, task, run_id)
@@ -95,8 +107,6 @@ class OnceCall(_ExecutingWait):
         self._facts = [fact_key(name, key) for name in self._spec.names]
         self._enqueuer = enqueuer
         self._call = task, args, kwargs
-        if not attempt.host.takes_up(self._spec.name):
-            self.look_in = 1.0  # Until the first look tells more.
 
     def make(self, *, is_async: bool) -> Any:
         """Return the run's result, or a coroutine that does."""
@@ -111,17 +121,27 @@ class OnceCall(_ExecutingWait):
         self.attempt.waits.note_caller()
         self.attempt.check_open()
         (end,) = await self.ends()
-        if end.state is RunState.FAILED and self._spec.undoes:
-            await self._await_undo()
+        await self._await_undo()
         return results_of([self._run], [end])[0]
 
     async def _await_undo(self) -> None:
         """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
-        undo = await _FindUndo(self.attempt, self._service, self._run.id)
-        if undo is not None:
-            wait = _ExecutingWait(self.attempt, self.what, (undo,), self._service, undo_task(self._spec))
+        attempt = self.attempt
+        fact = attempt.waits.marks.get((MarkKind.FACT, undo_fact_key(self._run.id)))
+        if fact is not None:
+            attempt.waits.note_reached(MarkKind.FACT, fact.key)
+            undo = attempt.runtime.codec.decode(fact.value or b"")
+            wait = _ExecutingWait(attempt, self.what, (undo,), self._service, undo_task(self._spec))
             (end,) = await wait.ends()
             note_undo(self._run, end.state)
+
+    async def learn(self, ended: Mapping[str, RunEnd]) -> None:
+        """Record the undo's id before the failure, so that the wait for the undo follows without a gap."""
+        if self._spec.undoes and any(end.state is RunState.FAILED for end in ended.values()):
+            undo = await _FindUndo(self.attempt, self._service, self._run.id)
+            if undo is not None:
+                self._remember(undo_fact_key(self._run.id), undo)
+        await super().learn(ended)
 
     async def begin(self) -> None:
         attempt = self.attempt
@@ -137,8 +157,7 @@ class OnceCall(_ExecutingWait):
             self._spec, command, c.Created((run_id,), False, fingerprints), None
         )
         self.run_ids = (run_id,)
-        if attempt.waits.end_of(run_id) is None:
-            self.work(self.run_ids)
+        await super().begin()
 
     async def _create_or_find(self) -> None:
         attempt, spec = self.attempt, self._spec
@@ -153,13 +172,13 @@ class OnceCall(_ExecutingWait):
             producer.made([run.id], created=run.created)
             if not run.created:
                 await refuse_ancestors(attempt, self.what, (run.id,))
-            self._remember(fact_value(run.id, outcome.fingerprints))
+            self._remember(self._facts[0], fact_value(run.id, outcome.fingerprints))
             if not run.created and telemetry.traces():
                 await _TraceJoined(attempt, self._service, run.id, producer)
 
-    def _remember(self, value: dict[str, str]) -> None:
-        """Record which run it is. After a crash before that, the key finds the run again."""
-        attempt, key = self.attempt, self._facts[0]
+    def _remember(self, key: str, value: object) -> None:
+        """Record which run it is. After a crash before that, an idempotency key finds the run again."""
+        attempt = self.attempt
         data = attempt.runtime.codec.encode(value)
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
         attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
@@ -179,6 +198,7 @@ class _ClaimableIn(Read[float]):
 class _FindUndo(Read["str | None"]):
     service: RunService
     run_id: str
+    shielded = True
 
     async def read(self, store: Store) -> str | None:  # noqa: ARG002 - the service reads it
         found = await undo_of(self.service, self.run_id)

@@ -1,4 +1,4 @@
-"""The fact by which a run remembers which run a key of ``once`` stands for."""
+"""The facts by which a run remembers which run a key of ``once`` stands for, and which run undoes that."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from effectlog.store.rows import MarkRow
 
 _PREFIX = "effectlog:once:"
+_UNDO_PREFIX = "effectlog:undo-of:"
 
 
 def fact_key(task: str, key: str) -> str:
@@ -36,3 +37,14 @@ def joined_runs(marks: Iterable[MarkRow], codec: Codec) -> set[str]:
     """Return the ids of the runs that a run has joined by ``once``."""
     facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_PREFIX))
     return {read_fact(mark, codec)[0] for mark in facts}
+
+
+def undo_fact_key(run_id: str) -> str:
+    """Return the key of the fact whose value is the id of the run that undoes this joined run."""
+    return _UNDO_PREFIX + run_id
+
+
+def undone_runs(marks: Iterable[MarkRow], codec: Codec) -> dict[str, str]:
+    """Map the id of each known undo to the joined run that it undoes."""
+    facts = (mark for mark in marks if mark.kind is MarkKind.FACT and mark.key.startswith(_UNDO_PREFIX))
+    return {codec.decode(mark.value or b""): mark.key.removeprefix(_UNDO_PREFIX) for mark in facts}

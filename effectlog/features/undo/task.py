@@ -282,13 +282,18 @@ def _call_for(
         return _by_hand(effect, _NOT_STORED), None
     if applied_after_all(effect):
         effect = replace(effect, result=effect.late_result, resolved_by=None)
-        if effect.result is None and undo.result is not None:
-            return _by_hand(effect, "its result was not stored"), None
+    if effect.result is None and undo.result is not None:
+        return _by_hand(effect, "its result was not stored"), None
     result = None if undo.result is None else recorded_result(attempt, spec, effect)
-    call = undo.call(result, arguments)
-    own_call = journal.get(call.key)
-    if own_call is None or not _came_after(own_call, effect, call):
-        return replace(call, key=PREFIX + effect.key), None
+    call = undo.call(result, arguments, PREFIX + effect.key)
+    try:
+        own_call = journal.get(undo.call(result, arguments).key)
+    except Exception:  # The body can't have made a call that has no key.
+        own_call = None
+    if own_call is None or not _may_have_undone(own_call, effect, call):
+        return call, None
+    if own_call.attempt < effect.attempt or own_call.started_at < (effect.finished_at or 0.0):
+        return _by_hand(effect, f"the run itself made {own_call.key} before this effect completed"), None
     try:
         next_step(own_call, call, attempt.runtime.seals)
     except EffectConflict:  # Such as a partial refund.
@@ -296,8 +301,8 @@ def _call_for(
     return None, own_call
 
 
-def _came_after(record: EffectRow, effect: EffectRow, undo: EffectCall) -> bool:
-    """Whether the record is a completed call of the undo's function that began after the effect."""
+def _may_have_undone(record: EffectRow, effect: EffectRow, undo: EffectCall) -> bool:
+    """Whether the record is a completed call of the undo's function that began after the effect began."""
     is_undo = record.state is EffectState.COMPLETED and is_same_function(record.name, undo.spec.name)
     return is_undo and record.started_at >= effect.started_at
 
