@@ -280,13 +280,14 @@ async def test_a_body_that_goes_on_without_it_runs_no_fallback(log: EffectLog, l
     assert sent == ["first", "second"]
 
 
+@durable_task(name="waiting.fails at first", retry=Retry(delay=0.1))
+async def fails_at_first() -> int:
+    return 1 // (current_attempt().number - 1)
+
+
 async def test_a_body_that_goes_on_still_retries_a_run_that_its_worker_lacks(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    @durable_task(name="waiting.fails at first", retry=Retry(delay=0.1))
-    async def fails_at_first() -> int:
-        return 1 // (current_attempt().number - 1)
-
     @durable_task(name="waiting.hasty", retry=ONE_TRY)
     async def hasty() -> int:
         calling = asyncio.ensure_future(fails_at_first.once("k"))
