@@ -168,6 +168,12 @@ def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
+def listed(names: Sequence[str], most: int) -> str:
+    """Join the first ``most`` names and count the rest, such as ``a, b and 3 more``."""
+    more = f" and {len(names) - most:,} more" if len(names) > most else ""
+    return ", ".join(names[:most]) + more
+
+
 def totals(noun: str, states: Iterable[str]) -> str:
     """Format the total and the count per state, such as ``60 effects: 59 completed, 1 in doubt``."""
     found = Counter(states)

@@ -10,7 +10,7 @@ import reprlib
 from contextlib import suppress
 from datetime import timedelta
 from functools import wraps
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar, cast
 
 from effectlog.errors import ConfigurationError, EncodingError
 from effectlog.printable import shown
@@ -121,6 +121,11 @@ def is_storable(text: str) -> bool:
         return text.isascii() or bool(text.encode())
     except UnicodeEncodeError:
         return False
+
+
+def is_name(by: object) -> TypeGuard[str]:
+    """Whether the value can be stored as the name of whoever decides."""
+    return isinstance(by, str) and bool(by.strip()) and is_storable(by)
 
 
 def refuse_options(what: str, given: Iterable[str], known: Iterable[str], words: Mapping[str, str]) -> None:

@@ -9,7 +9,7 @@ from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound, Sig
 from effectlog.keys import MAX_KEY_LENGTH
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.validation import is_storable
+from effectlog.validation import is_name, is_storable
 
 if TYPE_CHECKING:
     from effectlog.engine.engine import Runtime
@@ -24,7 +24,7 @@ def signal_command(
         raise ConfigurationError(f"a run's id is a text, not {run_id!r}")
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
         raise ConfigurationError(f"send needs the signal's key, a text of 1 to {MAX_KEY_LENGTH} characters")
-    if not isinstance(by, str) or not by.strip() or not is_storable(by):
+    if not is_name(by):
         raise ConfigurationError("send needs by=: the sender's name is stored with the value")
     if evidence is not None and (not isinstance(evidence, str) or not is_storable(evidence)):
         raise ConfigurationError("send(evidence=): the evidence must be a string")

@@ -10,7 +10,7 @@ from effectlog.doctor.run_notes import notes_about
 from effectlog.features.children.tree import above, below
 from effectlog.features.undo.request import progress_of
 from effectlog.model import MarkKind, RunState
-from effectlog.printable import ago, awaited, totals
+from effectlog.printable import ago, awaited, listed, totals
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.render import page
 
@@ -74,9 +74,8 @@ async def _why_it_waits(log: RunService, run: RunRecord) -> str:
     if run.state is RunState.HELD:
         asked = [question.effect_key for question in run.questions if question.open]
         keys = [*(effect.key for effect in run.effects if effect.in_doubt), *asked]
-        named = ", ".join(keys[:_NAMED]) or "An effect of this run"
-        more = f" and {len(keys) - _NAMED:,} more" if len(keys) > _NAMED else ""
-        return f"{named}{more} {'wait' if len(keys) > 1 else 'waits'} for a decision."
+        named = listed(keys, _NAMED) or "An effect of this run"
+        return f"{named} {'wait' if len(keys) > 1 else 'waits'} for a decision."
     if run.state is not RunState.PENDING:
         return ""
     workers = await workers_of(log)

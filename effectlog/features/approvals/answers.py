@@ -25,7 +25,7 @@ from effectlog.runs.resolve import refuse_inside
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
 from effectlog.store.working_set import mark_id
-from effectlog.validation import encode_cursor, is_storable
+from effectlog.validation import encode_cursor, is_name, is_storable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Iterator
@@ -96,7 +96,7 @@ def answer_command(
     for name, text in (("run_id", run_id), ("key", key)):
         if not isinstance(text, str) or not is_storable(text):
             raise ConfigurationError(f"{action}({name}={text!r}): copy the value from 'effectlog show'")
-    if not isinstance(by, str) or not by.strip() or not is_storable(by):
+    if not is_name(by):
         raise ConfigurationError(f"{action} needs by=: who answers is stored with the answer")
     for name, optional in (("question", question), ("reason", reason)):
         if optional is not None and (not isinstance(optional, str) or not is_storable(optional)):

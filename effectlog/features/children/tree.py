@@ -11,7 +11,7 @@ from msgspec import Struct
 from effectlog.errors import RunNotFound
 from effectlog.features.undo.rules import is_child
 from effectlog.model import EffectState, RunState
-from effectlog.printable import counted
+from effectlog.printable import counted, listed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 
@@ -113,9 +113,8 @@ class Aftermath(Struct, frozen=True):
 
     @property
     def did(self) -> str:
-        named, more = self.effects[:_NAMED], len(self.effects) - _NAMED
-        did = f"made effect {', '.join(map(repr, named))}" + (f" and {more:,} more" if more > 0 else "")
-        return f"has {did}" if self.effects else f"is {self.state}, and may yet act"
+        named = listed([repr(key) for key in self.effects], _NAMED)
+        return f"has made effect {named}" if self.effects else f"is {self.state}, and may yet act"
 
     def __str__(self) -> str:
         return (

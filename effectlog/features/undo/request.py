@@ -22,7 +22,7 @@ from effectlog.features.undo.rules import (
 )
 from effectlog.features.undo.task import undo_run
 from effectlog.model import RunState
-from effectlog.printable import effect_command
+from effectlog.printable import effect_command, listed
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
@@ -30,7 +30,7 @@ from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.effects import WITHOUT_OUTCOME
 from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.working_set import mark_id
-from effectlog.validation import is_storable
+from effectlog.validation import is_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -44,7 +44,7 @@ _NAMED = 5
 
 
 def check_by(by: object) -> str:
-    if not isinstance(by, str) or not by.strip() or not is_storable(by):
+    if not is_name(by):
         raise ConfigurationError("undo needs by=: who asks for the undo is stored with it")
     return by
 
@@ -198,5 +198,4 @@ def _is_late(effect: EffectRow) -> bool:
 
 
 def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - _NAMED:,} more" if len(names) > _NAMED else ""
-    return ", ".join(map(repr, names[:_NAMED])) + more
+    return listed([repr(name) for name in names], _NAMED)
