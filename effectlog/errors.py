@@ -278,11 +278,13 @@ class RunCancelled(EffectLogError):
 class RunHeld(EffectLogError):
     """The run waits for a decision about an effect in doubt, or for an approval.
 
-    Fields: ``run_id``, ``effect_keys``.
+    Fields: ``run_id``, ``effect_keys``, and those effects' declared names in ``in_doubt`` and ``to_approve``.
     """
 
     run_id: str
     effect_keys: list[str]
+    in_doubt: tuple[str, ...] = ()
+    to_approve: tuple[str, ...] = ()
 
 
 class LeaseLost(EffectLogControl):
