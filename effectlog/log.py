@@ -6,6 +6,7 @@ import asyncio
 import os
 import socket
 import weakref
+from concurrent.futures import Future
 from contextlib import aclosing
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
@@ -121,6 +122,8 @@ class EffectLog:
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
         self._inline: weakref.WeakSet[RunningAttempts] = weakref.WeakSet()
         """The attempts that ``EffectLog.run`` is executing."""
+        self._openings: dict[int, Future[Exception | None]] = {}
+        """The outcome of ``open``, by process id. A lock would not do: a fork can inherit it locked."""
         self._sync: SyncLog | None = None
         self._unclosed = Unclosed(self._engine)
 
@@ -142,15 +145,52 @@ class EffectLog:
     # --- Opening and closing --------------------------------------------------------------------------------
 
     async def __aenter__(self) -> EffectLog:
+        self._refuse_second_block()
         return await self.open()
 
+    def _refuse_second_block(self) -> None:
+        if os.getpid() in self._openings:
+            raise ConfigurationError(
+                f"the log on {self._engine.store.name} is open already, and the end of this block would "
+                "close it for its other users; use it without 'with', or call open(), which may be repeated"
+            )
+
     async def open(self) -> EffectLog:
-        """Open the log without ``async with``, such as in a REPL or a notebook. Call ``close`` afterwards.
+        """Open the log without ``async with``, such as in a REPL or a web server. Call ``close`` afterwards.
+
+        The log opens once per process, so the call may be repeated from any thread. Concurrent callers wait
+        for the first and share its outcome. In a forked child, the first call opens the child's own
+        connections. One ``close`` closes the log for all callers.
 
         Raises StoreRefused if the store is unsafe to use, and StoreError if the store is unreachable.
         """
+        mine: Future[Exception | None] = Future()
+        mine.set_running_or_notify_cancel()  # A waiting caller that is cancelled must not cancel the others.
+        while (first := self._openings.setdefault(os.getpid(), mine)) is not mine:
+            if (failure := first.result() if first.done() else await asyncio.wrap_future(first)) is not None:
+                raise failure
+            if self._openings.get(os.getpid()) is first:  # Otherwise the first caller was cancelled.
+                return self
+        try:
+            await self._open()
+        except BaseException as error:
+            self._end_opening(mine)
+            mine.set_result(error if isinstance(error, Exception) else None)
+            raise
+        mine.set_result(None)
+        return self
+
+    def _end_opening(self, opening: Future[Exception | None] | None) -> None:
+        """Let the next ``open`` start again, unless it has done so already."""
+        if self._openings.get(os.getpid()) is opening:
+            self._openings.pop(os.getpid(), None)
+
+    async def _open(self) -> None:
+        if self._engine.inherited:  # The parent process owns what it had started.
+            self._workers, self._inline = weakref.WeakSet(), weakref.WeakSet()
+            self._unclosed.over()
         opened = self._engine.start()
-        self._owner = None  # An owner inherited through a fork belongs to the parent process.
+        self._owner = None
         try:
             await asyncio.wrap_future(opened)
             if self._check_store:
@@ -164,7 +204,6 @@ class EffectLog:
         telemetry.watch(self._engine.store, self._engine.call)
         self._unclosed.watch(self._runtime.use)
         open_logs.add(self)
-        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -174,6 +213,7 @@ class EffectLog:
     def __enter__(self) -> EffectLog:
         """Open the log in code without an event loop. Use ``log.sync`` inside the ``with`` block."""
         refuse_in_coroutine("with EffectLog(...)")
+        self._refuse_second_block()
         return self.sync.open()
 
     def __exit__(
@@ -202,9 +242,14 @@ class EffectLog:
             if owner is not None:
                 await owner.stop()
         finally:
-            closing = asyncio.get_running_loop().run_in_executor(None, self._engine.close)
+            closing = asyncio.get_running_loop().run_in_executor(None, self._close_engine)
             await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
         let_go(self._engine)
+
+    def _close_engine(self) -> None:
+        opening = self._openings.get(os.getpid())
+        self._engine.close()
+        self._end_opening(opening)
 
     async def _subscribe(self, tasks: Iterable[TaskSpec]) -> None:
         specs = list(tasks)

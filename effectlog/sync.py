@@ -28,7 +28,7 @@ from effectlog.user_warnings import users_line
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Callable, Coroutine, Iterator
     from types import TracebackType
 
     from effectlog.clock import Duration
@@ -209,7 +209,7 @@ class Portal:
         self._thread: threading.Thread | None = None
         self._pending = PendingFutures()
         self._closing = threading.Event()
-        self._lock = threading.Lock()
+        self._locks: dict[int, threading.Lock] = {}
         self._pid = os.getpid()
         self._finalizer: weakref.finalize[..., Any] | None = None
 
@@ -244,8 +244,7 @@ class Portal:
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:
-        self._reset_after_fork()
-        with self._lock:
+        with self._locked():
             if self._loop is None:
                 refuse_green_threads()
                 # Use an empty context, or the loop would keep the caller's, which may refer to an attempt.
@@ -262,16 +261,17 @@ class Portal:
                 self._finalizer.atexit = False  # A daemon thread needs no cleanup at exit.
             return self._loop
 
-    def _reset_after_fork(self) -> None:
-        """Reset after a fork: in the child, the loop has no thread and the lock may never be released."""
-        if os.getpid() != self._pid:
-            self._lock = threading.Lock()
-            self._loop = self._thread = None
-            self._pid = os.getpid()
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Take this process's lock. After a fork, the loop has no thread and the parent's lock may be held."""
+        with self._locks.setdefault(os.getpid(), threading.Lock()):
+            if os.getpid() != self._pid:
+                self._loop = self._thread = None
+                self._pid = os.getpid()
+            yield
 
     def close(self) -> None:
-        self._reset_after_fork()
-        with self._lock:
+        with self._locked():
             loop, thread = self._loop, self._thread
             self._loop = self._thread = None
         if loop is None or thread is None:

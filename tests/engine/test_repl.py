@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog import ConfigurationError, EffectLog, StoreClosed, durable_task, effect
+from effectlog import EffectLog, StoreClosed, durable_task, effect
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -51,8 +51,7 @@ async def test_a_log_is_opened_and_closed_by_hand_as_often_as_one_likes(tmp_path
     log = EffectLog(tmp_path / "a.db")
     for _ in range(2):
         assert await log.open() is log
-        with pytest.raises(ConfigurationError, match="is open already"):
-            await log.open()
+        assert await log.open() is log
         assert await log.run(ship, "a") == "a"
         await log.close()
         await log.close()
