@@ -291,10 +291,11 @@ CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
 class _Options:
     """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
 
-    _self_spec: TaskSpec
-    _self_options: CallOptions
+    if TYPE_CHECKING:  # At run time, these would hide the function's ``__annotations__``.
+        _self_spec: TaskSpec
+        _self_options: CallOptions
 
-    if not TYPE_CHECKING:
+    else:
 
         def __getattr__(self, name: str) -> Any:
             try:
@@ -404,6 +405,8 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         process, wait for it and get its result, until the run is purged. Await the call if the task is
         ``async def``; otherwise it blocks. Inside an attempt, the result is recorded for replay, and a long
         wait parks the calling run. Elsewhere this is ``log.run`` on the process's one open log.
+        With a key from ``effectlog.web.IdempotencyKey``, it raises that module's RunUnderWay instead of
+        waiting for another caller's attempt or for a long delay.
 
         Raises:
             IdempotencyConflict: the key belongs to a run with different arguments.

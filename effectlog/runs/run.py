@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
+import sys
 import time
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
@@ -264,7 +265,13 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
             "commands that answer it"
         )
     reasons = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
-    held = RunHeld(f"run {run_id} is held: {reasons}", run_id=run_id, effect_keys=[*doubts, *asked])
+    held = RunHeld(
+        f"run {run_id} is held: {reasons}",
+        run_id=run_id,
+        effect_keys=[*doubts, *asked],
+        in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
+        to_approve=tuple(question.effect for question in questions if question.open),
+    )
     if run.row.error is not None:  # The error explains why a person must decide.
         held.add_note(run.row.error.message)
     return held
@@ -283,6 +290,22 @@ def failed_runs(error: ErrorInfo | None) -> list[str]:
         found.append(match[1])
         kind, message = match[3] or "", message[match.end() :]
     return found
+
+
+def is_caused_by(failed: RunFailed, kind: type[BaseException]) -> bool:
+    """Whether the run failed with this class or a subclass, directly or through the runs that it awaited."""
+    name, message = failed.type_name, failed.message
+    while name in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None and match[3]:
+        name, message = match[3], message[match.end() :]
+    module, _, short = name.rpartition(".")
+    found = getattr(sys.modules.get(module or "builtins"), "__dict__", {}).get(short)  # Imports nothing.
+    return issubclass(found, kind) if isinstance(found, type) else _has_name(kind, name)
+
+
+def _has_name(kind: type[BaseException], name: str) -> bool:
+    """Match nested and local classes. An effect's final error is stored without its enclosing names."""
+    own = name in (type_name(kind), f"{kind.__module__}.{kind.__name__}")
+    return own or any(_has_name(below, name) for below in type.__subclasses__(kind))
 
 
 # --- Waiting for several runs -------------------------------------------------------------------------------

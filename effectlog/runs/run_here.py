@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog import telemetry
 from effectlog.decorators.registry import registered
-from effectlog.decorators.task import spec_of
+from effectlog.decorators.task import options_of, spec_of
 from effectlog.errors import EffectLogError
 from effectlog.features.children.wait import wake_parents
 from effectlog.features.once.marks import joined_runs, undone_runs
@@ -23,6 +23,7 @@ from effectlog.features.undo.declared import undos
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import undo_task
 from effectlog.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
+from effectlog.runs import patience
 from effectlog.runs.run import note_undo, why_held
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER
@@ -66,6 +67,7 @@ class RunHere:
         self._executor = executor
         self._task = task
         self._spec = spec_of(task)
+        self._patience = patience.Patience(options_of(task).idempotency_key)
         self._joined: dict[tuple[str, int], dict[str, str]] = {}
         """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
         self._finishing: asyncio.Task[None] | None = None
@@ -75,6 +77,7 @@ class RunHere:
         """Execute the run, unless another worker claims it, and return it once it has ended or is held.
 
         Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
+        With the key of an HTTP request, raises RunUnderWay in place of a long wait.
         """
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
@@ -83,8 +86,11 @@ class RunHere:
             producer.made([run.id], created=run.created)
             if not run.created and telemetry.traces():
                 await trace_joined(self._service, run.id, producer)
+        self._patience.follow(run.id)
         if claimed is not None:
             await self._execute(claimed, self._spec, sent)
+        elif run.created:
+            self._patience.begin()
         state = await self._finish(_Next(run.id, self._spec))
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
@@ -98,7 +104,7 @@ class RunHere:
             if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
                 _, claimed, sent = await self._claim(found)
             if claimed is None:  # A task limit blocked the claim, or another worker claimed the run first.
-                await asyncio.sleep(_LOOK_INTERVAL)
+                await asyncio.sleep(min(_LOOK_INTERVAL, self._patience.left()))
             else:
                 await self._execute(claimed, found.task, sent)
         return found
@@ -129,12 +135,17 @@ class RunHere:
     async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> None:
         execution = self._executor.start(claimed, task, sent)
         try:
+            while self._patience.limited and not execution.done():
+                await asyncio.wait({execution}, timeout=patience.PATIENCE)
+                if any(map(patience.backs_off, self._executor.attempts)):
+                    raise self._patience.under_way()  # The attempt goes on, until the log is closed.
             await asyncio.shield(execution)
         except asyncio.CancelledError:
             # Web servers cancel a handler on disconnect, but effect requests may already be in flight.
             self._finishing = asyncio.create_task(finish_alone(self._executor, self._executor.owner.lease))
             await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
             raise
+        self._patience.begin()
 
     async def _wait_until_claimable(self, run: _Next) -> _Next | RunState:
         """Return a run that may be claimed, or this run's state once it has ended or is held."""
@@ -164,14 +175,15 @@ class RunHere:
                 return run
             if summary.awaited and (joined := await self._claimable_joined(summary)) is not None:
                 return joined
-            await asyncio.sleep(min(wait, _LOOK_INTERVAL))  # Throttle polling on a busy store.
+            pause = min(wait, _LONGEST_PAUSE, self._patience.left(wait))
+            await asyncio.sleep(min(pause, _LOOK_INTERVAL))  # Throttle polling on a busy store.
             if row.state is RunState.RUNNING:
                 continue  # No notification tells that an owner has died.
             if shown != row.due_at:
                 shown = row.due_at
                 _report_wait(row, wait)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(wait, _LONGEST_PAUSE) - _LOOK_INTERVAL):
+                async with asyncio.timeout(pause - _LOOK_INTERVAL):
                     await news.wait()
 
     async def _claimable_joined(self, waiting: StoredSummary) -> _Next | None:

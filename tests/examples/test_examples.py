@@ -92,6 +92,18 @@ SAYS = {
         "  cable fetched",
         "packed: lamp in a box, bulb in a box, cable in a box",
     ],
+    "web_payment": [
+        "server A was killed after Stripe accepted: 1 request, 1 charge",
+        "the repeat, at server B: 200 pi_1",
+        "once more: 200 pi_1",
+        "Stripe saw 2 requests and made 1 charge",
+        "another amount: 422 This Idempotency-Key was already used for a different request.",
+        "another customer with that key: 200 pi_2",
+        "a declined card: 402 Your card was declined.",
+        "its repeat: 402 Your card was declined.",
+        "an invalid amount: 400 Amount is too small.",
+        "Stripe saw 5 requests and made 2 charges",
+    ],
     "web_shop_story": [
         "A-1 ordered by two clicks: 1 run",
         "A-1 is {'state': 'succeeded', 'result': {'order': 'A-1', 'payment': 'effect-1'}}",

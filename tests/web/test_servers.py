@@ -1,0 +1,178 @@
+"""Danger: a killed server or a vanished client loses a payment, or makes it twice. With real uvicorn."""
+
+import json
+import os
+import random
+import socket
+import subprocess
+import sys
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.on_each_store import store
+from support.snippets import run_snippet, snippets
+
+from effectlog.testing.destinations import CountingDestination, Fault
+
+__all__ = ["store"]
+
+TESTS = Path(__file__).parents[1]
+PAGE = (TESTS.parent / "docs" / "idempotency_key.md").read_text(encoding="utf-8")
+FASTAPI, STARLETTE = (code for _, code in snippets(PAGE))
+
+
+class Server:
+    def __init__(self, module: str, folder: Path, **environment: str) -> None:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            self.address, number = listener.getsockname(), listener.fileno()
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", "uvicorn", f"{module}:app", f"--fd={number}", "--log-level=warning"],
+                cwd=folder,
+                env=os.environ | environment,
+                pass_fds=[number],
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+
+    def begin(self, key: str, body: Any = None) -> HTTPConnection:
+        connection = HTTPConnection(*self.address, timeout=30)
+        headers = {"Idempotency-Key": key, "X-Customer": "ann", "Content-Type": "application/json"}
+        try:
+            connection.request("POST", "/payments", json.dumps(body or {"order": key}), headers)
+        except OSError:
+            connection.close()
+            raise
+        return connection
+
+    def post(self, key: str, body: Any = None) -> tuple[int, Any]:
+        with closing(self.begin(key, body)) as connection, connection.getresponse() as answer:
+            return answer.status, json.loads(answer.read())
+
+    def outcome(self, key: str, body: Any = None) -> tuple[int, Any]:
+        until = time.monotonic() + 20  # Less than a lease.
+        while (answer := self.post(key, body))[0] == 409 and time.monotonic() < until:
+            time.sleep(0.05)
+        return answer
+
+    def kill(self) -> str:
+        """Return what the server has printed and no test has read."""
+        self.process.kill()
+        return "" if self.process.stdout.closed else self.process.communicate()[0]
+
+
+@pytest.fixture
+def start() -> Iterator[Callable[..., Server]]:
+    with ExitStack() as stack:
+
+        def start(*args: Any, **environment: str) -> Server:
+            server = Server(*args, **environment)
+            stack.callback(server.kill)
+            return server
+
+        yield start
+
+
+@pytest.fixture
+def bank() -> Iterator[CountingDestination]:
+    with CountingDestination("replay") as destination:
+        yield destination
+
+
+def counts(seen: list[Any]) -> Counter[str]:
+    return Counter(one.operation for one in seen)
+
+
+def test_another_process_answers_409_while_the_first_lives_and_takes_over_once_it_is_killed(
+    start, bank: CountingDestination, store: str
+) -> None:
+    a, b = (start("web_app", TESTS / "apps", STORE=store, DESTINATION=bank.url) for _ in range(2))
+
+    bank.next_request(Fault(delay_after=60))
+    with closing(a.begin("gone")):  # This client disconnects in the middle.
+        bank.wait_for_effects(1)
+    assert b.post("gone")[0] == 409
+    bank.release()
+    bank.wait_for_effects(2)
+    assert b.outcome("gone") == (200, ["effect-1", "effect-2"])
+
+    bank.next_request(Fault(delay_after=60))
+    with closing(a.begin("killed")):
+        bank.wait_for_effects(3)
+        assert b.post("killed")[0] == 409
+        a.kill()
+    bank.release()
+    assert b.outcome("killed") == (200, ["effect-3", "effect-4"])
+    assert counts(bank.requests()) == {"charge:gone": 1, "mail:gone": 1, "charge:killed": 2, "mail:killed": 1}
+    assert len(bank.effects()) == 4
+
+
+@pytest.mark.slow
+def test_the_pages_fastapi_shop_survives_the_kill_that_the_page_describes(start, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(FASTAPI)
+    order, first = {"cents": 1999, "card": "visa"}, start("shop", tmp_path)
+    with closing(first.begin("A-42", order)):
+        assert first.process.stdout.readline() == "charged 1999\n"
+        assert first.post("B-7", {"cents": 5, "card": "stolen"})[0] == 402  # Commits after that charge.
+        first.kill()
+    second = start("shop", tmp_path)
+    status, declined = second.post("B-7", {"cents": 5, "card": "stolen"})
+    assert (status, declined["detail"]) == (402, "Your card was declined.")
+    status, receipt = second.outcome("A-42", order)
+    assert (status, list(receipt)) == (200, ["payment"])
+    assert second.kill() == ""
+
+
+def test_the_pages_starlette_shop_needs_no_fastapi(start, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(f"import sys; sys.modules['fastapi'] = None\n{STARLETTE}")
+    server = start("shop", tmp_path)
+    first = server.post("A-42", {"cents": 1})
+    assert (first[0], server.post("A-42", {"cents": 1})) == (200, first)
+    assert (server.post("A-42", {"cents": 2})[0], server.post("", {"cents": 1})[0]) == (422, 400)
+
+
+def test_without_starlette_the_import_names_the_extra(tmp_path: Path) -> None:
+    done = run_snippet("import sys; sys.modules['starlette'] = None; import effectlog.web", tmp_path)
+    assert "needs the extra 'web': pip install starlette" in done.stderr
+
+
+@pytest.mark.long
+@pytest.mark.timeout(600)
+def test_each_order_is_paid_once_wherever_servers_are_killed(start, bank, store: str) -> None:
+    def new() -> Server:
+        return start("web_app", TESTS / "apps", STORE=store, DESTINATION=bank.url)
+
+    def client(name: int) -> dict[str, Any]:
+        receipts: dict[str, Any] = {}
+        while killing:
+            order, answer = f"{name}-{len(receipts)}", (409, None)
+            while answer[0] == 409:
+                with suppress(OSError, HTTPException):
+                    answer = random.choice(servers).post(order)
+            assert answer[0] == 200, answer
+            receipts[order] = answer[1]
+        return receipts
+
+    bank.next_request(Fault(delay_after=0.01), times=10_000)
+    servers, killing = [new(), new()], True
+    with ThreadPoolExecutor() as pool:
+        clients = [pool.submit(client, name) for name in (0, 0, 1, 1, 2, 2)]  # Each order is sent twice.
+        try:
+            for number in range(20):
+                assert [server.outcome(f"alive-{number}")[0] for server in servers] == [200, 200]
+                time.sleep(random.uniform(0.1, 0.4))
+                servers[number % 2].kill()
+                servers[number % 2] = new()
+        finally:
+            killing = False
+    effects = {one.operation: f"effect-{one.id}" for one in bank.effects()}
+    assert len(effects) == len(bank.effects()) < len(bank.requests())
+    for order, receipt in (pair for one in clients for pair in one.result().items()):
+        assert receipt == [effects[f"charge:{order}"], effects[f"mail:{order}"]]
+    print(f"{len(effects)} effects, {len(bank.requests())} requests")
