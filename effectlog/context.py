@@ -8,13 +8,16 @@ from __future__ import annotations
 import atexit
 import contextlib
 import contextvars
+import hashlib
+import json
 import os
 import sys
 import tempfile
 import threading
 import uuid
 import weakref
-from dataclasses import dataclass
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
@@ -25,7 +28,9 @@ from effectlog.errors import ConfigurationError, EffectConflict, NotInAttempt
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator, Sequence
+    from concurrent.futures import Executor, Future
+    from contextlib import AbstractContextManager
     from datetime import datetime
 
     from effectlog.contract import Destination
@@ -69,9 +74,14 @@ class RunningAttempt(Protocol):
 
 
 class BoundCalls(Protocol):
-    """Counts active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
+    """What an attempt tracks about its body's calls."""
 
     bound_calls: int
+    """The active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
+    body: Any
+    """The asyncio task that runs the body, or the ident of the body's thread."""
+    derived: dict[str, int] | None
+    """How often the body has called ``derived_key`` with each content."""
 
 
 class Request(Struct):
@@ -98,6 +108,8 @@ class Request(Struct):
     """The status of the destination's latest response, if a client recorded it."""
     refused: EffectConflict | None = None
     """The error with which a client refused a second request with this operation id."""
+    derived: dict[str, int] | None = None
+    """How often ``derived_key`` has been called with each content during this request."""
 
     @property
     def first_request_at(self) -> datetime | None:
@@ -139,7 +151,10 @@ class CurrentAttempt:
         def bound(*args: P.args, **kwargs: P.kwargs) -> R:
             _count_bound_calls(attempt, 1)
             try:
-                return context.copy().run(function, *args, **kwargs)
+                if attempt is None or attempt.waits.body == threading.get_ident():
+                    return context.copy().run(function, *args, **kwargs)
+                with entered(hooks.around_thread):
+                    return context.copy().run(function, *args, **kwargs)
             finally:
                 _count_bound_calls(attempt, -1)
 
@@ -159,6 +174,10 @@ place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.Con
     "effectlog_place", default=None
 )
 """The current attempt (in a task body), the current request (in an effect function), or None."""
+watched_keys: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar(
+    "effectlog_watched_keys", default=None
+)
+"""Collects the keys of the effects that the current code calls, for a caller that needs their outcomes."""
 running_attempts = 0
 """The number of attempts running in this process. Used to warn about effects called outside them."""
 
@@ -188,9 +207,10 @@ def current_transaction() -> Any:
     """Return the connection that a transactional effect uses to write to the store's database.
 
     The connection has an open transaction, so your writes commit atomically with the effect's completed
-    record. The transaction commits when the function returns and rolls back when the function raises. The
-    connection is an ``asyncpg.Connection`` on PostgreSQL and a ``sqlite3.Connection`` on SQLite. Raises
-    NotInAttempt outside a transactional effect, or if the effect was called outside any attempt.
+    record. The transaction commits when the function returns and rolls back when the function raises. On
+    PostgreSQL, an ``async def`` effect gets an ``asyncpg.Connection``, and a ``def`` effect gets a
+    ``psycopg.Connection``. On SQLite, the effect gets a ``sqlite3.Connection``. Raises NotInAttempt outside a
+    transactional effect, or if the effect was called outside any attempt.
     """
     here = place.get()
     if isinstance(here, Request) and here.transaction is not None:
@@ -207,6 +227,11 @@ def attempt_or_none() -> RunningAttempt | None:
     return here.attempt if isinstance(here, Request) else here
 
 
+def in_task_body() -> bool:
+    """Whether the caller runs in an attempt, and outside its effects."""
+    return not isinstance(place.get(), Request | None)
+
+
 def current_attempt() -> CurrentAttempt:
     """Return the current attempt. Works in tasks, in effects and in threads they start with ``to_thread``.
 
@@ -219,6 +244,75 @@ def current_attempt() -> CurrentAttempt:
             "log.run(...) executes; a thread of your own needs current_attempt().bind(function)"
         )
     return attempt.view
+
+
+def derived_key(content: object) -> str:
+    """Return a key for a call that the user can't name, such as a framework's. Requires an attempt.
+
+    ``content`` is JSON that identifies the call. The n-th call with equal content gets the same key in every
+    attempt of the run, whichever other calls are made or skipped. Calls inside an effect are counted apart,
+    because a replay skips them.
+    """
+    here = place.get()
+    assert here is not None  # noqa: S101 - see the docstring
+    owner, scope = (here, here.key) if isinstance(here, Request) else (here.waits, None)
+    salted = json.dumps([current_attempt().run_id, scope, content], sort_keys=True)
+    digest = hashlib.sha256(salted.encode()).hexdigest()[:24]
+    with _counting:
+        counts = owner.derived = owner.derived or {}
+        counts[digest] = counts.get(digest, 0) + 1
+        return f"{digest}:{counts[digest]}"
+
+
+@dataclass(slots=True)
+class Hooks:
+    """What a framework's integration adds to every attempt of this process."""
+
+    around_thread: list[Callable[[], AbstractContextManager[object]]] = field(default_factory=list)
+    """Entered on the thread of a sync body or undo, and on any other thread for a call through ``bind``."""
+    around_async_attempt: list[Callable[[], AbstractContextManager[object]]] = field(default_factory=list)
+    """Entered on the loop, until an async body and its requests have ended. The body inherits the context."""
+    default_log: Callable[[], Any] | None = None
+    """Returns the open log that ``once`` uses outside attempts."""
+
+
+hooks = Hooks()
+
+
+def entered(
+    managers: Sequence[Callable[[], AbstractContextManager[object]]],
+) -> AbstractContextManager[object]:
+    """Enter the hooks in order. Return a context manager that leaves them in reverse."""
+    if not managers:
+        return contextlib.nullcontext()
+    with contextlib.ExitStack() as stack:
+        for manager in tuple(managers):
+            stack.enter_context(manager())
+        return stack.pop_all()
+
+
+@contextlib.contextmanager
+def hooked_thread() -> Iterator[Executor]:
+    """Provide one thread within the ``around_thread`` hooks, which starts at its first call.
+
+    The end of the block doesn't wait. The thread finishes its calls, leaves the hooks and ends.
+    """
+    stack = contextlib.ExitStack()
+    thread = _OneThread(1, initializer=lambda: stack.enter_context(entered(hooks.around_thread)))
+    try:
+        yield thread
+    finally:
+        if thread.used:
+            thread.submit(stack.close)
+        thread.shutdown(wait=False)
+
+
+class _OneThread(ThreadPoolExecutor):
+    used = False
+
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        self.used = True
+        return super().submit(fn, *args, **kwargs)
 
 
 open_logs: weakref.WeakSet[Any] = weakref.WeakSet()
@@ -237,7 +331,7 @@ def log_for_once(what: str) -> Any:
         )
     if here is not None and (log := here.runtime.log()) is not None:
         return log
-    logs = list(open_logs)
+    logs = list(open_logs) if hooks.default_log is None else [hooks.default_log()]
     if len(logs) == 1:
         return logs[0]
     found = ", ".join(sorted(map(repr, logs))) or "none; open one with 'with EffectLog(...)' or 'async with'"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import uuid
 import weakref
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import aclosing
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
@@ -15,9 +16,9 @@ from effectlog import telemetry
 from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import signals_last
 from effectlog.codec import Codec, JsonCodec
-from effectlog.context import attempt_or_none, log_for_once, open_logs
+from effectlog.context import attempt_or_none, derived_key, log_for_once, open_logs
 from effectlog.decorators.registry import registered
-from effectlog.decorators.task import spec_of
+from effectlog.decorators.task import argument_fingerprints, bound, options_of, spec_of
 from effectlog.engine.engine import Engine, Runtime, Unclosed
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.features.approvals.answers import answer_command, commit_answer, open_questions
@@ -883,6 +884,36 @@ def current_log() -> EffectLog:
             "pass the function through current_attempt().bind(...)"
         )
     return log
+
+
+def opened_for_good(log: EffectLog) -> EffectLog:
+    """Return the log, open until the process exits, for a framework without start-up and shutdown hooks.
+
+    Works on any thread. The first call in a process blocks, even on an event loop. Raises as ``open`` does.
+    """
+    engine = log.run_service.engine
+    if log not in open_logs or engine.inherited:
+        with ThreadPoolExecutor(1) as thread:  # ``log.sync`` refuses a thread that runs an event loop.
+            thread.submit(log.sync.open).result()
+        engine.forgotten = lambda: None  # The engine closes itself at exit, which here deserves no warning.
+    return log
+
+
+def keyed_call(
+    log: EffectLog, task: Task[P, R, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> tuple[Task[P, R, Any], str]:
+    """Check a call that is enqueued later. Return the task with an idempotency key, and that key.
+
+    A missing key is random, or inside an attempt is derived from the call, so that a replay finds the same
+    run. Raises TypeError or EncodingError, as ``enqueue`` does.
+    """
+    spec, attempt, key = spec_of(task), attempt_or_none(), options_of(task).idempotency_key
+    if key is None and attempt is not None:
+        call = [spec.name, argument_fingerprints(spec, bound(spec, args, kwargs))]
+        key = f"{attempt.run_id}:{derived_key(call)}"
+    keyed = task.with_options(idempotency_key=(key := key or str(uuid.uuid4())))
+    log._enqueuer.command(keyed, args, kwargs, attempt, None)  # noqa: SLF001 - of this module
+    return keyed, key
 
 
 def _by_name(chosen: list[TaskSpec] | None) -> Mapping[str, TaskSpec]:

@@ -102,7 +102,8 @@ class AttemptExecutor:
 
     async def _run(self) -> c.Outcome | None:
         try:
-            command = await self._attempted()
+            with here.entered(here.hooks.around_async_attempt if self.attempt.task.is_async else ()):
+                command = await self._attempted()
         except Exception as error:
             # A custom codec or effectlog itself failed. End the attempt now rather than at lease expiry.
             self._error = error
@@ -179,7 +180,8 @@ class AttemptExecutor:
             self.attempt.waits.body = threading.get_ident()
             value, error = None, None
             try:
-                value = call()
+                with here.entered(here.hooks.around_thread):
+                    value = call()
             except BaseException as raised:
                 error = raised
             try:
