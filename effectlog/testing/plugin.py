@@ -8,6 +8,7 @@ the test advances. ``crash_matrix`` provides the function of the same name.
 from __future__ import annotations
 
 from contextlib import ExitStack
+from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -45,6 +46,14 @@ def effect_log(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Effec
         yield log
     finally:
         log.sync.close()
+
+
+@pytest.fixture
+def django_effect_log() -> Iterator[EffectLog]:
+    """Replace a Django project's log with a new one. See ``effectlog.django.testing.temporary_log``."""
+    # By name, because the Django app is a higher layer that most projects don't install.
+    with import_module("effectlog.django.testing").temporary_log() as log:
+        yield log
 
 
 @pytest.fixture

@@ -1,0 +1,47 @@
+"""Test tools for ``TestCase`` and pytest. The fixture ``django_effect_log`` enters ``temporary_log``."""
+
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from django.db import connection, connections
+
+from effectlog import EffectLog
+from effectlog.context import hooks
+from effectlog.django.project import get_log, setting, test_logs
+from effectlog.worker.idle import wait_until_idle
+
+
+@contextmanager
+def temporary_log(store: Any = None) -> Iterator[EffectLog]:
+    """Replace the project's log with a new one. Its attempts share this thread's database transactions."""
+    with TemporaryDirectory() as folder, ExitStack() as stack:
+        test_logs.append(log := EffectLog(store or f"{folder}/runs.db", **setting("OPTIONS", {})))
+        stack.callback(test_logs.remove, log)
+        hooks.around_thread.append(lend := partial(_lend, connections.all()))
+        stack.callback(hooks.around_thread.remove, lend)
+        yield stack.enter_context(log)
+
+
+def _lend(lent: Any) -> ExitStack:
+    stack = ExitStack()
+    for one in lent:
+        stack.callback(connections.__setitem__, one.alias, connections[one.alias])
+        stack.callback(one.dec_thread_sharing)
+        one.inc_thread_sharing()
+        connections[one.alias] = one
+    return stack
+
+
+def run_tasks(timeout: float = 60) -> None:
+    """Execute due runs, with retries and children, as if the test had committed. Raises TimeoutError."""
+    log = get_log().sync
+
+    def commit() -> bool:  # These calls have idempotency keys, so repeating them is harmless.
+        calls: list[Any] = [entry[1] for entry in connection.run_on_commit]
+        return sum(call().created for call in calls if getattr(call, "func", None) == log.enqueue) > 0
+
+    with log.worker(concurrency=1):
+        wait_until_idle(log.list_runs, timeout, refill=commit)

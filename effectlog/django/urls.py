@@ -1,0 +1,30 @@
+"""The web page behind the admin's login: ``path("effectlog/", include("effectlog.django.urls"))``."""
+
+from typing import Any
+
+from asgiref.sync import async_to_sync, sync_to_async
+from django.contrib import admin
+from django.db.transaction import non_atomic_requests
+from django.http import HttpResponse
+from django.urls import re_path
+from django.utils.module_loading import import_string
+from django.views.decorators.csrf import csrf_exempt
+
+from effectlog.django.project import get_log, setting
+from effectlog.ui.embedded import answer
+
+
+@csrf_exempt  # The page refuses every post that the browser doesn't mark as same-origin.
+def _page(request: Any, rest: str) -> HttpResponse:
+    def who(_: Any, action: str, name: str) -> Any:
+        may = action == "look" or request.user.is_superuser
+        may = import_string(path)(request, action, name) if (path := setting("AUTHORIZE")) else may
+        return request.user.get_username() if may else None
+
+    headers = {**request.headers, "Host": request.get_host()}
+    sent = request.method, request.path, rest, request.GET.urlencode(), headers, request.body
+    return HttpResponse(**async_to_sync(answer)(get_log(), sync_to_async(who), *sent))
+
+
+app_name = "effectlog"  # ATOMIC_REQUESTS would lock the page's decisions out of a shared SQLite file.
+urlpatterns = [re_path(r"^(?P<rest>.*)$", non_atomic_requests(admin.site.admin_view(_page)), name="page")]

@@ -1,0 +1,50 @@
+"""Answers one request to the web page for a framework that can't mount an ASGI application."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Any
+
+from starlette.datastructures import Headers
+
+from effectlog.ui.app import asgi
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from starlette.types import Message
+
+    from effectlog.log import EffectLog
+    from effectlog.ui.access import Authorize
+
+
+async def answer(
+    log: EffectLog,
+    authorize: Authorize,
+    method: str,
+    path: str,
+    rest: str,
+    query: str,
+    headers: Mapping[str, str],
+    body: bytes,
+) -> dict[str, Any]:
+    """Return ``content``, ``status`` and ``headers``. ``rest`` is the part of ``path`` below the mount."""
+    incoming: asyncio.Queue[Message] = asyncio.Queue()
+    incoming.put_nowait({"type": "http.request", "body": body})
+    sent: list[Message] = []
+
+    async def send(message: Message) -> None:
+        sent.append(message)
+
+    scope = {
+        "type": "http",
+        "method": method,
+        "path": path,
+        "root_path": path.removesuffix(rest).rstrip("/"),
+        "query_string": query.encode(),
+        "headers": [(name.lower().encode(), value.encode()) for name, value in headers.items()],
+    }
+    await asgi(log, authorize)(scope, incoming.get, send)
+    start, *chunks = sent
+    content = b"".join(chunk.get("body", b"") for chunk in chunks)
+    return {"content": content, "status": start["status"], "headers": dict(Headers(raw=start["headers"]))}

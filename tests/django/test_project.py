@@ -1,0 +1,99 @@
+"""The shop of docs/django.md under its own tests, in transactions, and with its connections and mail."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import sys
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from effectlog import EffectLog
+
+if TYPE_CHECKING:
+    from django_project import Project
+
+WITHOUT_PYTEST_DJANGO = """
+import django, pytest
+from django.test import Client
+from django.test.utils import setup_databases, setup_test_environment
+
+django.setup()
+setup_test_environment()
+client = pytest.fixture(lambda: Client(), name="client")
+db = pytest.fixture(lambda: setup_databases(0, False), name="db")
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["sqlite", pytest.param("postgres", marks=pytest.mark.long)])
+def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, database: str) -> None:
+    """Most checks of the backend, the mail and the page are in ``django_checks``."""
+    project.settings["EFFECTLOG"] = {"STORE": "real.db"} if database == "postgres" else {}
+    output = project.run("-W", "error::ResourceWarning", "manage.py", "test", "--shuffle")
+    assert "Ran 20 tests" in output
+    assert "ResourceWarning" not in output
+    assert not [*project.folder.glob("real.db*"), *project.folder.glob("db.sqlite3*")]
+
+
+def test_the_pytest_fixture_works(project: Project) -> None:
+    if find_spec("pytest_django") is None:
+        (project.folder / "conftest.py").write_text(WITHOUT_PYTEST_DJANGO)
+    plugins = ["-p", "effectlog.testing.plugin", *(["-p", "django"] if find_spec("pytest_django") else [])]
+    output = project.run("-m", "pytest", *plugins, "shop/test_order.py", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    assert "1 passed" in output
+    assert not list(project.folder.glob("db.sqlite3*"))
+
+
+@pytest.mark.parametrize(
+    ("database", "store", "runs"),
+    [("sqlite", None, [1, 4, 5]), ("postgres", None, [1, 4, 5]), ("sqlite", "other.db", [1, 4])],
+)
+def test_runs_follow_transactions_and_only_another_store_has_a_gap_at_the_commit(
+    project: Project, database: str, store: str | None, runs: list[int]
+) -> None:
+    project.settings["EFFECTLOG"] = {"STORE": store}
+    project.scenario("transactions", status=-signal.SIGKILL)
+    assert f"orders [1, 4, 5] runs {runs}" in project.scenario("die_before_commit", status=-signal.SIGKILL)
+    with EffectLog(project.folder / store if store else project.store) as log:
+        assert len(log.sync.list_runs()) == len(runs)
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_attempts_leave_no_connection_and_the_callers_stays_open(project: Project, database: str) -> None:
+    project.settings["DATABASES"]["default"]["OPTIONS"] = {"application_name": "shop"}
+    output = project.scenario("connections").splitlines()
+    assert [line for line in output if line.startswith("left")] == ["left 1"] * 4
+    assert "opened 73" in output
+
+
+@pytest.mark.parametrize("policy", ["hold", "resend"])
+def test_mail_is_repeated_only_where_that_is_safe_or_chosen(
+    project: Project, mailbox: Any, policy: str
+) -> None:
+    project.settings["EFFECTLOG"] = {"EMAIL_IN_DOUBT": policy} if policy == "resend" else {}
+    expected = {
+        "ann@x": ("sent 1", 1),
+        "busy@x": ("sent 1", 2),
+        "unknown@x": ("RunFailed", 1),
+        "silent-unknown@x": ("sent 0", 1),
+        "lost@x": ("RunHeld", 1) if policy == "hold" else ("sent 1", 2),
+    }
+    output = project.scenario("mails", *expected)
+    for address, (outcome, tries) in expected.items():
+        assert f"{address} {outcome}" in output
+        assert mailbox.tries.count(address) == tries
+    assert len({(one["Message-ID"], one["Date"]) for one in mailbox.mails if one["To"] == "lost@x"}) == 1
+
+
+def test_the_worker_refuses_a_bad_option_in_the_words_of_the_command_line(project: Project) -> None:
+    output = project.run("manage.py", "effectlog_worker", "--retention", "3 months", status=2)
+    assert "Invalid value for --retention" in output
+
+
+def test_without_django_the_import_names_the_extra() -> None:
+    script = "import sys; sys.modules['django'] = None; import effectlog.django"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
+    assert "needs the extra 'django': pip install django" in done.stderr
