@@ -305,12 +305,16 @@ class Invoke(UserCode):
         except TimeoutError as error:
             if not limit.expired():
                 raise
-            raise TimeoutError(
-                f"effect {self.name} was cancelled after {time.monotonic() - began:.3f} s "
-                f"(timeout={timeout:g}); whether it happened is unknown"
-            ) from error
+            raise self.timed_out(time.monotonic() - began, timeout) from error
         finally:
             timer.cancel()
+
+    def timed_out(self, took: float, timeout: float) -> TimeoutError:
+        rolled_back = self.request.transaction is not None
+        return TimeoutError(
+            f"effect {self.name} was cancelled after {took:.3f} s (timeout={timeout:g}); "
+            + ("its writes are rolled back" if rolled_back else "whether it happened is unknown")
+        )
 
 
 class CallLookUp(UserCode):

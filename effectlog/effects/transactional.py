@@ -7,7 +7,9 @@ therefore enough to determine whether the effect happened.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
+import time
 from typing import TYPE_CHECKING, Any, cast
 
 from effectlog.effects.after_error import after_error
@@ -17,10 +19,12 @@ from effectlog.error_info import describe
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import EffectState
 from effectlog.store import commands as c
-from effectlog.store.caller_transactions import is_stale
+from effectlog.store.caller_transactions import EndedByItselfError, is_stale
 from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from effectlog.decorators.spec import EffectSpec
     from effectlog.effects.journal import CallState
     from effectlog.effects.sync_or_async import Invoke
@@ -30,10 +34,6 @@ if TYPE_CHECKING:
 
 class OvertakenError(Exception):
     """The attempt no longer owns its run, so the transaction is rolled back. Never reaches user code."""
-
-
-class EndedByItselfError(Exception):
-    """The effect's function committed or rolled back effectlog's transaction. Never reaches user code."""
 
 
 def check_fits(spec: EffectSpec, store: Store) -> None:
@@ -60,7 +60,8 @@ class InvokeWithin(UserCode):
         with store.transaction_sync() as opened:
             self.invoke.request.transaction = opened.connection
             try:
-                value = self.invoke.block()
+                with self._interrupted_at_timeout(opened):
+                    value = self.invoke.block()
             finally:
                 self.invoke.request.transaction = None
             command, result = self._completed(opened, value)
@@ -68,6 +69,24 @@ class InvokeWithin(UserCode):
             opened.commit()
             self.state.attempt.committed(command, effect)
         return result
+
+    def _interrupted_at_timeout(self, opened: Any) -> AbstractContextManager[None]:
+        """Make the function's statements raise TimeoutError after its ``timeout=``, if the store can."""
+        invoke, attempt, timeout = self.invoke, self.state.attempt, self.invoke.timeout
+        if timeout is None or not hasattr(opened, "interrupt"):
+            return contextlib.nullcontext()
+        began, credit = time.monotonic(), attempt.pause_credit
+
+        def reason() -> TimeoutError | None:
+            took = time.monotonic() - began
+            # Time for which the process was suspended doesn't count.
+            if took <= timeout or took - (attempt.pause_credit_blocking() - credit) <= timeout:
+                return None
+            invoke.timeout = None  # The error reports the overrun, so no warning is needed.
+            return invoke.timed_out(took, timeout)
+
+        interrupted: AbstractContextManager[None] = opened.interrupt(reason)
+        return interrupted
 
     async def wait(self) -> Any:
         store = cast("AwaitedTransactions", self.state.attempt.runtime.store)  # See ``check_fits``.
@@ -101,7 +120,7 @@ class InvokeWithin(UserCode):
         if inspect.isawaitable(value):
             raise awaitable_error(state.spec.name, value)
         if not opened.is_open:
-            raise EndedByItselfError("the function ended its transaction by itself")
+            raise EndedByItselfError
         data, result, not_as_declared = state.stored_form(value)
         return state.completion(data, not_as_declared), result
 

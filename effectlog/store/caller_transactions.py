@@ -18,6 +18,13 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+class EndedByItselfError(Exception):
+    """An effect's function committed or rolled back effectlog's transaction. Never reaches user code."""
+
+    def __str__(self) -> str:
+        return "the function ended its transaction by itself"
+
+
 async def driver_connection(transaction: Any) -> Any:
     """Unwrap a SQLAlchemy or Django connection, or a session, to its driver connection; pass others through.
 
@@ -94,6 +101,14 @@ def _has_to_be_awaited() -> ConfigurationError:
 
 def no_transaction() -> ConfigurationError:
     return ConfigurationError("the connection is in no transaction for effectlog to join; begin one first")
+
+
+def transaction_control_error() -> ConfigurationError:
+    return ConfigurationError(
+        "a transactional effect can't commit, roll back or begin by itself: its writes are committed with "
+        "its journal record when the function returns, and rolled back when it raises; remove that call, or "
+        "the 'with' around the connection"
+    )
 
 
 def is_stale(outcome: c.Outcome) -> bool:

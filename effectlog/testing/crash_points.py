@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from effectlog.errors import StoreClosed
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.protocol import BlockingTransactions
+from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
 from effectlog.store.rules.execute import FEATURES
-from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of
+from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of, without_ids
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -96,7 +96,7 @@ class Boundaries:
                 record, key = _OF_FEATURES[type(command)], getattr(command, "key", "")
             case _:
                 return None
-        return self._passed(command, record, key)
+        return self._passed(command, record, without_ids(key, self._names))
 
     def around_commit(self, command: c.FinishEffect) -> tuple[Boundary, Boundary]:
         """Return the boundaries before and after the commit of a transactional effect."""
@@ -237,6 +237,12 @@ class _Awaited(StoppingStore):
         return outcome
 
 
+class _Either(_Awaited, _Blocking):
+    """Wraps a store with both kinds of transaction."""
+
+    apply_within_sync = _Blocking.apply_within_sync
+
+
 class _Commit:
     """Wraps an effect's open transaction, so that its commit is a crash boundary."""
 
@@ -244,14 +250,8 @@ class _Commit:
         self._opened = opened
         self._store = store
 
-    @property
-    def connection(self) -> Any:
-        return self._opened.connection
-
-    @property
-    def is_open(self) -> bool:
-        is_open: bool = self._opened.is_open
-        return is_open
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._opened, name)
 
 
 class _BlockingCommit(_Commit):
@@ -270,8 +270,9 @@ class _AwaitedCommit(_Commit):
 
 def stopping(inner: Any, at: Boundary | None = None, stop: Callable[[], Any] | None = None) -> StoppingStore:
     """Wrap a store so that it stops at the boundary ``at`` and still supports transactional effects."""
-    kind = _Blocking if isinstance(inner, BlockingTransactions) else _Awaited
-    return kind(inner, at, stop)
+    if not isinstance(inner, BlockingTransactions):
+        return _Awaited(inner, at, stop)
+    return (_Either if isinstance(inner, AwaitedTransactions) else _Blocking)(inner, at, stop)
 
 
 async def kill_this_process() -> None:

@@ -5,14 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-from typing import Any
+import sys
+from typing import TYPE_CHECKING, Any
 
 from support.callers import AWAITED
-from support.orders import is_postgres, set_hook, ship, task_for
+from support.orders import insert, is_awaited, is_postgres, set_hook, ship, task_for
 
 from effectlog import EffectLog
-from effectlog.store.postgres.caller_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.postgres.effect_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 
 def die(*_: Any) -> None:
@@ -26,7 +31,7 @@ def install(log: EffectLog, url: str, point: str) -> None:
     match point:
         case "before begin":
             store: Any = log.run_service.engine.store
-            setattr(store, "transaction" if is_postgres(url) else "transaction_sync", die)
+            setattr(store, "transaction" if is_awaited(url) else "transaction_sync", die)
         case "in function":
             set_hook(url, die)
         case "before commit":
@@ -66,3 +71,25 @@ def main(what: str, url: str, point: str) -> str | None:
     played: Any = {"effect": effect, "caller": caller}[what](url, point)
     result: str | None = asyncio.run(played)
     return result
+
+
+def forks(url: str, pipe: Path | None) -> None:
+    """Fork inside an effect's transaction. With ``pipe``, die while the child waits to read it."""
+    parent = os.getpid()
+    store = PostgresStore(url)
+    with EffectLog(store, check_store=False):
+        try:
+            with store.transaction_sync() as opened:
+                insert(opened.connection, "before the child")
+                if not (child := os.fork()):
+                    if pipe is not None:
+                        pipe.read_text()
+                    sys.exit()
+                if pipe is not None:
+                    die()
+                os.waitpid(child, 0)
+                insert(opened.connection, "after the child")
+                opened.commit()
+        finally:
+            if os.getpid() != parent:
+                os._exit(0)

@@ -9,14 +9,16 @@ import logging
 import shutil
 import subprocess
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit, urlunsplit
 
 import asyncpg
 import pytest
-from support.postgres_commands import create, do, finish, new_run, running, start
+from support.orders import aorder, order, orders
+from support.postgres_commands import create, do, finish, new_run, psql, running, start
 from support.postgres_server import database_url, free_port, missing, quiet, run_as, scratch_folder
 
+from effectlog import EffectLog
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
@@ -98,6 +100,21 @@ async def test_many_processes_share_few_connections(pooler: str, postgres_schema
     await stores[0].liveness.drop("owner")
     for store in stores:
         await store.close()
+
+
+@pytest.mark.parametrize("task", [order, aorder], ids=["psycopg", "asyncpg"])
+async def test_transactional_effects_share_few_connections(
+    pooler: str, postgres_database: str, task: Any
+) -> None:
+    url = database_url(pooler, urlsplit(postgres_database).path[1:])
+    await (await _open(url, "effectlog")).close()
+    async with psql(postgres_database) as connection:
+        await connection.execute("CREATE TABLE orders (id TEXT, cents BIGINT)")
+    names = [f"{number:02}" for number in range(24)]  # Enough for a driver to prepare its statements.
+    async with EffectLog(url) as log:
+        assert await asyncio.gather(*(log.run(task, name) for name in names)) == names
+        assert {len(record.attempts) for record in await log.list_runs()} == {1}
+    assert await orders(postgres_database) == names
 
 
 async def test_the_url_may_say_so(pooler: str, postgres_url: str, postgres_schema: str) -> None:

@@ -16,7 +16,7 @@ import pytest
 from support.postgres_commands import claim, create, do, new_run, psql, start
 from support.postgres_server import Server
 
-from effectlog import EffectLog, durable_task, effect
+from effectlog import EffectLog, StoreError, durable_task, effect
 from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
@@ -208,6 +208,40 @@ async def test_a_key_asked_for_in_the_callers_transaction_makes_its_commit_wait(
     await _told_only_with_the_standby(pair, transaction.commit())
     await connection.close()
     await writing
+
+
+@pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
+async def test_an_effects_commit_whose_wait_was_cancelled_is_not_taken_for_durable(
+    pair: Pair, postgres_schema: str, driver: str
+) -> None:
+    store, write = (
+        PostgresStore(pair.primary.url, schema=postgres_schema),
+        f"CREATE TABLE {postgres_schema}.t ()",
+    )
+
+    def blocking() -> None:
+        with store.transaction_sync() as effects:
+            effects.connection.execute(write)
+            effects.commit()
+
+    async def awaited() -> None:
+        async with store.transaction() as effects:
+            await effects.connection.execute(write)
+            await effects.commit()
+
+    await store.open()
+    await pair.standby_away()
+    try:
+        writing = asyncio.ensure_future(awaited() if driver == "asyncpg" else asyncio.to_thread(blocking))
+        async with psql(pair.primary.url) as connection:
+            await connection.execute(
+                "SELECT pg_cancel_backend($1)", *await pair.waits_for_standby(connection)
+            )
+        with pytest.raises(StoreError, match=r"not confirmed \(WaitCancelledError\)"):
+            await writing
+    finally:
+        await pair.standby_back()
+        await store.close()
 
 
 @durable_task(name="told")

@@ -16,6 +16,15 @@ def is_postgres(url: str) -> bool:
     return url.startswith("postgresql://")
 
 
+def blocking(url: str) -> str:
+    """The URL with a setting that means nothing to the server, and asks these tests for ``def`` effects."""
+    return f"{url}?tests.effects=blocking"
+
+
+def is_awaited(url: str) -> bool:
+    return is_postgres(url) and not url.endswith(blocking(""))
+
+
 async def orders(url: str) -> list[str]:
     """What is in the application's own table."""
     if is_postgres(url):
@@ -36,10 +45,15 @@ def hook(_: Any) -> Any:
 hooks: dict[str, Any] = {"sync": hook, "async": hook}
 
 
+def insert(connection: Any, name: str) -> None:
+    mark = "?" if isinstance(connection, sqlite3.Connection) else "%s"
+    connection.execute(f"INSERT INTO orders VALUES ({mark}, 1)", (name,))
+
+
 @effect(key="order:{name}", transactional=True)
 def write(name: str) -> str:
-    connection: sqlite3.Connection = current_transaction()
-    connection.execute("INSERT INTO orders VALUES (?, 1)", (name,))
+    connection = current_transaction()
+    insert(connection, name)
     hooks["sync"](connection)
     return name.upper()
 
@@ -76,8 +90,8 @@ def tell(name: str) -> str:
 
 
 def task_for(url: str) -> Any:
-    return aorder if is_postgres(url) else order
+    return aorder if is_awaited(url) else order
 
 
 def set_hook(url: str, function: Any) -> None:
-    hooks["async" if is_postgres(url) else "sync"] = function
+    hooks["async" if is_awaited(url) else "sync"] = function

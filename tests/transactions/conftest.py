@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import asyncpg
 import pytest
+from support.orders import blocking
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -33,3 +34,16 @@ async def postgres(postgres_database: str) -> str:
 def store_url(request: pytest.FixtureRequest) -> str:
     """The path or URL of a database with a table ``orders``."""
     return str(request.getfixturevalue("sqlite_path" if request.param == "sqlite" else "postgres"))
+
+
+@pytest.fixture(params=["sqlite", "asyncpg", "psycopg"])
+def effect_url(request: pytest.FixtureRequest) -> str:
+    """The same, once for each driver that an effect can get; ``task_for`` chooses the effect by it."""
+    url = str(request.getfixturevalue("sqlite_path" if request.param == "sqlite" else "postgres"))
+    return blocking(url) if request.param == "psycopg" else url
+
+
+@pytest.fixture(params=["asyncpg", "psycopg"])
+def either_url(request: pytest.FixtureRequest, postgres: str) -> str:
+    """``effect_url`` without SQLite."""
+    return blocking(postgres) if request.param == "psycopg" else postgres

@@ -9,7 +9,18 @@ from typing import TYPE_CHECKING, Any
 
 import asyncpg
 import pytest
-from support.orders import aorder, is_postgres, order, orders, set_hook, ship, task_for, write
+from support.orders import (
+    aorder,
+    insert,
+    is_awaited,
+    is_postgres,
+    order,
+    orders,
+    set_hook,
+    ship,
+    task_for,
+    write,
+)
 
 from effectlog import (
     ConfigurationError,
@@ -25,7 +36,7 @@ from effectlog import (
 )
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.caller_transactions import OpenTransaction as PostgresTransaction
+from effectlog.store.postgres.effect_transactions import OpenTransaction as PostgresTransaction
 from effectlog.store.sqlite.transaction import OpenTransaction as SqliteTransaction
 
 if TYPE_CHECKING:
@@ -53,45 +64,45 @@ def breaks(_: Any) -> None:
     raise BrokenError("after the write")
 
 
-async def test_the_writes_and_the_record_are_there(store_url: str) -> None:
-    async with EffectLog(store_url) as log:
-        task = task_for(store_url).with_options(idempotency_key="k")
+async def test_the_writes_and_the_record_are_there(effect_url: str) -> None:
+    async with EffectLog(effect_url) as log:
+        task = task_for(effect_url).with_options(idempotency_key="k")
         assert [await log.run(task, "a"), await log.run(task, "a")] == ["A", "A"]
         ((effect_record,),) = [record.effects for record in await log.list_runs()]
-    assert await orders(store_url) == ["a"]
+    assert await orders(effect_url) == ["a"]
     assert (effect_record.state, effect_record.requests) == (EffectState.COMPLETED, 1)
 
 
-async def test_an_exception_takes_the_writes_back_and_leaves_no_doubt(store_url: str) -> None:
-    set_hook(store_url, once(breaks))
-    async with EffectLog(store_url) as log:
-        assert await log.run(task_for(store_url), "a") == "A"
+async def test_an_exception_takes_the_writes_back_and_leaves_no_doubt(effect_url: str) -> None:
+    set_hook(effect_url, once(breaks))
+    async with EffectLog(effect_url) as log:
+        assert await log.run(task_for(effect_url), "a") == "A"
         (record,) = await log.list_runs()
-    assert await orders(store_url) == ["a"]
+    assert await orders(effect_url) == ["a"]
     assert [attempt.outcome for attempt in record.attempts] == ["error", "succeeded"]
     assert record.effects[0].requests == 2
-    set_hook(store_url, breaks)
-    async with EffectLog(store_url) as log:
+    set_hook(effect_url, breaks)
+    async with EffectLog(effect_url) as log:
         with pytest.raises(RunFailed, match="after the write"):
-            await log.run(task_for(store_url), "b")
+            await log.run(task_for(effect_url), "b")
         (record, _) = await log.list_runs()
-    assert await orders(store_url) == ["a"]
+    assert await orders(effect_url) == ["a"]
     assert (record.effects[0].state, record.effects[0].in_doubt) == (EffectState.FAILED, False)
 
 
-async def test_a_result_that_cannot_be_stored_takes_the_writes_back(store_url: str) -> None:
-    async with EffectLog(store_url, max_value_bytes=200) as log:
+async def test_a_result_that_cannot_be_stored_takes_the_writes_back(effect_url: str) -> None:
+    async with EffectLog(effect_url, max_value_bytes=200) as log:
         with pytest.raises(RunFailed, match="the result takes"):
-            await log.run(task_for(store_url), "ΐ" * 20)  # Capitals take three times as much.
-    assert await orders(store_url) == []
+            await log.run(task_for(effect_url), "ΐ" * 20)  # Capitals take three times as much.
+    assert await orders(effect_url) == []
 
 
-async def test_an_attempt_that_was_fenced_out_writes_nothing(store_url: str) -> None:
-    async with EffectLog(store_url) as log:
-        run = await log.enqueue(task_for(store_url), "a")
+async def test_an_attempt_that_was_fenced_out_writes_nothing(effect_url: str) -> None:
+    async with EffectLog(effect_url) as log:
+        run = await log.enqueue(task_for(effect_url), "a")
         engine, loop, fenced = log.run_service.engine, asyncio.get_running_loop(), asyncio.Event()
         store: Any = engine.store
-        begin = "transaction" if is_postgres(store_url) else "transaction_sync"
+        begin = "transaction" if is_awaited(effect_url) else "transaction_sync"
         open_transaction = getattr(store, begin)
 
         def overtaken_first() -> Any:
@@ -104,7 +115,7 @@ async def test_an_attempt_that_was_fenced_out_writes_nothing(store_url: str) -> 
         async with log.worker():
             await asyncio.wait_for(fenced.wait(), 10)
         record = await run.record()
-    assert await orders(store_url) == []
+    assert await orders(effect_url) == []
     assert (record.state, record.effects[0].state) == ("cancelled", EffectState.FAILED)
     assert not record.effects[0].in_doubt
 
@@ -151,9 +162,9 @@ async def test_a_cancellation_during_the_commit_waits_for_its_answer(
 
 @pytest.mark.parametrize("landed", [True, False])
 async def test_a_commit_whose_answer_is_lost_is_found_out(
-    store_url: str, landed: bool, monkeypatch: pytest.MonkeyPatch
+    effect_url: str, landed: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    kind: Any = PostgresTransaction if is_postgres(store_url) else SqliteTransaction
+    kind: Any = PostgresTransaction if is_postgres(effect_url) else SqliteTransaction
     commit, lost = kind.commit, [True]
     error = StoreError("the answer was lost", transient=True, reason=StoreTrouble.OUTCOME_UNKNOWN)
 
@@ -169,35 +180,35 @@ async def test_a_commit_whose_answer_is_lost_is_found_out(
         if landed or not first:
             await commit(self)
         if first:
-            self.connection.terminate()
+            self.loan.abandon()
             raise error
 
-    monkeypatch.setattr(kind, "commit", async_commit if is_postgres(store_url) else sync_commit)
+    monkeypatch.setattr(kind, "commit", async_commit if is_postgres(effect_url) else sync_commit)
     monkeypatch.setattr("effectlog.worker.outcome.GIVE_BACK_DELAY", 0.05)
-    async with EffectLog(store_url) as log:
-        assert await log.run(task_for(store_url), "a") == "A"
+    async with EffectLog(effect_url) as log:
+        assert await log.run(task_for(effect_url), "a") == "A"
         (record,) = await log.list_runs()
-    assert await orders(store_url) == ["a"]
+    assert await orders(effect_url) == ["a"]
     assert record.effects[0].requests == (1 if landed else 2)
     assert not [attempt for attempt in record.attempts if attempt.outcome == "error"]
 
 
-async def test_a_function_that_ends_its_transaction_is_stopped_or_held(store_url: str) -> None:
-    if is_postgres(store_url):
-        set_hook(store_url, lambda connection: connection.execute("COMMIT"))
-        async with EffectLog(store_url) as log:
-            run = await log.enqueue(aorder, "a")
+async def test_a_function_that_ends_its_transaction_is_stopped_or_held(effect_url: str) -> None:
+    if is_postgres(effect_url):
+        set_hook(effect_url, lambda connection: connection.execute("COMMIT"))
+        async with EffectLog(effect_url) as log:
+            run = await log.enqueue(task_for(effect_url), "a")
             async with log.worker():
                 while (record := await run.record()).state in ("pending", "running"):
                     await asyncio.sleep(0.01)
         assert record.state == "held"
-        assert await orders(store_url) == ["a"]
+        assert await orders(effect_url) == ["a"]
     else:
-        set_hook(store_url, lambda connection: connection.commit())
-        async with EffectLog(store_url) as log:
+        set_hook(effect_url, lambda connection: connection.commit())
+        async with EffectLog(effect_url) as log:
             with pytest.raises(RunFailed, match="commit, roll back or begin by itself"):
                 await log.run(order, "a")
-        assert await orders(store_url) == []
+        assert await orders(effect_url) == []
 
 
 async def test_a_swallowed_database_error_is_the_tasks_and_not_the_stores(postgres: str) -> None:
@@ -224,7 +235,7 @@ async def with_child(name: str) -> None:
 @effect(key="order:{name}", transactional=True)
 def with_child_sync(name: str) -> None:
     LOGS[-1].sync.within(current_transaction()).enqueue(ship.with_options(idempotency_key=name), name)
-    current_transaction().execute("INSERT INTO orders VALUES (?, 1)", (name,))
+    insert(current_transaction(), name)
     if BREAK:
         raise BREAK.pop()
 
@@ -235,20 +246,20 @@ BREAK: list[Exception] = []
 
 @durable_task(retry=Retry(max_attempts=1))
 async def parent(name: str) -> None:
-    await (with_child(name) if is_postgres(name) else asyncio.to_thread(with_child_sync, name))
+    await (with_child(name) if is_awaited(name) else asyncio.to_thread(with_child_sync, name))
 
 
-async def test_a_child_made_by_the_effect_commits_with_it(store_url: str) -> None:
-    async with EffectLog(store_url) as log:
+async def test_a_child_made_by_the_effect_commits_with_it(effect_url: str) -> None:
+    async with EffectLog(effect_url) as log:
         LOGS.append(log)
         BREAK.append(BrokenError("rolled back"))
         with pytest.raises(RunFailed):
-            await log.run(parent, store_url)
+            await log.run(parent, effect_url)
         assert await log.list_runs(task=ship) == []
-        await log.run(parent, store_url)
+        await log.run(parent, effect_url)
         (child,) = await log.list_runs(task=ship)
         assert child.parent_id is not None
-    assert await orders(store_url) == [store_url]
+    assert await orders(effect_url) == [effect_url]
 
 
 @effect(key="x", transactional=True)
@@ -268,15 +279,12 @@ async def test_a_run_beside_the_transaction_is_refused(sqlite_path: str) -> None
             await log.run(makes_a_run_beside)
 
 
-async def test_what_does_not_fit_is_refused_before_anything_is_recorded(
-    sqlite_path: str, postgres: str
-) -> None:
-    for url, task, given in ((sqlite_path, aorder, "to sync"), (postgres, order, "to async")):
-        async with EffectLog(url) as log:
-            with pytest.raises(RunFailed, match=given):
-                await log.run(task, "a")
-            (record,) = await log.list_runs()
-            assert record.effects == ()
+async def test_what_does_not_fit_is_refused_before_anything_is_recorded(sqlite_path: str) -> None:
+    async with EffectLog(sqlite_path) as log:
+        with pytest.raises(RunFailed, match="to sync"):
+            await log.run(aorder, "a")
+        (record,) = await log.list_runs()
+        assert record.effects == ()
     async with EffectLog(":memory:") as log:
         with pytest.raises(RunFailed, match="no second connection"):
             await log.run(order, "a")

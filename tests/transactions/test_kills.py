@@ -16,17 +16,17 @@ KILLED = (-signal.SIGKILL, None)
 
 
 @pytest.mark.parametrize("point", ["before begin", "in function", "before commit", "after commit"])
-async def test_an_effect_is_both_or_neither(store_url: str, point: str) -> None:
-    assert outcome(killed_process.main, "effect", store_url, point) == KILLED
+async def test_an_effect_is_both_or_neither(effect_url: str, point: str) -> None:
+    assert outcome(killed_process.main, "effect", effect_url, point) == KILLED
     landed = point == "after commit"
-    async with EffectLog(store_url, check_store=False) as log:
+    async with EffectLog(effect_url, check_store=False) as log:
         ((before,),) = [record.effects for record in await log.list_runs()]
     assert before.state is (EffectState.COMPLETED if landed else EffectState.STARTED)
-    assert await orders(store_url) == (["a"] if landed else [])
-    assert outcome(killed_process.main, "effect", store_url, "nowhere") == (0, "A")
-    async with EffectLog(store_url, check_store=False) as log:
+    assert await orders(effect_url) == (["a"] if landed else [])
+    assert outcome(killed_process.main, "effect", effect_url, "nowhere") == (0, "A")
+    async with EffectLog(effect_url, check_store=False) as log:
         (record,) = await log.list_runs()
-    assert await orders(store_url) == ["a"]
+    assert await orders(effect_url) == ["a"]
     assert (record.effects[0].state, record.effects[0].in_doubt) == (EffectState.COMPLETED, False)
     assert record.effects[0].requests == (1 if landed else 2)
     assert [attempt.outcome for attempt in record.attempts] == ["expired", "succeeded"]

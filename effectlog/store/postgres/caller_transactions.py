@@ -1,27 +1,25 @@
-"""PostgreSQL transactions that user code writes in: a caller's own, and a transactional effect's."""
+"""Applies commands inside a PostgreSQL transaction that user code writes in too.
+
+The store never begins or ends the caller's transaction here. After a conflict, it rolls back to its own
+savepoint and retries. The commands are stored if and only if the caller's transaction commits.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import inspect
 import secrets
+import time
 from typing import TYPE_CHECKING, Any, Protocol
 
-import asyncpg  # type: ignore[import-untyped]
-
-from effectlog.errors import ConfigurationError, EffectLogError, StoreError, StoreTrouble
+from effectlog.errors import ConfigurationError, EffectLogError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import driver_connection, is_stale, no_connection, no_transaction
-from effectlog.store.postgres.commits import has_standby, noticed
+from effectlog.store.postgres.commits import has_standby
 from effectlog.store.postgres.connection import (
     TRANSACTION_ABORTED,
     LostRaceError,
-    Pool,
-    abandon,
-    is_lost,
     sqlstate,
-    time_limit,
     translated,
     which_database,
 )
@@ -29,16 +27,11 @@ from effectlog.store.postgres.transaction import Batch, BlockedError, SetAside, 
 from effectlog.store.sql.transaction import check_commands
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from concurrent.futures import Future
 
-    from effectlog.store.postgres.connection import Database, TimeoutCounter
+    from effectlog.store.postgres.connection import Database
     from effectlog.store.postgres_url import PostgresUrl
-
-
-# --- A caller's transaction ---------------------------------------------------------------------------------
-# The store never begins or ends the caller's transaction. After a conflict, it rolls back to its own
-# savepoint and retries. The commands are stored if and only if the caller's transaction commits.
 
 _TRIES = 20
 _PAUSE = 0.01
@@ -119,10 +112,8 @@ async def apply(
     try:
         connection = await _borrow(transaction)
         check_commands(commands)
-        if not all(isinstance(command, c.FinishEffect) for command in commands):  # Effects use our pool.
-            there = await which_database(connection, sql)
-            if not there.is_same(database):
-                await _recheck_database(connection, there, url, refresh())
+        if not _finishes_effects(commands):  # Effects use our pool.
+            await _check_database(connection, sql, url, database, refresh)
         return await _apply(connection, commands, sql, schema)
     except EffectLogError:
         raise
@@ -135,11 +126,39 @@ async def apply(
         raise translated(error, url) from error
 
 
-async def _recheck_database(
-    connection: Borrowed, there: Database, url: PostgresUrl, refreshed: Future[Database]
+def _finishes_effects(commands: Sequence[c.Command]) -> bool:
+    return bool(commands) and all(isinstance(command, c.FinishEffect) for command in commands)
+
+
+async def check_lent(
+    transaction: Any,
+    sql: Mapping[str, str],
+    url: PostgresUrl,
+    database: Database,
+    refresh: Callable[[], Future[Database]],
+) -> None:
+    """Raise StoreError if psycopg has connected to another database than asyncpg, though with its URL."""
+    try:
+        await _check_database(await _borrow(transaction), sql, url, database, refresh)
+    except ConfigurationError as error:
+        raise StoreError(
+            f"{url.name}: psycopg reaches another database than asyncpg, so a transactional effect was not "
+            "called; unset PGHOSTADDR and PGSERVICE, which only psycopg reads",
+            transient=False,
+        ) from error
+
+
+async def _check_database(
+    connection: Borrowed,
+    sql: Mapping[str, str],
+    url: PostgresUrl,
+    database: Database,
+    refresh: Callable[[], Future[Database]],
 ) -> None:
     """Raise ConfigurationError if the caller's connection is not to the store's database."""
-    database = await asyncio.wrap_future(refreshed) if connection.waits else refreshed.result()
+    there = await which_database(connection, sql)
+    if not there.is_same(database):
+        database = await asyncio.wrap_future(refresh()) if connection.waits else refresh().result()
     if not there.is_same(database):
         raise ConfigurationError(
             f"the connection is to {there}, and the store {url.name} is {database}; to commit your writes "
@@ -168,6 +187,8 @@ async def _apply(
                 ) from error
             if connection.waits:
                 await asyncio.sleep(_PAUSE)
+            else:
+                time.sleep(_PAUSE)  # noqa: ASYNC251 - a blocking driver's caller has no loop to yield to
         else:
             if any(map(is_stale, outcomes)):
                 await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
@@ -175,7 +196,10 @@ async def _apply(
                 await _write_something(connection, sql)
             elif batch.news:
                 await connection.fetch(sql["notify"], schema, "")
-            await connection.fetch("RELEASE SAVEPOINT effectlog")
+            # An effect's COMMIT follows at once. If its process stalls before that, ``end_stalled`` finds it
+            # by the savepoint's transaction id, which pg_locks shows only until the savepoint is released.
+            if not _finishes_effects(commands):
+                await connection.fetch("RELEASE SAVEPOINT effectlog")
             return outcomes
     raise AssertionError  # The last try raised.
 
@@ -185,163 +209,3 @@ async def _write_something(connection: Borrowed, sql: Mapping[str, str]) -> None
     passing = secrets.randbits(62)
     await connection.fetch(sql["add_writer"], passing)
     await connection.fetch(sql["remove_writer"], passing)
-
-
-# --- An effect's transaction --------------------------------------------------------------------------------
-# Each event loop has its own pool, because a connection can't move between loops. The server rolls back any
-# uncommitted writes, even if this process dies.
-
-LONGEST = 600.0
-"""Seconds after which an effect's transaction times out and its connection is closed."""
-
-
-class OpenTransaction:
-    """A transaction for an effect's own writes, rolled back unless ``commit`` is called."""
-
-    def __init__(self, connection: Any, transaction: Any, url: PostgresUrl, limit: float) -> None:
-        self.connection = connection
-        self._transaction = transaction
-        self._url = url
-        self._limit = limit
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the effect left the transaction open. A lost connection counts as open; using it fails."""
-        try:
-            return self.connection.is_closed() or bool(self.connection.is_in_transaction())
-        except asyncpg.InterfaceError:  # The connection broke and is back in its pool.
-            return True
-
-    async def commit(self) -> None:
-        """Commit. Raise StoreError with ``StoreTrouble.OUTCOME_UNKNOWN`` if the response is lost.
-
-        The same error is raised if the wait for the synchronous standby is cancelled.
-        """
-        try:
-            with time_limit(self.connection, self._limit), noticed(self.connection) as cancelled:
-                await self._transaction.commit()
-            if cancelled:
-                raise cancelled[0]
-        except Exception as error:
-            if not is_lost(error):
-                raise  # The server refused the commit, for example because of a deferred constraint.
-            abandon(self.connection)
-            raise StoreError(
-                f"{self._url.name}: a commit was not confirmed ({type(error).__name__})",
-                transient=True,
-                reason=StoreTrouble.OUTCOME_UNKNOWN,
-            ) from error
-
-
-def _is_unknown(error: BaseException) -> bool:
-    """Whether the commit's outcome is unknown, so only the journal can show if the writes were stored."""
-    return isinstance(error, StoreError) and error.reason is StoreTrouble.OUTCOME_UNKNOWN
-
-
-def _caused_by_lost_connection(error: BaseException | None) -> bool:
-    """Whether the exception, or any exception in its chain, reports a lost connection."""
-    seen = set[int]()
-    while isinstance(error, Exception) and id(error) not in seen:
-        if is_lost(error) or (
-            isinstance(error, ExceptionGroup) and any(map(_caused_by_lost_connection, error.exceptions))
-        ):
-            return True
-        seen.add(id(error))
-        error = error.__cause__ or error.__context__
-    return False
-
-
-class EffectTransactions:
-    """Opens transactions for effects on the caller's event loop."""
-
-    def __init__(
-        self,
-        url: PostgresUrl,
-        sql: Mapping[str, str],
-        suspicion: TimeoutCounter,
-        *,
-        size: int,
-        patience: float,
-        limit: float,
-    ) -> None:
-        self._suspicion = suspicion
-        self._url = url
-        self._sql = sql
-        self._size = size
-        self._patience = patience
-        self._limit = limit
-        self._lanes: dict[asyncio.AbstractEventLoop, tuple[Pool, asyncio.Future[None]]] = {}
-        self.pooled = False
-
-    @contextlib.asynccontextmanager
-    async def open(self) -> AsyncIterator[OpenTransaction]:
-        """Open a transaction on a connection reserved for the caller."""
-        stack = contextlib.AsyncExitStack()
-        try:
-            connection, transaction = await self._begin(stack)
-            try:
-                yield OpenTransaction(connection, transaction, self._url, self._limit)
-            except BaseException as error:
-                if await self._rolled_back(connection, transaction):
-                    raise
-                abandon(connection)
-                if not _is_unknown(error) and _caused_by_lost_connection(error):
-                    raise self._lost(error) from error
-                raise
-        finally:
-            with contextlib.suppress(Exception):  # A failed connection reset doesn't undo the commit.
-                await stack.aclose()
-
-    async def _begin(self, stack: contextlib.AsyncExitStack) -> tuple[Any, Any]:
-        try:
-            connection: Any = await stack.enter_async_context((await self._pool()).lend(limit=LONGEST))
-            transaction = connection.transaction(isolation="read_committed")
-            await transaction.start()
-            await connection.fetch(self._sql["effect_settings"])
-        except Exception as error:
-            raise translated(error, self._url) from error
-        return connection, transaction
-
-    def _lost(self, error: BaseException) -> StoreError:
-        """Return an error that attributes the rollback to the lost connection, not the effect function."""
-        return StoreError(
-            f"{self._url.name}: the connection of an effect's transaction was lost before the commit "
-            f"({self._url.hide(str(error)) or type(error).__name__}), so nothing that it wrote is stored",
-            transient=True,
-            reason=StoreTrouble.TRANSACTION_LOST,
-        )
-
-    async def _rolled_back(self, connection: Any, transaction: Any) -> bool:
-        try:
-            with time_limit(connection, self._limit):
-                await transaction.rollback()
-        except BaseException:  # Even a second cancellation: the caller then closes the connection instead.
-            return False
-        return True
-
-    async def _pool(self) -> Pool:
-        loop = asyncio.get_running_loop()
-        for other in [other for other in self._lanes if other.is_closed()]:
-            del self._lanes[other]
-        if loop not in self._lanes:
-            pool = Pool(
-                self._url,
-                self._suspicion,
-                size=self._size,
-                patience=self._patience,
-                limit=self._limit,
-                effects=True,
-            )
-            self._lanes[loop] = pool, asyncio.ensure_future(pool.open(pooled=self.pooled))
-        pool, opened = self._lanes[loop]
-        await asyncio.shield(opened)
-        return pool
-
-    async def close(self) -> None:
-        """Close the pools of running event loops. Other connections close when the process exits."""
-        pools, self._lanes = self._lanes, {}
-        for loop, (pool, _) in pools.items():
-            if loop.is_running():
-                closing = asyncio.run_coroutine_threadsafe(pool.close(), loop)
-                with contextlib.suppress(Exception):
-                    await asyncio.wait_for(asyncio.wrap_future(closing), self._limit)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
@@ -41,6 +42,7 @@ _LOST = frozenset({"57P01", "57P02", "57P03", "57P05", "25P03", _READ_ONLY})
 _BAD_CHARACTER = "22021"
 _DISK_FULL = "53100"
 _NO_SLOT = "53300"
+_NO_SLOT_WORDS = ("max client", "too many clients", "too many connections", "remaining connection slots")
 _INTERNAL_ERROR = "XX000"
 
 
@@ -62,22 +64,30 @@ def is_unstorable(error: BaseException) -> bool:
     return sqlstate(error)[:2] in ("22", "23") or isinstance(error, ValueError)
 
 
-def _is_crowded(error: BaseException) -> bool:
-    """Whether the server has too many connections. Supabase's pooler says so only in the error text."""
+def is_crowded(error: BaseException) -> bool:
+    """Whether the server has too many connections. libpq and Supabase's pooler say so only in the text."""
     state = sqlstate(error)
-    return state == _NO_SLOT or (state == _INTERNAL_ERROR and "max client" in str(error).lower())
+    if state == _INTERNAL_ERROR or (not state and _is_psycopgs_loss(error)):
+        return any(words in str(error).lower() for words in _NO_SLOT_WORDS)
+    return state == _NO_SLOT
+
+
+def _is_psycopgs_loss(error: BaseException) -> bool:
+    psycopg = sys.modules.get("psycopg")  # It is heavy, and raises nothing before it has been imported.
+    return isinstance(error, getattr(psycopg, "OperationalError", ()))
 
 
 def is_lost(error: BaseException) -> bool:
     """Whether the connection broke or couldn't be opened, so that a new connection may succeed."""
-    if _is_crowded(error):
+    if is_crowded(error):
         return True
     state = sqlstate(error)
     if state:
         return state in _LOST or state.startswith("08")
     if isinstance(error, ValueError):  # A value that the driver can't send, or a bad URL.
         return False
-    return isinstance(error, (OSError, TimeoutError, asyncpg.InterfaceError, asyncpg.InternalClientError))
+    broken = (OSError, TimeoutError, asyncpg.InterfaceError, asyncpg.InternalClientError)
+    return isinstance(error, broken) or _is_psycopgs_loss(error)
 
 
 def translated(error: BaseException, url: PostgresUrl) -> StoreError:
@@ -96,7 +106,7 @@ def translated(error: BaseException, url: PostgresUrl) -> StoreError:
             "'effectlog doctor' or pg_stat_activity (usually in state 'idle in transaction') and end it",
             transient=True,
         )
-    if _is_crowded(error):
+    if is_crowded(error):
         return StoreError(
             f"{name}: the server has no connection left ({text}); raise its limit (max_connections, a pooler's pool size) "
             f"or lower pool_size",
@@ -286,6 +296,15 @@ class TimeoutCounter:
         self.raised += 1
 
 
+def exhausted(url: PostgresUrl, size: int, patience: float) -> StoreError:
+    return StoreError(
+        f"{url.name}: all {size} connections of this process are in use, and none came free within "
+        f"{patience:g} s; raise pool_size, or look for slow queries",
+        transient=True,
+        reason=StoreTrouble.POOL_EXHAUSTED,
+    )
+
+
 class Pool:
     """A pool of up to ``size`` connections, each lent for one transaction.
 
@@ -399,14 +418,9 @@ class Pool:
         except TimeoutError as error:
             if self._lent + self._reserved < self._size:
                 raise
-            raise StoreError(
-                f"{self.url.name}: all {self._size} connections of this process are in use, and none came "
-                f"free within {self.patience:g} s; raise pool_size, or look for slow queries",
-                transient=True,
-                reason=StoreTrouble.POOL_EXHAUSTED,
-            ) from error
+            raise exhausted(self.url, self._size, self.patience) from error
         except asyncpg.PostgresError as error:
-            if _is_crowded(error):
+            if is_crowded(error):
                 self.suspicion.on_crowded()
             raise
 

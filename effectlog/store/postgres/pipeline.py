@@ -29,7 +29,7 @@ from effectlog.store.postgres.connection import APPLICATION, CONNECT_TIMEOUT
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from psycopg.pq.abc import PGresult
+    from psycopg.pq.abc import PGconn, PGresult
 
     from effectlog.store.postgres_url import PostgresUrl
 
@@ -45,6 +45,16 @@ _numbers = itertools.count()
 def is_fast() -> bool:
     """Whether psycopg has its C implementation, and a libpq with pipeline mode."""
     return pq.__impl__ != "python" and psycopg.Pipeline.is_supported()
+
+
+def is_alive(connection: PGconn) -> bool:
+    """Whether the server has left the idle connection open. Takes no round trip."""
+    try:
+        connection.consume_input()  # The first read may bring only the server's reason for closing.
+        connection.consume_input()
+    except psycopg.Error:
+        return False
+    return True
 
 
 class RejectedError(Exception):
@@ -82,13 +92,7 @@ class Pipeline:
         self._connection.close()
 
     def is_alive(self) -> bool:
-        """Whether the server has left the idle connection open. Takes no round trip."""
-        try:
-            self._pq.consume_input()  # The first read may bring only the server's reason for closing.
-            self._pq.consume_input()
-        except psycopg.Error:
-            return False
-        return True
+        return is_alive(self._pq)
 
     def send(self, query: str, args: Sequence[Any] = (), rows: list[Any] | None = None) -> None:
         """Queue a statement for the next round trip, which appends the statement's result to ``rows``.
@@ -211,7 +215,7 @@ def _adapters() -> AdaptersMap:
     return adapters
 
 
-def libpq_options(url: PostgresUrl) -> dict[str, Any]:
+def libpq_options(url: PostgresUrl, application: str = APPLICATION) -> dict[str, Any]:
     """Return the connection parameters with which libpq reads the URL as asyncpg does."""
     address, _, query = url.dsn.partition("?")
     given = {"dbname" if key == "database" else key: value for key, value in parse_qsl(query)}
@@ -229,7 +233,7 @@ def libpq_options(url: PostgresUrl) -> dict[str, Any]:
     settings = [re.sub(r"[\s\\]", r"\\\g<0>", f"-c{key}={given[key]}") for key in given if key not in known]
     return options | {
         "options": " ".join([given.get("options", ""), *settings]),
-        "application_name": APPLICATION,
+        "application_name": application,
         "client_encoding": "UTF8",
         "connect_timeout": int(CONNECT_TIMEOUT),
         "gssencmode": "disable",  # asyncpg doesn't try it, and the attempt can block or crash after a fork.

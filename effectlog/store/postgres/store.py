@@ -9,15 +9,15 @@ import asyncio
 import contextlib
 import os
 import secrets
+import threading
 import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from effectlog.errors import StoreClosed
+from effectlog.errors import ConfigurationError, StoreClosed
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
 from effectlog.store.postgres import caller_transactions
 from effectlog.store.postgres import schema as postgres_schema
-from effectlog.store.postgres.caller_transactions import EffectTransactions, OpenTransaction
 from effectlog.store.postgres.commits import Confirmation, Transactions, TransactionState
 from effectlog.store.postgres.connection import (
     SESSION_APPLICATION,
@@ -33,6 +33,7 @@ from effectlog.store.postgres.connection import (
     which_database,
 )
 from effectlog.store.postgres.contention import Applier
+from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
 from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
@@ -45,12 +46,14 @@ from effectlog.validation import seconds
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence
     from concurrent.futures import Future
-    from contextlib import AbstractAsyncContextManager
+    from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
     from effectlog.clock import Clock, Duration
     from effectlog.store import commands as c
+    from effectlog.store.postgres.blocking_pool import BlockingPool
     from effectlog.store.postgres.commit_thread import CommitThread
     from effectlog.store.postgres.connection import Database
+    from effectlog.store.postgres.effect_transactions import BlockingTransaction, OpenTransaction
     from effectlog.store.probe import DryRunTarget
     from effectlog.store.protocol import Apply
     from effectlog.store.rows import RunEnd, RunRow
@@ -81,6 +84,7 @@ class PostgresStore(SqlReads):
         schema: the PostgreSQL schema for all of effectlog's tables.
         pool_size: connections for transactions and reads, including the commit thread's. With 1 there is no
             such thread, and commits are slower. Heartbeats and the liveness session use two more.
+            Transactional effects use up to as many again for each event loop, and for all ``def`` effects.
         patience: seconds to wait for a free connection or an unreachable server before a call fails.
         grace: seconds that a worker on another host must be disconnected before it counts as dead.
         time_limit: seconds after which a transaction is abandoned and retried on another connection.
@@ -134,9 +138,20 @@ class PostgresStore(SqlReads):
         )
         beat = min(3.0, patience), min(3.0, time_limit)
         self._beats = Pool(self._url, self._suspicion, size=1, patience=beat[0], limit=beat[1])
-        self._effects = EffectTransactions(
-            self._url, self._sql, self._suspicion, size=pool_size, patience=patience, limit=time_limit
+        self._effects = EffectTransactions(self._url, self._sql, time_limit)
+        self._loop_pools = LoopPools(
+            partial(
+                Pool,
+                self._url,
+                self._suspicion,
+                size=pool_size,
+                patience=patience,
+                limit=time_limit,
+                effects=True,
+            )
         )
+        self._blocking: BlockingPool | None = None
+        self._blocking_lock = threading.Lock()
         self._commits = Transactions(self._sql, self._url.name)
         self._confirmation = Confirmation(self._commits, self._users, self._sql, self._url.name)
         self._shield = Shield()
@@ -243,7 +258,7 @@ class PostgresStore(SqlReads):
             await check_rights(connection, self._sql, self._schema, self.name, writes=self._writes)
         self._pooled = pooled if self._url.pooled is None else self._url.pooled
         self._commits.begin = self._sql[begin]
-        self._commits.pooled = self._effects.pooled = self._pooled
+        self._commits.pooled = self._pooled
 
     async def _see_database(self, connection: Connection) -> None:
         """Refresh the database's identity from a new connection, at most once per second.
@@ -292,7 +307,11 @@ class PostgresStore(SqlReads):
         if self._open:
             await self._commits.close(self._users)
         self._open = False
-        await self._effects.close()
+        with self._blocking_lock:
+            blocking, self._blocking = self._blocking, None
+        if blocking is not None:
+            blocking.close()
+        await self._loop_pools.close()
         await self._beats.close()
         await self._users.close()
 
@@ -406,7 +425,41 @@ class PostgresStore(SqlReads):
         The transaction is rolled back unless ``commit`` is called.
         """
         self._check_usable()
-        return self._effects.open()
+        return self._effects.open(self._loop_pools.lend(pooled=self._pooled))
+
+    def transaction_sync(self) -> AbstractContextManager[BlockingTransaction]:
+        """Open a transaction like ``transaction``, on a blocking psycopg connection."""
+        return self._effects.open_sync(self._blocking_pool().lend())
+
+    def _blocking_pool(self) -> BlockingPool:
+        """Return the pool for ``def`` effects, which is created on first use. Thread-safe."""
+        self._check_usable()  # A forked child may have inherited the lock in the locked state.
+        try:
+            from effectlog.store.postgres.blocking_pool import BlockingPool  # noqa: PLC0415 - heavy
+        except ImportError as error:
+            raise ConfigurationError(
+                "a transactional effect that is declared with 'def' needs psycopg on PostgreSQL, and was not "
+                "called: pip install 'psycopg[binary]>=3.2.1'"
+            ) from error
+        with self._blocking_lock:
+            self._check_usable()
+            self._blocking = self._blocking or BlockingPool(
+                self._url,
+                self._suspicion,
+                self._loop,
+                size=self._pool_size,
+                patience=self._patience,
+                limit=self._time_limit,
+                pooled=self._pooled,
+                check=self._check_lent,
+            )
+            return self._blocking
+
+    async def _check_lent(self, connection: Any) -> None:
+        assert self._database is not None  # noqa: S101 - an open store has identified its database
+        await caller_transactions.check_lent(
+            connection, self._sql, self._url, self._database, self._refresh_database
+        )
 
     # --- reading ---------------------------------------------------------------------------------
 

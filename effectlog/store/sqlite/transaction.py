@@ -19,7 +19,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog.clock import WALL_CLOCK
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.model import RunState
-from effectlog.store.caller_transactions import is_stale, no_transaction, without_waiting
+from effectlog.store.caller_transactions import (
+    is_stale,
+    no_transaction,
+    transaction_control_error,
+    without_waiting,
+)
 from effectlog.store.rules import claims
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import COLUMNS, Columns
@@ -427,11 +432,7 @@ def explained(name: str) -> Iterator[None]:
             raise trouble from error
         if getattr(error, "sqlite_errorcode", 0) != sqlite3.SQLITE_AUTH:
             raise
-        raise ConfigurationError(
-            "a transactional effect can't commit, roll back or begin by itself: its writes are committed "
-            "with its journal record when the function returns, and rolled back when it raises; remove "
-            "that call"
-        ) from error
+        raise transaction_control_error() from error
 
 
 def _keep_open(action: int, *_: Any) -> int:
