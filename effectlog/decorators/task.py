@@ -291,9 +291,9 @@ CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
 class _Options:
     """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
 
-    if TYPE_CHECKING:  # At run time, these would hide the function's ``__annotations__``.
-        _self_spec: TaskSpec
-        _self_options: CallOptions
+    if TYPE_CHECKING:  # Any annotation in this class would hide the function's ``__annotations__``.
+        _self_spec = typing.cast("TaskSpec", ...)
+        _self_options = CallOptions()
 
     else:
 

@@ -1,0 +1,29 @@
+"""Danger: a framework reads a decorated function's type hints, and gets those of the wrapper."""
+
+from typing import get_type_hints
+
+import pytest
+
+from effectlog import durable_task, effect
+
+
+@durable_task
+def ship(order: str) -> int:
+    return len(order)
+
+
+@effect(key="pack:{order}")
+def pack(order: str) -> int:
+    return len(order)
+
+
+class Shop:
+    @durable_task
+    @staticmethod
+    def bill(order: str) -> int:
+        return len(order)
+
+
+@pytest.mark.parametrize("function", [ship, ship.with_options(delay=1), pack, Shop.bill], ids=repr)
+def test_the_hints_are_those_of_the_function(function):
+    assert get_type_hints(function) == {"order": str, "return": int}
