@@ -3,8 +3,9 @@
     python examples/agent_tools.py
 
 What the model answers is recorded, so after a crash it is not asked again and can't change its mind. Each
-tool call is an effect under the id that the model gave it: however often the loop is executed anew, it is
-made once. No model is called here; `think` stands in for the client of one.
+tool call is an effect under its turn and its place in the answer: however often the loop is executed anew, it
+is made once. The model's own ids would not do, because some models count from one in each answer. No model is
+called here; `think` stands in for the client of one.
 """
 
 import asyncio
@@ -39,13 +40,13 @@ async def ask_model(turn: int, messages: list[str]) -> Answer:
     return await think(messages)
 
 
-@effect(key="tool:{call_id}", in_doubt="resend")  # It only reads.
-async def find_order(call_id: str, order: str) -> str:
+@effect(key="tool:{place}", in_doubt="resend")  # It only reads.
+async def find_order(place: str, order: str) -> str:
     return f"{order}: 1999 cents, lost on its way"
 
 
-@effect(key="tool:{call_id}", approval="Refund {cents} cents of {order}?")
-async def refund(call_id: str, order: str, cents: int) -> str:
+@effect(key="tool:{place}", approval="Refund {cents} cents of {order}?")
+async def refund(place: str, order: str, cents: int) -> str:
     print(f"  {cents} cents of {order} refunded")
     return operation_id()  # A real provider gets it as the idempotency key.
 
@@ -60,11 +61,12 @@ async def answer_customer(question: str) -> str:
         answer = await ask_model(turn, messages)
         if not answer.calls:
             return answer.text
-        messages += [f"{call.tool}: {await use(call)}" for call in answer.calls]
+        for number, call in enumerate(answer.calls):
+            messages.append(f"{call.tool}: {await use(f'{turn}.{number}', call)}")
     return "A colleague will write to you."
 
 
-async def use(call: ToolCall) -> str:
+async def use(place: str, call: ToolCall) -> str:
     """What the model is told of its call.
 
     A call that can't be made is the model's mistake, and a no is an answer. Any other error ends the attempt:
@@ -74,11 +76,11 @@ async def use(call: ToolCall) -> str:
     if tool is None:
         return f"there is no such tool; there are {', '.join(TOOLS)}"
     try:
-        signature(tool).bind(call.id, **call.arguments)
+        signature(tool).bind(place, **call.arguments)
     except TypeError as error:
         return f"wrong arguments: {error}"
     try:
-        return await tool(call.id, **call.arguments)
+        return await tool(place, **call.arguments)
     except EffectRejected as error:
         return f"not allowed: {error.reason}"
 
@@ -89,7 +91,7 @@ async def think(messages: list[str]) -> Answer:
         case 1:
             return Answer(calls=[ToolCall("call_1", "find_order", {"order": "A-42"})])
         case 2:
-            return Answer(calls=[ToolCall("call_2", "refund", {"order": "A-42", "cents": 1999})])
+            return Answer(calls=[ToolCall("call_1", "refund", {"order": "A-42", "cents": 1999})])
         case _:
             refused = "not allowed" in messages[-1]
             return Answer("We look into it." if refused else "You get your money back.")
@@ -103,9 +105,11 @@ async def main(path: str) -> None:
                 await asyncio.sleep(0.01)
             print(asked[0].text)  # 'effectlog questions' and the page show it, too.
             if approved:
-                await log.approve(run.id, "tool:call_2", by="ann@example.com")
+                await log.approve(run.id, asked[0].effect_key, by="ann@example.com")
             else:
-                await log.reject(run.id, "tool:call_2", by="ann@example.com", reason="it arrived yesterday")
+                await log.reject(
+                    run.id, asked[0].effect_key, by="ann@example.com", reason="it arrived yesterday"
+                )
             print(await run.result())
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from effectlog import context
 from effectlog.codec import return_annotation
-from effectlog.context import Request, SentByValue, place, started_by
+from effectlog.context import Request, SentByValue, place, started_by, watched_keys
 from effectlog.decorators.functions import (
     FunctionWrapper,
     annotated,
@@ -95,8 +95,9 @@ def effect(
         ignore: parameters that are not fingerprinted, and so may differ between calls with the same key.
         transactional: declares that the function only writes to the store's database, through
             ``current_transaction()``. The writes commit atomically with the completed record, so the effect
-            is never in doubt. The function must be async on PostgreSQL, and sync on SQLite, where it blocks
-            all other writers. Can't be combined with ``destination``, ``in_doubt`` or ``not_applied``.
+            is never in doubt. On SQLite the function must be sync, and it blocks all other writers. On
+            PostgreSQL it may be sync or async, and ``timeout`` cancels the statements of either. Can't be
+            combined with ``destination``, ``in_doubt`` or ``not_applied``.
         approval: the question that a person must approve before a request is sent, as a template over the
             fingerprinted parameters: ``"Pay {cents} cents to {iban}?"``. The run is held until the answer. An
             effect with an approval can't be called outside an attempt, so tests call its ``__wrapped__``.
@@ -211,7 +212,10 @@ class _Caller:
             return self._outside(wrapped, args, kwargs)
         if isinstance(here, Request):
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
-        return here.call_effect(self._bind(wrapped, instance, args, kwargs))
+        call = self._bind(wrapped, instance, args, kwargs)
+        if (keys := watched_keys.get()) is not None:
+            keys.add(call.key)
+        return here.call_effect(call)
 
     def _bind(
         self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any, key: str | None = None
@@ -281,6 +285,11 @@ async def _outside_async(spec: EffectSpec, wrapped: Callable[..., Any], args: An
         return await wrapped(*args, **kwargs)
     finally:
         place.reset(token)
+
+
+def is_effect(function: object) -> bool:
+    """Whether the function is an effect, as a function or as a method."""
+    return isinstance(getattr(function, "_self_parent", None) or function, _Effect)
 
 
 def _undo_effect(what: str, undo: object) -> _Caller:

@@ -57,7 +57,7 @@ from effectlog.testing.crash_report import (
     other_runs,
     unfinished,
 )
-from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label
+from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label, without_ids
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
@@ -259,7 +259,8 @@ class _Rounds:
         runs, made = await self._runs(log), Counter[str]()
         for record in runs.values():
             children = await log.list_runs(parent_id=record.id, limit=1000, values=False)
-            made.update(f"{run.task} {run.idempotency_key!r}" for run in children if not is_undo(run))
+            names = [f"{run.task} {run.idempotency_key!r}" for run in children if not is_undo(run)]
+            made.update(without_ids(name, [record.id]) for name in names)
         return runs, made
 
     def _judge(self, fault: str, ended: Ended, calls: Calls) -> None:

@@ -13,7 +13,7 @@ from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.rules import begun_mark, is_child
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from effectlog.model import RunRecord, RunSummary
     from effectlog.runs.service import RunService
@@ -39,7 +39,14 @@ def name_of(run: StoredRun, known: Mapping[str, str]) -> str:
         return MAIN
     if is_undo(run):
         return undo_name(known.get(run.parent_id, run.parent_id))
-    return f"{run.row.task} {run.idempotency_key!r}"
+    return without_ids(f"{run.row.task} {run.idempotency_key!r}", known)
+
+
+def without_ids(text: str, run_ids: Iterable[str]) -> str:
+    """Replace these run ids in a key, such as the key under which an agent's tool runs by ``once``."""
+    for run_id in run_ids:
+        text = text.replace(run_id, "RUN")
+    return text
 
 
 def label(name: str, key: str) -> str:

@@ -1,0 +1,255 @@
+"""Gives an agent's requests and tool calls their keys, and decides which outcomes the model may hear.
+
+The model hears only outcomes that every later attempt gets too. If it heard of a doubt or a passing error, it
+would call the tool again under a new id, and both calls could be applied.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import itertools
+import threading
+import weakref
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, cast
+
+from effectlog.context import Request, place, watched_keys
+from effectlog.decorators.waits import fact
+from effectlog.error_info import text_of, type_name
+from effectlog.errors import (
+    ConfigurationError,
+    EffectConflict,
+    EffectFailed,
+    EffectLogError,
+    EffectRejected,
+    NotInAttempt,
+    RunCancelled,
+    RunFailed,
+)
+from effectlog.model import MarkKind
+from effectlog.validation import is_storable
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from effectlog.attempt.attempt import Attempt
+
+MAY_HAVE_ACTED = (RunFailed, RunCancelled, TimeoutError)
+"""The errors after which a tool may have acted, though this run's journal shows no doubt."""
+_LONGEST_PART = 80
+"""Longer names and ids are hashed, so that a key stays within its limit."""
+_USES_TOOLS = "/tools"
+_Call = tuple[object, str, object]
+"""A tool call's id, name and arguments."""
+
+_runs: weakref.WeakKeyDictionary[Attempt, dict[str, AgentRun]] = weakref.WeakKeyDictionary()
+_lock = threading.RLock()
+_tool_call: ContextVar[str | None] = ContextVar("effectlog_tool_call", default=None)
+
+
+def tool_call_key(*_args: Any, **_kwargs: Any) -> str:
+    """Return the key of the agent's current tool call. Use it as ``@effect(key=tool_call_key)``.
+
+    The key is the same in every attempt, and differs between any two calls of a run, even if the model gives
+    them one id. It accepts and ignores the effect's arguments. Raises NotInAttempt outside a tool call.
+    """
+    key = _tool_call.get()
+    if key is None:
+        raise NotInAttempt(
+            "tool_call_key() was called outside a tool call: it needs an agent with EffectlogDurability() or "
+            "EffectlogMiddleware() that runs in a durable task"
+        )
+    return key
+
+
+def task_attempt() -> Attempt | None:
+    """Return the attempt whose task runs the caller. An agent inside an effect is part of that effect."""
+    here = place.get()
+    return None if isinstance(here, Request) else cast("Attempt | None", here)
+
+
+def agent_runs(attempt: Attempt) -> dict[str, AgentRun]:
+    """Return the agent runs that the attempt has begun, by the id that their framework knows them by."""
+    with _lock:
+        return _runs.setdefault(attempt, {})
+
+
+class Refusal(Exception):
+    """A tool call failed for good. The message is meant for the model."""
+
+
+class AgentRun:
+    """One run of an agent, in one attempt.
+
+    Its key comes from its input and not from the order of starts, because concurrent agent runs start in
+    another order on replay and would get each other's answers.
+    """
+
+    def __init__(self, attempt: Attempt, handle: str, agent: str, given: str) -> None:
+        self._agent = f"{_part(agent)}:"
+        self._input = f"{self._agent}{_digest(given)}"
+        self._taken: set[str] = set()
+        self._unsure: dict[str, str] = {}
+        """The tool calls without a final outcome, each with its error as text."""
+        self._uses_tools = False
+        self.step = 0
+        """How many answers the model has given."""
+        self.active = True
+        with _lock:
+            runs = agent_runs(attempt)
+            twins = [run for run in runs.values() if run._input == self._input]  # noqa: SLF001 - its own kind
+            if any(twin.active for twin in twins):
+                raise ConfigurationError(
+                    f"run {attempt.run_id} runs agent {agent!r} twice at once with the same prompt, and a "
+                    "replay couldn't tell the two apart; give each a stable id of its own (run_id= in "
+                    "pydantic-ai, a thread_id in LangChain), or give different agents different names"
+                )
+            self.key = _numbered(self._input, len(twins) + 1)
+            runs[handle] = self
+
+    @contextmanager
+    def operation(self, *parts: str) -> Iterator[str]:
+        """Yield the key of the next operation of this name.
+
+        An operation that raises gives its key back. A retry or a fallback model then records its result
+        under that key, where the next attempt's first try finds it.
+        """
+        key = self._take("/".join(map(_part, parts)))
+        try:
+            yield key
+        except BaseException:
+            self._taken.discard(key)
+            raise
+
+    @contextmanager
+    def model_request(self) -> Iterator[str]:
+        """Yield the request's key. Raise if other code has turned a tool's doubt into a message."""
+        for key, cause in self._unsure.items():
+            raise _no_outcome(key, cause)
+        with self.operation("model") as key:
+            yield key
+        self.step += 1
+
+    @contextmanager
+    def tool_call(self, attempt: Attempt, call: _Call, answer: Sequence[_Call]) -> Iterator[None]:
+        """Run one of the calls in the model's answer. Raise Refusal for a failure that the model may hear.
+
+        The key has the call's place in the answer, because ids may be missing or repeat, even in one answer.
+        """
+        with _lock:
+            if not self._uses_tools:
+                fact(f"{self.key}{_USES_TOOLS}", lambda: self._refuse_replacement(attempt))
+                self._uses_tools = True
+        # Another tool or a middleware may make a call that the answer doesn't have.
+        which = answer.index(call) + 1 if call in answer else _part(str(call[0]))
+        key = self._take(f"{self.step}.{which}/{_part(call[1])}")
+        self._unsure.pop(key, None)
+        called: set[str] = set()
+        try:
+            with _setting(_tool_call, key), _setting(watched_keys, called):
+                yield
+        except BaseException as error:
+            text = _refusal_text(attempt, key, error)
+            if text is not None:
+                called.discard(getattr(error, "effect_key", ""))
+            unknown = text is None and isinstance(error, MAY_HAVE_ACTED)
+            if unknown or _unsettled(attempt, called):
+                self._note_unsure(key, f"{type_name(type(error))}: {text_of(error)}")
+            elif text is not None:
+                raise Refusal(text) from error
+            raise
+        if _unsettled(attempt, called):
+            self._note_unsure(key, "the tool caught the error of an effect")
+            raise _no_outcome(key, self._unsure[key])
+
+    def _take(self, name: str) -> str:
+        with _lock:
+            keys = (_numbered(f"{self.key}/{name}", number) for number in itertools.count(1))
+            key = next(key for key in keys if key not in self._taken)
+            self._taken.add(key)
+        return key
+
+    def _note_unsure(self, key: str, cause: str) -> None:
+        """Bar the model until the call is repeated, under the same key, and has an outcome."""
+        self._unsure[key] = cause
+        self._taken.discard(key)
+
+    def _refuse_replacement(self, attempt: Attempt) -> None:
+        """Raise if an earlier attempt called tools for an input that this attempt hasn't given the agent."""
+        begun = {f"{run.key}{_USES_TOOLS}" for run in agent_runs(attempt).values()}
+        for mark in attempt.waits.not_reached(MarkKind.FACT):
+            if mark.key.startswith(self._agent) and mark.key.endswith(_USES_TOOLS) and mark.key not in begun:
+                raise EffectConflict(
+                    f"agent {self._agent[:-1]!r} of run {attempt.run_id} got another prompt or id than in an "
+                    "earlier attempt, whose tool calls it could repeat, so no tool was called. Make both "
+                    "the same in every attempt: get the time, random values and changing data by fact(...)",
+                    run_id=attempt.run_id,
+                    effect_key=mark.key,
+                    parameters=[],
+                )
+
+
+def _refusal_text(attempt: Attempt, key: str, error: BaseException) -> str | None:
+    """Return what the model hears of the error, or None if it must not hear of it."""
+    if isinstance(error, EffectRejected):
+        if error.expired:
+            return "The call was not approved in time, so it was not made."
+        return f"A person rejected the call, so it was not made. {error.reason or ''}".rstrip()
+    if isinstance(error, EffectFailed):
+        return error.message or error.type_name
+    if isinstance(error, EffectConflict) and error.parameters:
+        differs = ", ".join(error.parameters)
+        return f"The call was not made: an earlier call for the same operation had a different {differs}."
+    if isinstance(error, RunFailed):
+        try:
+            return fact(f"{key}/refused", lambda: _refusal_of_run(attempt, error))
+        except RunFailed:
+            return None
+    return None
+
+
+def _refusal_of_run(attempt: Attempt, error: RunFailed) -> str:
+    """Return the refusal that ended a tool's own run. Raise the error if the run ended for another reason."""
+    run = attempt.engine.call(attempt.engine.store.get(error.run_id)).result()
+    if run is not None and not any(effect.unsettled for effect in run.effects):
+        if error.type_name == type_name(EffectRejected):
+            return "A call that needs approval was not approved, so it was not made."
+        for effect in run.effects:
+            if effect.final and effect.error is not None and effect.error.message == error.message:
+                return error.message or error.type_name
+    raise error
+
+
+def _unsettled(attempt: Attempt, keys: set[str]) -> bool:
+    """Whether a later attempt could send one of these effects."""
+    effects = [attempt.journal.get(key) for key in tuple(keys)]
+    return any(effect is not None and not effect.settled_for_good for effect in effects)
+
+
+def _no_outcome(key: str, cause: str) -> EffectLogError:
+    return EffectLogError(
+        f"tool call {key!r} has no final outcome ({cause}), so the attempt ends without asking the model, "
+        "which would call the tool again. To let the model hear an error of an effect, name the error in final="
+    )
+
+
+@contextmanager
+def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
+    token = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(token)
+
+
+def _numbered(name: str, number: int) -> str:
+    return name if number == 1 else f"{name}#{number}"
+
+
+def _part(text: str) -> str:
+    return text if len(text) <= _LONGEST_PART and is_storable(text) and "#" not in text else _digest(text)
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:10]

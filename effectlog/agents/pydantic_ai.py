@@ -1,0 +1,250 @@
+"""The durable engine for pydantic-ai: ``Agent(..., name="support", capabilities=[EffectlogDurability()])``."""
+
+from __future__ import annotations
+
+import itertools
+import weakref
+from contextvars import ContextVar
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from effectlog.agents.agent_run import MAY_HAVE_ACTED, AgentRun, Refusal, agent_runs, task_attempt
+from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
+from effectlog.context import current_attempt
+
+try:
+    from pydantic_ai import ToolFailed
+    from pydantic_ai import durable_exec as durable
+    from pydantic_ai.tools import AgentDepsT
+    from pydantic_ai.toolsets import FunctionToolset
+    from pydantic_core import to_json
+except ImportError as error:
+    raise ImportError(
+        "effectlog.agents.pydantic_ai needs the extra 'pydantic-ai': pip install pydantic-ai-slim"
+    ) from error
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
+
+    from pydantic_ai import AgentRunResult, RunContext, ToolCallPart, ToolDefinition
+    from pydantic_ai.agent import AbstractAgent, EventStreamHandler
+    from pydantic_ai.capabilities import AbstractCapability
+    from pydantic_ai.models import Model
+
+    from effectlog.agents.recording import ToolRule
+    from effectlog.attempt.attempt import Attempt
+
+__all__ = ["EffectlogDurability"]
+
+_ENVELOPE = "pydantic_ai"
+"""Marks a tool's result in the framework's form. Any other value comes from a person or a look-up."""
+_numbers: weakref.WeakKeyDictionary[Attempt, Iterator[int]] = weakref.WeakKeyDictionary()
+_call: ContextVar[tuple[ToolCallPart, list[Exception]]] = ContextVar("effectlog_tool_call_part")
+"""The current tool call, and its errors that no ``on_tool_execute_error`` hook may replace by a result."""
+
+
+class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
+    """Makes an agent's run durable if it runs in a durable task. Elsewhere the agent runs as usual.
+
+    Model requests are effects that may be resent. A tool that is an effect keeps its own key, policy and
+    approval. A tool that is a durable task runs by ``once``. Any other tool is recorded as an effect, which
+    is resent if the tool is annotated as read-only and is otherwise held in doubt. A rejection, a final
+    error and a conflict reach the model as a failed tool call. A doubt never does.
+
+    Args:
+        tools: rules by tool name: ``"hold"``, ``"resend"``, ``effect(key=..., ...)`` without a function, or
+            ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself.
+        models: further models that runs may select, by id.
+        event_stream_handler: receives the run's events. Events that it has handled are not replayed.
+        name: names the agent in keys, in place of the agent's own name. Keep it while runs are unfinished.
+
+    Raises:
+        ConfigurationError: a rule is invalid.
+    """
+
+    engine_spec: ClassVar = durable.DurabilityEngineSpec(
+        engine_name="effectlog",
+        durable_unit_noun="effect",
+        durable_container_noun="task",
+        codec=durable.JSON_CODEC,
+        # The framework records no calls of toolsets that the agent wasn't built with.
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+    )
+
+    def __init__(
+        self,
+        *,
+        tools: Mapping[str, ToolRule] | None = None,
+        models: Mapping[str, Model] | None = None,
+        event_stream_handler: EventStreamHandler[AgentDepsT] | None = None,
+        name: str | None = None,
+    ) -> None:
+        super().__init__(models=models, event_stream_handler=event_stream_handler, name=name)
+        self._tools = Tools("EffectlogDurability", tools)
+
+    @property
+    def in_durable_context(self) -> bool:
+        """Whether the caller runs in a durable task, and not in one of its effects."""
+        return task_attempt() is not None
+
+    def get_durable_operation_backend(self) -> durable.DurableOperationBackend[Any]:
+        """Return the backend that journals the agent's operations."""
+        return _Backend(self.name, self._tools)
+
+    def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
+        """Bind to the agent. Its MCP toolsets then report a server's errors apart from lost answers."""
+
+        def report_failures(toolset: Any) -> None:
+            if getattr(toolset, "tool_error_behavior", None) == "retry":
+                toolset.tool_error_behavior = "failed"
+
+        for toolset in agent.toolsets:
+            toolset.apply(report_failures)
+        return super().for_agent(agent)
+
+    def get_default_run_id(self) -> str | None:
+        """Return the id of the durable task's run, and a number for each agent run that it starts."""
+        attempt = task_attempt()
+        if attempt is None:
+            return None
+        return f"{attempt.run_id}#{next(_numbers.setdefault(attempt, itertools.count(1)))}"
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """Return a conversation id that is the same in every attempt."""
+        return durable.conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    async def wrap_run(
+        self, ctx: RunContext[AgentDepsT], *, handler: Callable[[], Awaitable[AgentRunResult[Any]]]
+    ) -> AgentRunResult[Any]:
+        """Note for how long the agent's run is active."""
+        if (attempt := task_attempt()) is None:
+            return await handler()
+        run = _run_of(attempt, self.name, ctx)
+        try:
+            return await super().wrap_run(ctx, handler=handler)
+        finally:
+            run.active = False
+
+    async def wrap_tool_execute(
+        self,
+        ctx: RunContext[AgentDepsT],
+        *,
+        call: ToolCallPart,
+        tool_def: ToolDefinition,
+        args: dict[str, Any],
+        handler: Callable[[dict[str, Any]], Awaitable[Any]],
+    ) -> Any:
+        """Give the call its key, and report a refusal to the model."""
+        if (attempt := task_attempt()) is None:
+            return await handler(args)
+        errors: list[Exception] = []
+        _call.set((call, errors))
+        answer = next((one.tool_calls for one in reversed(ctx.messages) if one.kind == "response"), [])
+        this, *calls = [(one.tool_call_id, one.tool_name, one.args) for one in (call, *answer)]
+        try:
+            with _run_of(attempt, self.name, ctx).tool_call(attempt, this, calls):
+                result = await super().wrap_tool_execute(
+                    ctx, call=call, tool_def=tool_def, args=args, handler=handler
+                )
+                if errors:
+                    raise errors[0]
+                return result
+        except Refusal as refusal:
+            raise ToolFailed(str(refusal)) from refusal.__cause__
+
+
+def _run_of(attempt: Attempt, agent: str, ctx: RunContext[Any]) -> AgentRun:
+    run_id = ctx.run_id or ""
+    if (run := agent_runs(attempt).get(f"{agent}:{run_id}")) is None:
+        chosen = not run_id.startswith(f"{attempt.run_id}#")
+        given = run_id if chosen else to_json(ctx.prompt, bytes_mode="hex").decode()
+        run = AgentRun(attempt, f"{agent}:{run_id}", agent, given)
+    return run
+
+
+@dataclass
+class _Backend(durable.DurableOperationBackend[None]):
+    agent: str
+    tools: Tools
+
+    def bind(self, operation: durable.DurableOperation[Any, Any, Any]) -> Any:
+        return _Operation(operation, self.agent, self.tools)
+
+    def config_for_tool(self, operation: object, *, tool: object, tool_name: str) -> None:
+        """Every tool call comes to ``_Operation``, which knows more about it than the name."""
+
+    def registrations(self) -> tuple[()]:
+        return ()
+
+    def execution_attempt(self) -> int:
+        return current_attempt().number
+
+
+@dataclass
+class _Operation:
+    """One kind of operation of an agent, such as a model request or the calls of one toolset."""
+
+    operation: durable.DurableOperation[Any, Any, Any]
+    agent: str
+    tools: Tools
+
+    async def __call__(self, params: Any, *, config: object = None) -> Any:  # noqa: ARG002 - the protocol's
+        kind = self.operation.operation_id
+        if (attempt := task_attempt()) is None:
+            return await self.operation.handler(params)
+        if isinstance(kind, durable.ToolsetCallToolId):
+            call, errors = _call.get()
+            try:
+                return await self._call_tool(attempt, call, params)
+            except MAY_HAVE_ACTED as error:
+                errors.append(error)
+                raise
+        ctx = params.ctx if hasattr(params, "ctx") else params.run_context
+        run = _run_of(attempt, self.agent, ctx)
+        if isinstance(kind, durable.ModelRequestId):
+            name, keyed = "model", run.model_request()
+        else:
+            name = durable.JournalOperationNamer("").operation_name(kind).removeprefix("__")
+            # The hooks of concurrent tool calls run in another order on replay.
+            keyed = run.operation(name, *filter(None, [ctx.tool_call_id]))
+
+        async def request() -> object:
+            with durable.durable_unit_scope():
+                return self.operation.result_codec.dump(await self.operation.handler(params))
+
+        with keyed as key:
+            return self.operation.result_codec.load(await record(attempt, f"agent.{name}", key, request))
+
+    async def _call_tool(self, attempt: Attempt, call: ToolCallPart, params: Any) -> Any:
+        tool = getattr(params, "tool", None)
+        definition: ToolDefinition = params.tool_def if tool is None else tool.tool_def
+        schema = None
+        if tool is not None and isinstance(tool.toolset, FunctionToolset):
+            schema = tool.toolset.tools[tool.original_name].function_schema
+            if is_task(schema.function):
+                call_func = replace(schema, function=by_once(schema.function)).call
+                params = replace(params, tool=replace(tool, call_func=call_func))
+        read_only = bool(definition.annotations and definition.annotations.read_only)
+        rule = self.tools.rule(call.tool_name, schema and schema.function, read_only=read_only)
+
+        async def answered() -> Any:
+            result = await self.operation.handler(params)
+            # The framework asks the model to call again after each of these, though the tool may have acted.
+            if result.kind == "validation_error" and schema is not None:
+                raise ValueError(f"tool {call.tool_name!r} raised a ValidationError for {result.title}")
+            is_mcp = "annotations" in (definition.metadata or {})
+            if result.kind == "model_retry" and (is_mcp or result.message.startswith("Timed out after")):
+                raise TimeoutError(f"tool {call.tool_name!r} gave no answer: {result.message}")
+            return result
+
+        async def request() -> object:
+            with durable.durable_unit_scope():
+                return {_ENVELOPE: self.operation.result_codec.dump(await answered())}
+
+        if rule == "unrecorded":
+            return await answered()
+        parameters = definition.parameters_json_schema.get("properties", ())
+        value = await record_tool(attempt, rule, call.tool_name, parameters, call.args_as_dict(), request)
+        if not (isinstance(value, dict) and value.keys() == {_ENVELOPE}):
+            value = {_ENVELOPE: {"kind": "tool_return", "result": value}}
+        return self.operation.result_codec.load(value[_ENVELOPE])

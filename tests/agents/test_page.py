@@ -1,0 +1,94 @@
+"""Danger: a reader follows the agents' page step by step, and it doesn't do what the page says."""
+
+import importlib.util
+import os
+import re
+import shlex
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from support.scripted_agents import scripted, twice
+from support.snippets import snippets
+
+from effectlog.testing import crash_matrix
+
+PAGE = (Path(__file__).parents[2] / "docs" / "agents.md").read_text(encoding="utf-8")
+IBAN = "DE02120300000000202051"
+
+
+def program(word):
+    (code,) = (code for _, code in snippets(PAGE) if word in code)
+    return code
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("framework", ["pydantic_ai", "langchain"])
+def test_the_crash_goes_as_the_page_says(framework, tmp_path):
+    pytest.importorskip(framework)
+    (tmp_path / "helpdesk.py").write_text(program(f"effectlog.agents.{framework}"))
+    section = PAGE.partition("\n## Crash it\n")[2].partition("\n## ")[0]
+    crash, again, doubts, resolve, last = "".join(
+        re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
+    ).splitlines()
+    commands = {"python": [sys.executable, "-W", "error"], "effectlog": [sys.executable, "-m", "effectlog"]}
+
+    def typed(line):
+        first, *words = shlex.split(line.removeprefix("CRASH=1 "))
+        environment = os.environ | ({"CRASH": "1"} if line.startswith("CRASH") else {})
+        return subprocess.run(
+            [*commands[first], *words],
+            cwd=tmp_path,
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+
+    assert typed(crash).stdout.count("refund sent") == 1
+    held = typed(again)
+    assert ("refund sent" in held.stdout, "RunHeld" in held.stderr) == (False, True)
+    run_id = re.search(r"[0-9a-f]{8}-[0-9a-f-]{27}", typed(doubts).stdout)[0]
+    assert typed(resolve.replace("RUN_ID", run_id)).returncode == 0
+    done = typed(last)
+    assert ("refund sent" in done.stdout, "refunded" in done.stdout) == (False, True), done.stderr
+
+
+@pytest.fixture(scope="module")
+def budget(tmp_path_factory):
+    path = tmp_path_factory.mktemp("budget") / "budget_of_the_page.py"
+    path.write_text(program("OverBudget"))
+    spec = importlib.util.spec_from_file_location(path.stem, path)
+    module = sys.modules[path.stem] = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(module)
+    return module
+
+
+def left(path):
+    with closing(sqlite3.connect(path)) as connection:
+        return connection.execute("SELECT cents FROM budget").fetchone()[0]
+
+
+async def test_the_model_hears_that_the_budget_is_used_up(kind, log, budget, tmp_path):
+    budget.create_budget(tmp_path / "runs.db")
+    calls = [("transfer", {"iban": IBAN, "cents": cents}) for cents in (4000, 4000, 4000, -5000)]
+    agent = scripted(kind, calls).build([budget.transfer])
+    await log.run(twice, "pay them all")
+    assert left(tmp_path / "runs.db") == 2000
+    assert agent.results.count(("failed", "The budget doesn't cover this amount.")) == 1
+
+
+def test_no_crash_books_an_amount_twice_or_loses_the_booking(budget):
+    found, paths = [], []
+
+    def setup(path):
+        found.extend(left(earlier) for earlier in paths[-1:])
+        paths.append(path)
+        budget.create_budget(path)
+
+    crash_matrix(budget.transfer, IBAN, 6000, setup=setup, faults=("crash",)).raise_if_unsafe()
+    assert len(found) > 8
+    assert set(found) == {4000}

@@ -1,0 +1,211 @@
+"""Danger: pydantic-ai changes what an engine has to do, or one of its features gets round the journal."""
+
+import asyncio
+import sqlite3
+import uuid
+from contextlib import closing
+
+import pytest
+
+pytest.importorskip("pydantic_ai")
+
+from pydantic_ai import Agent, DeferredToolResults, ModelRetry, Tool
+from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
+from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
+from pydantic_ai.exceptions import ApprovalRequired, ModelAPIError
+from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
+from pydantic_ai.models.function import FunctionModel
+from pydantic_ai.tools import RunContext, ToolAnnotations
+from pydantic_ai.toolsets import FunctionToolset
+from support.scripted_agents import CURRENT, Scripted, scripted, talk, twice
+
+from effectlog import Retry, RunFailed, RunHeld, current_attempt, durable_task, effect
+from effectlog.agents.pydantic_ai import EffectlogDurability
+
+CELL = {}
+
+
+@durable_task(retry=Retry(max_attempts=1))
+async def cell(prompt: str) -> None:
+    """Fails at its end, so that a retry recovers it."""
+    try:
+        CELL["output"] = (await CELL["agent"].run(prompt)).output
+    except Exception as error:
+        CELL["output"] = error
+    raise OSError("as if it had crashed")
+
+
+class Engine:
+    name = "effectlog"
+
+    def __init__(self, log, path):
+        self.log, self.path = log, path
+
+    def durability(self):
+        return EffectlogDurability()
+
+    async def run(self, agent, prompt):
+        CELL["agent"] = agent
+        self.call = cell.with_options(idempotency_key=uuid.uuid4().hex), prompt
+        return await self._execute()
+
+    async def recover(self, run, *, after=None):
+        if after is not None:
+            with closing(sqlite3.connect(self.path)) as connection, connection:
+                lost = [(run.id, key) for key in run.units[after:]]
+                connection.executemany(
+                    "DELETE FROM effectlog_effects WHERE run_id = ? AND effect_key = ?", lost
+                )
+        await (await self.log.get_run(run.id)).retry()
+        return await self._execute()
+
+    async def _execute(self):
+        with pytest.raises(RunFailed, match="as if it had crashed") as raised:
+            await self.log.run(*self.call)
+        record = await (await self.log.get_run(raised.value.run_id)).record()
+        done = [one.key for one in record.effects if one.state == "completed"]
+        failed = [one.key for one in record.effects if one.state != "completed"]
+        return EngineRun(record.id, CELL.pop("output"), done, failed=failed)
+
+
+class TestTheFrameworksSuite(DurableEngineSuite):
+    @pytest.fixture
+    def engine(self, log, tmp_path):
+        yield Engine(log, tmp_path / "runs.db")
+        CELL.clear()
+
+
+def call(name, **arguments):
+    return [(name, arguments)]
+
+
+async def test_a_fallback_models_answer_is_replayed_though_the_first_model_is_back(log):
+    asked, paid = [], []
+
+    def model(name):
+        async def reply(messages, info):
+            asked.append(name)
+            if name == "first" and current_attempt().number == 1:
+                raise ModelAPIError(name, "overloaded")
+            return ModelResponse([ToolCallPart("pay", {}) if len(messages) == 1 else TextPart(name)])
+
+        return FunctionModel(reply, model_name=name)
+
+    async def pay() -> None:
+        paid.append(1)
+
+    second = model("second")
+    capabilities = [ModelFallback(second), EffectlogDurability(models={"second": second})]
+    agent = Agent(model("first"), name="support", tools=[pay], capabilities=capabilities)
+    CURRENT[:] = [Scripted("pydantic-ai", [], agent=agent)]
+    assert await log.run(twice, "help") == "second"
+    assert (paid, asked) == ([1], ["first", "second"] * 2)
+
+
+@pytest.mark.parametrize("declared", [False, True])
+async def test_a_tools_time_limit_is_a_doubt(log, declared):
+    hang = [True]
+
+    async def pay() -> str:
+        if hang and hang.pop():
+            await asyncio.sleep(0.1)
+        return "paid"
+
+    function = effect(key="pay", name="test.timed_pay")(pay) if declared else pay
+    agent = scripted("pydantic-ai", call("pay")).build([Tool(function, timeout=0.05)])
+    if declared:  # Its request goes on, and the next attempt gets the result.
+        await log.run(talk, "help")
+        assert agent.ever_heard == {("ok", "paid")}
+    else:
+        with pytest.raises(RunHeld):
+            await log.run(talk, "help")
+        assert agent.requests == 1
+
+
+async def test_a_tools_own_request_to_call_again_is_heard_and_replayed(log):
+    calls = []
+
+    async def find(order: str) -> str:
+        calls.append(order)
+        raise ModelRetry("no such order")
+
+    agent = scripted("pydantic-ai", call("find", order="A")).build([find])
+    await log.run(twice, "help")
+    assert (calls, agent.results) == (["A"], [("failed", "no such order")])
+
+
+async def test_a_read_only_tool_is_resent(log):
+    answers = [ConnectionResetError()]
+
+    async def find() -> str:
+        if answers:
+            raise answers.pop()
+        return "found"
+
+    tool = Tool(find, annotations=ToolAnnotations(read_only=True))
+    agent = scripted("pydantic-ai", call("find")).build([tool])
+    await log.run(talk, "help")
+    assert agent.ever_heard == {("ok", "found")}
+
+
+async def test_the_execution_after_the_frameworks_approval_has_a_key_of_its_own(log):
+    paid = []
+
+    async def pay(ctx: RunContext) -> str:
+        if not ctx.tool_call_approved:
+            raise ApprovalRequired
+        paid.append(1)
+        return "paid"
+
+    def approve(ctx, requests):
+        return DeferredToolResults(approvals={one.tool_call_id: True for one in requests.approvals})
+
+    agent = scripted("pydantic-ai", call("pay")).build([pay], outer=[HandleDeferredToolCalls(approve)])
+    await log.run(twice, "help")
+    assert (paid, agent.results) == ([1], [("ok", "paid")])
+
+
+async def test_a_toolset_that_would_not_be_recorded_is_refused(log):
+    agent = scripted("pydantic-ai").build()
+    run = agent.agent.run
+    agent.agent.run = lambda *args, **more: run(*args, toolsets=[FunctionToolset([print_nothing])], **more)
+    with pytest.raises(RunFailed, match="FunctionToolset"):
+        await log.run(talk, "help")
+    assert agent.requests == 0
+
+
+def print_nothing() -> None:
+    pass
+
+
+async def test_a_dynamic_toolsets_tools_are_recorded(log):
+    paid = []
+
+    async def pay() -> None:
+        paid.append(1)
+
+    from pydantic_ai.toolsets import DynamicToolset
+
+    toolset = DynamicToolset(lambda ctx: FunctionToolset([pay]), id="late")
+    scripted("pydantic-ai", call("pay")).build(toolsets=[toolset])
+    await log.run(twice, "help")
+    assert paid == [1]
+
+
+@pytest.mark.parametrize(("rule", "records"), [("hold", 3), ("unrecorded", 5)])
+async def test_a_tool_may_run_another_agent(log, rule, records):
+    paid = []
+
+    async def pay() -> None:
+        paid.append(1)
+
+    inner = scripted("pydantic-ai", call("pay")).build([pay])
+
+    async def delegate() -> str:
+        return await inner.run("a part of it")
+
+    scripted("pydantic-ai", call("delegate")).build([delegate], {"delegate": rule})
+    await log.run(twice, "help")
+    assert (paid, inner.requests) == ([1], 2)
+    (run,) = await log.list_runs()
+    assert len(run.effects) == records
