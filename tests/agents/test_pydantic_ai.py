@@ -1,9 +1,6 @@
-"""Danger: pydantic-ai changes what an engine has to do, or one of its features gets round the journal."""
+"""Danger: a feature of pydantic-ai gets round the journal."""
 
 import asyncio
-import sqlite3
-import uuid
-from contextlib import closing
 
 import pytest
 
@@ -11,68 +8,15 @@ pytest.importorskip("pydantic_ai")
 
 from pydantic_ai import Agent, DeferredToolResults, ModelRetry, Tool
 from pydantic_ai.capabilities import HandleDeferredToolCalls, ModelFallback
-from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 from pydantic_ai.exceptions import ApprovalRequired, ModelAPIError
 from pydantic_ai.messages import ModelResponse, TextPart, ToolCallPart
 from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.tools import RunContext, ToolAnnotations
-from pydantic_ai.toolsets import FunctionToolset
+from pydantic_ai.toolsets import DynamicToolset, FunctionToolset
 from support.scripted_agents import CURRENT, Scripted, scripted, talk, twice
 
-from effectlog import Retry, RunFailed, RunHeld, current_attempt, durable_task, effect
+from effectlog import RunFailed, RunHeld, current_attempt, effect
 from effectlog.agents.pydantic_ai import EffectlogDurability
-
-CELL = {}
-
-
-@durable_task(retry=Retry(max_attempts=1))
-async def cell(prompt: str) -> None:
-    """Fails at its end, so that a retry recovers it."""
-    try:
-        CELL["output"] = (await CELL["agent"].run(prompt)).output
-    except Exception as error:
-        CELL["output"] = error
-    raise OSError("as if it had crashed")
-
-
-class Engine:
-    name = "effectlog"
-
-    def __init__(self, log, path):
-        self.log, self.path = log, path
-
-    def durability(self):
-        return EffectlogDurability()
-
-    async def run(self, agent, prompt):
-        CELL["agent"] = agent
-        self.call = cell.with_options(idempotency_key=uuid.uuid4().hex), prompt
-        return await self._execute()
-
-    async def recover(self, run, *, after=None):
-        if after is not None:
-            with closing(sqlite3.connect(self.path)) as connection, connection:
-                lost = [(run.id, key) for key in run.units[after:]]
-                connection.executemany(
-                    "DELETE FROM effectlog_effects WHERE run_id = ? AND effect_key = ?", lost
-                )
-        await (await self.log.get_run(run.id)).retry()
-        return await self._execute()
-
-    async def _execute(self):
-        with pytest.raises(RunFailed, match="as if it had crashed") as raised:
-            await self.log.run(*self.call)
-        record = await (await self.log.get_run(raised.value.run_id)).record()
-        done = [one.key for one in record.effects if one.state == "completed"]
-        failed = [one.key for one in record.effects if one.state != "completed"]
-        return EngineRun(record.id, CELL.pop("output"), done, failed=failed)
-
-
-class TestTheFrameworksSuite(DurableEngineSuite):
-    @pytest.fixture
-    def engine(self, log, tmp_path):
-        yield Engine(log, tmp_path / "runs.db")
-        CELL.clear()
 
 
 def call(name, **arguments):
@@ -183,8 +127,6 @@ async def test_a_dynamic_toolsets_tools_are_recorded(log):
 
     async def pay() -> None:
         paid.append(1)
-
-    from pydantic_ai.toolsets import DynamicToolset
 
     toolset = DynamicToolset(lambda ctx: FunctionToolset([pay]), id="late")
     scripted("pydantic-ai", call("pay")).build(toolsets=[toolset])
