@@ -257,6 +257,7 @@ async def test_a_short_backoff_is_waited_for_and_a_long_one_is_not(log: EffectLo
 
 
 @on_sqlite
+@pytest.mark.paced
 async def test_an_effects_own_backoff_goes_on_after_the_409(log: EffectLog, monkeypatch) -> None:
     monkeypatch.setattr(patience, "PATIENCE", 0.05)
     problem(await post("stubborn"), 409, "under_way", "1")
@@ -320,7 +321,8 @@ async def test_a_failure_is_the_same_in_each_repeat(
 
 
 @on_sqlite
-async def test_a_failure_is_answered_after_its_undo_whoever_executes_that(log: EffectLog) -> None:
+async def test_a_failure_is_answered_after_its_undo_whoever_executes_that(log, monkeypatch) -> None:
+    monkeypatch.setattr(patience, "PATIENCE", 3600)
     problem(await post("expired", to="/trips"), 402, "refused")
     async with log.worker(tasks=[book]):
         problem(await post("expired", to="/trips", key="again"), 402, "refused")

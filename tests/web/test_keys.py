@@ -6,6 +6,7 @@ from functools import partial
 from typing import Annotated, Any
 from uuid import UUID
 
+import anyio.from_thread
 import httpx
 import pytest
 from fastapi import APIRouter, Depends, FastAPI, Header, HTTPException, Request, Security
@@ -187,6 +188,14 @@ async def test_a_test_can_override_the_dependency(scope: Any) -> None:
     app = in_fastapi(scope)
     app.dependency_overrides[scope] = lambda: "ann"
     assert await key_of(app) == await key_of(in_starlette(returning("ann")))
+
+
+async def test_a_def_endpoint_of_starlette_gets_the_same_key() -> None:
+    def echo(request: Request) -> JSONResponse:
+        return JSONResponse(anyio.from_thread.run(IdempotencyKey(scope=plain), request))
+
+    app = Starlette(routes=[Route("/payments", echo, methods=["POST"])])
+    assert await key_of(app, who="ann") == await key_of(in_starlette(plain), who="ann")
 
 
 async def test_a_failed_login_is_answered_before_a_missing_key(build) -> None:

@@ -175,4 +175,3 @@ def test_each_order_is_paid_once_wherever_servers_are_killed(start, bank, store:
     assert len(effects) == len(bank.effects()) < len(bank.requests())
     for order, receipt in (pair for one in clients for pair in one.result().items()):
         assert receipt == [effects[f"charge:{order}"], effects[f"mail:{order}"]]
-    print(f"{len(effects)} effects, {len(bank.requests())} requests")
