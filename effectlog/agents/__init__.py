@@ -1,4 +1,4 @@
-"""Agents whose tool calls are made once: ``effectlog.agents.pydantic_ai`` and ``effectlog.agents.langchain``."""
+"""Agents whose tool calls are made once: see the modules ``pydantic_ai`` and ``langchain``."""
 
 from effectlog.agents.agent_run import tool_call_key
 

@@ -230,7 +230,7 @@ def _unsettled(attempt: Attempt, keys: set[str]) -> bool:
 def _no_outcome(key: str, cause: str) -> EffectLogError:
     return EffectLogError(
         f"tool call {key!r} has no final outcome ({cause}), so the attempt ends without asking the model, "
-        "which would call the tool again. To let the model hear an error of an effect, name the error in final="
+        "which would call the tool again. To let the model hear an effect's error, name it in final="
     )
 
 

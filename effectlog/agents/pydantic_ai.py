@@ -1,4 +1,4 @@
-"""The durable engine for pydantic-ai: ``Agent(..., name="support", capabilities=[EffectlogDurability()])``."""
+"""The engine for pydantic-ai: ``Agent(..., name="support", capabilities=[EffectlogDurability()])``."""
 
 from __future__ import annotations
 

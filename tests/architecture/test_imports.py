@@ -51,8 +51,9 @@ FLOORS: tuple[tuple[str, ...], ...] = (
     ("log",),
     ("",),
     ("demo", "testing", "doctor"),
-    ("ui",),
+    ("ui", "web", "agents"),
     ("cli",),
+    ("django",),
     ("__main__",),
 )
 """An import goes down, or stays on its floor: the package's rooms from the ground up. ``""`` is the package

@@ -31,6 +31,7 @@ BESIDE = {
     "once": "one run for all who call it under one key",
     "postgres": "what only a server can do to a store",
     "property": "random histories against a model",
+    "queues": "tasks that Celery and RQ deliver",
     "released": "programs and stores of earlier builds on this one",
     "schedules": "what makes a task run by itself",
     "transactions": "effects and runs inside a caller's transaction",

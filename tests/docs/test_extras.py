@@ -18,7 +18,7 @@ def packages(requirements: list[str]) -> set[str]:
 
 def test_messages_install_what_their_extra_has() -> None:
     source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "effectlog").rglob("*.py"))
-    said = re.findall(r"needs? the extra '(\w+)': pip install ([\w '\[\]-]+)", source)
+    said = re.findall(r"needs? the extra '([\w-]+)': pip install ([\w '\[\]-]+)", source)
     assert {extra: packages(shlex.split(names)) for extra, names in said} == {
         extra: packages(requirements) for extra, requirements in EXTRAS.items() if extra != "dev"
     }

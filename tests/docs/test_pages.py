@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
-PAPERS = [README, *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = sorted((ROOT / "docs").glob("*.md"))
+PAPERS = [README, *PAGES, ROOT / "effectlog" / "llms.txt"]
 TEXTS = {paper: paper.read_text(encoding="utf-8") for paper in PAPERS}
 BLOCKS = [
     pytest.param(code, id=f"{paper.name}:{line}")
@@ -56,7 +57,7 @@ def test_a_link_leads_somewhere(paper: Path, link: str) -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    assert {f"docs/{paper.name}" for paper in PAPERS[1:]} <= set(
+    assert {f"docs/{paper.name}" for paper in PAGES} <= set(
         re.findall(r"\((docs/\w+\.md)", TEXTS[README])
     )
 

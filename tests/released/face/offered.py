@@ -18,6 +18,9 @@ if TYPE_CHECKING:
 ALL = ()
 FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog": ALL,
+    "effectlog.agents": ALL,
+    "effectlog.agents.langchain": ALL,
+    "effectlog.agents.pydantic_ai": ALL,
     "effectlog.blocking": ALL,
     "effectlog.clients.failures": ALL,
     "effectlog.clients.httpx": ALL,
@@ -34,6 +37,7 @@ FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog.testing.conformance": ALL,
     "effectlog.testing.destinations": ALL,
     "effectlog.ui": ALL,
+    "effectlog.web": ALL,
     # What ``log.sync`` and ``log.within`` return: programs name them in annotations.
     "effectlog.log": ("SyncLog",),
     "effectlog.sync": ("SyncRun", "SyncWithin", "SyncWorker"),
