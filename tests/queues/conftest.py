@@ -1,0 +1,42 @@
+"""Fixtures: a Redis server, and the application of docs/keep_your_queue.md in a folder of its own."""
+
+from __future__ import annotations
+
+import shutil
+import socket
+import subprocess
+from typing import TYPE_CHECKING
+
+import pytest
+from support.postgres_server import free_port, missing, quiet
+from support.queue_shop import QueueShop, until
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+
+@pytest.fixture(scope="session")
+def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
+    if (program := shutil.which("redis-server")) is None:
+        missing("needs Redis (apt-get install redis-server)")
+    port = free_port()
+
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    command = [program, "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("redis"), **quiet()) as server:
+        try:
+            until(listens)
+            yield port
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def shop(tmp_path: Path) -> Iterator[QueueShop]:
+    """A shop on SQLite and without a broker. A test sets either in ``environment``."""
+    with QueueShop(tmp_path) as made:
+        yield made
