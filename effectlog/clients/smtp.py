@@ -54,7 +54,7 @@ def stamp(message: AnyMessage, *, domain: str | None = None) -> AnyMessage:
     return message
 
 
-def send_as_effect(
+def _send_as_effect(
     send: Callable[[dict[str, str]], int],
     sender: str,
     identity: list[str],

@@ -7,7 +7,7 @@ from typing import Any
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
 
-from effectlog.clients.smtp import send_as_effect
+from effectlog.clients.smtp import _send_as_effect
 from effectlog.context import in_task_body
 from effectlog.django.project import setting, under_test
 
@@ -40,4 +40,4 @@ class EmailBackend(BaseEmailBackend):
 
         identity = [str(text) for text in (message.subject, *sorted(message.recipients()))]
         options = {"in_doubt": setting("EMAIL_IN_DOUBT", "hold"), "silently": self.fail_silently}
-        return send_as_effect(send, str(message.from_email), identity, message.extra_headers, **options)
+        return _send_as_effect(send, str(message.from_email), identity, message.extra_headers, **options)

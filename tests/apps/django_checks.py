@@ -87,6 +87,12 @@ class Tasks(WithLog):
         assert [more.describe.get_result(one.id).status for one in (later, now)] == ["READY", "SUCCESSFUL"]
         assert self.log.list_runs(idempotency_key=later.id)[0].due_at == at
 
+    def test_a_task_that_sleeps_frees_the_worker(self):
+        result = more.remind_tomorrow.enqueue()
+        run_tasks()
+        result.refresh()
+        assert (result.status, result.errors, self.log.list_runs()[0].state) == ("READY", [], "waiting")
+
     def test_other_ids_have_no_result(self):
         other = enqueue(more.note, "a")
         run_tasks()
@@ -145,6 +151,13 @@ class Mail(WithLog):
         assert named.message().get_all("Message-ID") == ["<own@example.com>"]
         assert "X-Effect-Key" not in named.message()
         assert "mail:named" in [effect.key for effect in run.effects]
+
+    def test_an_async_task_records_its_effects_and_its_mail(self):
+        more.greet_and_mail.enqueue()
+        run_tasks()
+        (run,) = self.log.list_runs(state="succeeded")
+        assert [effect.key.partition(":")[0] for effect in run.effects] == ["greet", "mail"]
+        assert [one.body for one in mail.outbox] == [run.effects[0].operation_id]
 
     def test_mail_outside_a_task_passes_through(self):
         assert [more.mail_to("ann@example.com") for _ in range(2)] == [1, 1]

@@ -12,7 +12,7 @@ from django.db import connection, transaction
 from shop.models import Order
 from shop.tasks import task
 
-from effectlog import Retry, current_attempt, current_log, durable_task, effect, operation_id
+from effectlog import Retry, blocking, current_attempt, current_log, durable_task, effect, operation_id
 from effectlog.django import enqueue
 from effectlog.testing.destinations.client import send
 
@@ -29,6 +29,21 @@ def describe(context, *args, **kwargs):
 @task
 async def count_orders():
     return await Order.objects.acount()
+
+
+@effect(key="greet")
+async def greet():
+    return operation_id()
+
+
+@task
+async def greet_and_mail():
+    await sync_to_async(send_mail)("Hello", await greet(), None, ["ann@example.com"])
+
+
+@task
+def remind_tomorrow():
+    blocking.sleep("a day", 86400)
 
 
 @task

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 from email import message_from_bytes
 from typing import TYPE_CHECKING, Any
@@ -44,6 +45,7 @@ class Mailbox:
         if "unknown" in to or ("busy" in to and first):
             return "550 No such user" if "unknown" in to else "451 Try again"
         self.mails.append(message_from_bytes(envelope.content))
+        await asyncio.sleep(0.03)  # So that some kills fall between the acceptance and its answer.
         if "lost" in to and first:
             server.transport.abort()
         return "250 OK"

@@ -51,14 +51,19 @@ def test_the_kill_of_the_page_charges_once(project: Project) -> None:
     "kills", [pytest.param(2, marks=pytest.mark.slow), pytest.param(60, marks=pytest.mark.long)]
 )
 def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: str, kills: int) -> None:
-    orders = 6 * kills
+    orders = 4 * kills + 4  # Each kill takes at most four receipts, so some are always left.
+    project.settings["DEBUG"] = False  # No test reads the log lines, and a full pipe would stop the worker.
     project.scenario("orders", str(orders))
     with CountingDestination("replay") as provider, EffectLog(project.store) as log:
         project.environment["PROVIDER"] = provider.url
-        for _ in range(kills):
-            with project.started(*WORKER, "--concurrency=4") as worker:
+        for number in range(kills):
+            with project.started(*WORKER, "--concurrency=4", "--log-level=error") as worker:
                 read_until(worker, "serves")
-                time.sleep(random.uniform(0.05, 0.3))  # The moment of the kill, not a wait.
+                if number < kills / 2:
+                    time.sleep(random.uniform(0.05, 0.3))  # The moment of the kill, not a wait.
+                else:  # The receipts queue behind the sales, so aim at them.
+                    sent = len(mailbox.mails)
+                    until(lambda: len(mailbox.mails) > sent)  # noqa: B023 - called at once
         resolved = []
 
         def is_done() -> bool:
@@ -82,6 +87,7 @@ def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: s
     }
     lost = sum(attempt.outcome == "expired" for run in runs for attempt in run.attempts)
     assert lost > 0
+    assert resolved or kills == 2
     print(
         f"{database}: {kills} kills, {lost} lost attempts, {orders} orders, {len(requests)} requests, "
         f"{len(charges)} charges, {len(mailbox.mails)} mails, {len(resolved)} held ({sum(resolved)} had arrived)"

@@ -33,7 +33,7 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
     """Most checks of the backend, the mail and the page are in ``django_checks``."""
     project.settings["EFFECTLOG"] = {"STORE": "real.db"} if database == "postgres" else {}
     output = project.run("-W", "error::ResourceWarning", "manage.py", "test", "--shuffle")
-    assert "Ran 20 tests" in output
+    assert "Ran 22 tests" in output
     assert "ResourceWarning" not in output
     assert not [*project.folder.glob("real.db*"), *project.folder.glob("db.sqlite3*")]
 
@@ -79,12 +79,15 @@ def test_mail_is_repeated_only_where_that_is_safe_or_chosen(
         "busy@x": ("sent 1", 2),
         "unknown@x": ("RunFailed", 1),
         "silent-unknown@x": ("sent 0", 1),
+        "silent-lost@x": ("RunHeld" if policy == "hold" else "sent 0", 1),
         "lost@x": ("RunHeld", 1) if policy == "hold" else ("sent 1", 2),
     }
     output = project.scenario("mails", *expected)
     for address, (outcome, tries) in expected.items():
         assert f"{address} {outcome}" in output
         assert mailbox.tries.count(address) == tries
+    with EffectLog(project.store) as log:
+        assert len(log.sync.list_doubts()) == (2 if policy == "hold" else 1)
     assert len({(one["Message-ID"], one["Date"]) for one in mailbox.mails if one["To"] == "lost@x"}) == 1
 
 
