@@ -20,7 +20,8 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
     from starlette.requests import Request
 
-logger = logging.getLogger("effectlog")
+logger = logging.getLogger("effectlog_web")
+"""Not below ``effectlog``, which is silent until logging is configured. Nothing else logs these errors."""
 
 _LONGEST_RETRY_AFTER = 60
 """Seconds. A signal or an operator can resume a run long before it is due."""
@@ -92,7 +93,8 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
         if is_caused_by(error, kind):
             ours = error.type_name.startswith("effectlog.")  # Also if the cause was in another run.
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
-    logger.warning("effectlog: a request was answered with 500, because run %s has failed", error.run_id)
+    line = "effectlog: a request was answered with 500, because run %s failed with %s; see 'effectlog show'"
+    logger.warning(line, error.run_id, error.type_name)
     return _problem(500, "failed", "The operation has failed. It may have taken effect in part.")
 
 

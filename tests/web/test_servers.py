@@ -175,3 +175,31 @@ def test_each_order_is_paid_once_wherever_servers_are_killed(start, bank, store:
     assert len(effects) == len(bank.effects()) < len(bank.requests())
     for order, receipt in (pair for one in clients for pair in one.result().items()):
         assert receipt == [effects[f"charge:{order}"], effects[f"mail:{order}"]]
+
+
+FAILS = """
+import asyncio, httpx
+from starlette.applications import Starlette
+from starlette.routing import Route
+from effectlog import EffectLog, Retry, durable_task
+from effectlog.web import answer_errors
+
+@durable_task(retry=Retry(max_attempts=1))
+async def broken() -> None:
+    raise KeyError
+
+app = Starlette(routes=[Route("/", lambda request: log.sync.run(broken))])
+answer_errors(app)
+
+async def main():
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
+        print((await client.get("http://shop/")).status_code)
+
+with EffectLog("shop.db") as log:
+    asyncio.run(main())
+"""
+
+
+def test_a_500_is_logged_though_the_application_configures_no_logging(tmp_path: Path) -> None:
+    done = run_snippet(FAILS, tmp_path)
+    assert (done.stdout, "failed with KeyError" in done.stderr) == ("500\n", True), done.stderr
