@@ -7,7 +7,7 @@ from typing import Any
 
 import asyncpg
 
-from effectlog import Retry, current_transaction, durable_task, effect
+from effectlog import Retry, current_transaction, durable_task, effect, operation_id
 
 made: list[str] = []
 
@@ -75,6 +75,16 @@ def order(name: str) -> str:
 @durable_task(retry=Retry(delay=0.0))
 async def aorder(name: str) -> str:
     return await awrite(name)
+
+
+@effect(key="book", transactional=True)
+def book() -> None:
+    insert(current_transaction(), operation_id())
+
+
+@durable_task(retry=Retry(delay=0.0))
+def books() -> None:
+    book()
 
 
 @durable_task

@@ -8,7 +8,7 @@ import inspect
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from support.orders import is_awaited, orders
+from support.orders import books, is_awaited, orders
 from support.postgres_commands import psql
 from support.proxy import Proxy
 
@@ -20,7 +20,6 @@ from effectlog import (
     current_transaction,
     durable_task,
     effect,
-    operation_id,
 )
 from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.postgres.store import PostgresStore
@@ -235,13 +234,3 @@ async def test_the_crash_matrix_finds_one_write_in_each_round(postgres: str, kil
     }
     written = await orders(postgres)
     assert len(set(written)) == len(written) >= len(report.results)
-
-
-@effect(key="book", transactional=True)
-def book() -> None:
-    current_transaction().execute("INSERT INTO orders VALUES (%s, 1)", (operation_id(),))
-
-
-@durable_task(retry=Retry(delay=0.0))
-def books() -> None:
-    book()
