@@ -30,6 +30,8 @@ FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog.clients.stripe": ALL,
     "effectlog.codec": ("Codec", "JsonCodec", "register"),
     "effectlog.destinations": ALL,
+    "effectlog.django": ALL,
+    "effectlog.django.testing": ("run_tasks", "temporary_log"),
     "effectlog.store.postgres": ALL,
     "effectlog.store.sqlite": ALL,
     "effectlog.telemetry": ("configure",),

@@ -214,7 +214,7 @@ effectlog.RunFailed:
 effectlog.RunHeld:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
-  values: [effect_keys, run_id]
+  values: [effect_keys, in_doubt, run_id, to_approve]
 effectlog.RunNotFound:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
@@ -281,6 +281,31 @@ effectlog.Worker:
     drain: async (timeout=None)
     release: async ()
     serve: async (*, drain=None, health=None, ready=None)
+effectlog.agents.langchain.EffectlogMiddleware:
+  is: [AgentMiddleware]
+  made: (*, tools=None)
+  methods:
+    aafter_agent: async (state, runtime)
+    abefore_agent: async (state, runtime)
+    after_agent: (state, runtime)
+    awrap_model_call: async (request, handler)
+    awrap_tool_call: async (request, handler)
+    before_agent: (state, runtime)
+    wrap_model_call: (request, handler)
+    wrap_tool_call: (request, handler)
+  values: [state_schema]
+effectlog.agents.pydantic_ai.EffectlogDurability:
+  is: [BaseDurabilityCapability, dataclass]
+  made: (*, tools=None, models=None, event_stream_handler=None, name=None)
+  methods:
+    for_agent: (agent)
+    get_default_conversation_id: (run_id)
+    get_default_run_id: ()
+    get_durable_operation_backend: ()
+    wrap_run: async (ctx, *, handler)
+    wrap_tool_execute: async (ctx, *, call, tool_def, args, handler)
+  values: [engine_spec, in_durable_context]
+effectlog.agents.tool_call_key: (*_args, **_kwargs)
 effectlog.blocking.join: (runs)
 effectlog.blocking.sleep: (key, duration)
 effectlog.blocking.sleep_until: (key, when)
@@ -394,6 +419,10 @@ effectlog.destinations.WISE: wise/transfers, key in body customerTransactionId
 effectlog.destinations.by_code: (*rules)
 effectlog.destinations.by_name: (name)
 effectlog.destinations.read_answer: (error)
+effectlog.django.enqueue: (task, /, *args, **kwargs)
+effectlog.django.get_log: ()
+effectlog.django.testing.run_tasks: (timeout=60)
+effectlog.django.testing.temporary_log: (store=None)
 effectlog.durable_task: (function=None, /, *, name=None, aliases=(), on=None, retry=None, timeout=None, concurrency=None,
   concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None, overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
@@ -638,3 +667,13 @@ effectlog.testing.destinations.send: (url, payload, *, key=None, timeout=10.0)
 effectlog.testing.run_matrix: async (task, *args, faults=('crash', 'stale owner', 'lost answer', 'destination down'),
   kill=False, setup=None, store=None, signals=None, **kwargs)
 effectlog.ui.asgi: (log, authorize)
+effectlog.web.IdempotencyKey:
+  is: [Depends, dataclass]
+  made: (*, scope)
+  methods:
+    __call__: async (request)
+effectlog.web.RunUnderWay:
+  is: [EffectLogError, Exception]
+  made: (message, /, **fields)
+  values: [retry_after, run_id]
+effectlog.web.answer_errors: (app, *, final=None)

@@ -22,6 +22,7 @@ INTERNAL = re.compile(
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
 DIFFERENT = {
+    "test_a_log_is_opened_and_closed_by_hand_as_often_as_one_likes": "open() may be repeated",
     "test_gevent_is_noticed_whatever_it_patched": "a log opens where sockets alone are patched",
     "test_a_hold_effect_in_doubt_holds_the_run_with_one_request": "what is called beside it gets another attempt",
     "test_a_hold_is_no_error_and_its_resolution_links_to_the_run": "the attempt tells who decided",
