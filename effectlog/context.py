@@ -9,6 +9,7 @@ import atexit
 import contextlib
 import contextvars
 import hashlib
+import itertools
 import json
 import os
 import sys
@@ -80,8 +81,8 @@ class BoundCalls(Protocol):
     """The active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
     body: Any
     """The asyncio task that runs the body, or the ident of the body's thread."""
-    derived: dict[str, int] | None
-    """How often the body has called ``derived_key`` with each content."""
+    derived: set[str] | None
+    """The keys that ``derived_key`` has given the body."""
 
 
 class Request(Struct):
@@ -108,8 +109,8 @@ class Request(Struct):
     """The status of the destination's latest response, if a client recorded it."""
     refused: EffectConflict | None = None
     """The error with which a client refused a second request with this operation id."""
-    derived: dict[str, int] | None = None
-    """How often ``derived_key`` has been called with each content during this request."""
+    derived: set[str] | None = None
+    """The keys that ``derived_key`` has given out during this request."""
 
     @property
     def first_request_at(self) -> datetime | None:
@@ -253,15 +254,28 @@ def derived_key(content: object) -> str:
     attempt of the run, whichever other calls are made or skipped. Calls inside an effect are counted apart,
     because a replay skips them.
     """
-    here = place.get()
-    assert here is not None  # noqa: S101 - see the docstring
-    owner, scope = (here, here.key) if isinstance(here, Request) else (here.waits, None)
-    salted = json.dumps([current_attempt().run_id, scope, content], sort_keys=True)
+    request = current_request()
+    salted = json.dumps([current_attempt().run_id, request and request.key, content], sort_keys=True)
     digest = hashlib.sha256(salted.encode()).hexdigest()[:24]
+    taken = derived_keys()
     with _counting:
-        counts = owner.derived = owner.derived or {}
-        counts[digest] = counts.get(digest, 0) + 1
-        return f"{digest}:{counts[digest]}"
+        key = next(key for number in itertools.count(1) if (key := f"{digest}:{number}") not in taken)
+        taken.add(key)
+    return key
+
+
+def derived_keys() -> set[str]:
+    """Return the keys that are in use. Discard the key of a call that failed, so that its repeat gets it.
+
+    Otherwise the repeat would succeed under a second key, and the next attempt again under the first.
+    """
+    here = place.get()
+    assert here is not None  # noqa: S101 - as for ``derived_key``
+    owner = here if isinstance(here, Request) else here.waits
+    with _counting:
+        if owner.derived is None:
+            owner.derived = set()
+        return owner.derived
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ from effectlog import telemetry
 from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import signals_last
 from effectlog.codec import Codec, JsonCodec
-from effectlog.context import attempt_or_none, derived_key, log_for_once, open_logs
+from effectlog.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog.decorators.registry import registered
 from effectlog.decorators.task import argument_fingerprints, bound, options_of, spec_of
 from effectlog.engine.engine import Engine, Runtime, Unclosed
@@ -50,7 +50,7 @@ from effectlog.worker.shutdown import abandon, let_go
 from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from datetime import datetime
     from types import TracebackType
     from typing import Unpack
@@ -900,17 +900,28 @@ def opened_for_good(log: EffectLog) -> EffectLog:
 
 
 def keyed_call(
-    log: EffectLog, task: Task[P, R, Any], args: tuple[Any, ...], kwargs: dict[str, Any]
+    log: EffectLog,
+    task: Task[P, R, Any],
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    on_commit: Callable[[Callable[[], None]], object],
 ) -> tuple[Task[P, R, Any], str]:
     """Check a call that is enqueued later. Return the task with an idempotency key, and that key.
 
     A missing key is random, or inside an attempt is derived from the call, so that a replay finds the same
-    run. Raises TypeError or EncodingError, as ``enqueue`` does.
+    run. ``on_commit`` must call its argument at the commit, and drop it at a rollback, which frees the key
+    for a repeat of the transaction. Raises TypeError or EncodingError, as ``enqueue`` does.
     """
     spec, attempt, key = spec_of(task), attempt_or_none(), options_of(task).idempotency_key
     if key is None and attempt is not None:
         call = [spec.name, argument_fingerprints(spec, bound(spec, args, kwargs))]
-        key = f"{attempt.run_id}:{derived_key(call)}"
+        key = f"{attempt.run_id}:{(derived := derived_key(call))}"
+
+        def committed() -> None:
+            rolled_back.detach()
+
+        rolled_back = weakref.finalize(committed, derived_keys().discard, derived)
+        on_commit(committed)
     keyed = task.with_options(idempotency_key=(key := key or str(uuid.uuid4())))
     log._enqueuer.command(keyed, args, kwargs, attempt, None)  # noqa: SLF001 - of this module
     return keyed, key

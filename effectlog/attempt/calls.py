@@ -213,8 +213,8 @@ class Waits:
     """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
     bound_calls = 0
     """The number of active calls to functions wrapped by ``current_attempt().bind``."""
-    derived: dict[str, int] | None = None
-    """How often the body has called ``derived_key`` with each content."""
+    derived: set[str] | None = None
+    """The keys that ``derived_key`` has given the body."""
     _callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
     """The asyncio tasks, other than the body's, that have called an effect or a wait."""
 

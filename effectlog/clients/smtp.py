@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
 from effectlog.clients.one_request import check_stamped
-from effectlog.context import current_request, derived_key
+from effectlog.context import current_request, derived_key, derived_keys
 from effectlog.decorators.effect import effect
 from effectlog.destinations import SMTP
 
@@ -62,12 +62,14 @@ def _send_as_effect(
     *,
     in_doubt: str,
     silently: bool,
+    checks_first: bool,
 ) -> int:
     """Send one email of a mail library as an effect of the current attempt. Return 1 if it was accepted.
 
     ``identity`` holds the subject and the recipients, from which the key is derived, unless the header
     ``X-Effect-Key`` names the email. ``send`` gets the headers, with a stable ``Message-ID`` and ``Date``.
-    ``silently`` turns an error into the result 0; a doubt is recorded nevertheless.
+    ``silently`` turns an error into the result 0; a doubt is recorded nevertheless. ``checks_first`` says
+    that the library raises ValueError only before it sends, as for an invalid address.
     """
     own = {name.lower(): value for name, value in headers.items()}
     key = str(own["x-effect-key"]) if "x-effect-key" in own else derived_key(identity)
@@ -80,21 +82,22 @@ def _send_as_effect(
         return send(dict(unique.values()))
 
     try:
-        return 0 if _mail_effect(in_doubt)(key, stamped) == 0 else 1
+        return 0 if _mail_effect(in_doubt, checks_first)(key, stamped) == 0 else 1
     except Exception:
+        derived_keys().discard(key)
         if silently:
             return 0
         raise
 
 
 @cache
-def _mail_effect(in_doubt: str) -> Callable[[str, Callable[[], int]], int | None]:
+def _mail_effect(in_doubt: str, checks_first: bool) -> Callable[[str, Callable[[], int]], int | None]:
     @effect(
         key="mail:{key}",
         name="effectlog.mail",
         destination=SMTP,
         in_doubt=in_doubt,
-        not_applied=NOT_SENT_SMTP,
+        not_applied=(NOT_SENT_SMTP, ValueError) if checks_first else NOT_SENT_SMTP,
         final=REFUSED_SMTP,
         ignore="send",
     )

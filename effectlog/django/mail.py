@@ -17,7 +17,9 @@ class EmailBackend(BaseEmailBackend):
 
     def __init__(self, fail_silently: bool = False, **options: Any) -> None:
         path = setting("EMAIL_BACKEND", "django.core.mail.backends.smtp.EmailBackend")
-        path = "django.core.mail.backends.locmem.EmailBackend" if under_test() else path
+        if under_test():  # The outbox takes no options of a mail server.
+            path = "django.core.mail.backends.locmem.EmailBackend"
+            options = {name: value for name, value in options.items() if name == "alias"}
         self._new = partial(import_string(path), **options)
         self._plain = self._new(fail_silently=True) if fail_silently else self._new()
         self.alias, self.fail_silently = options.get("alias"), fail_silently
@@ -40,4 +42,5 @@ class EmailBackend(BaseEmailBackend):
 
         identity = [str(text) for text in (message.subject, *sorted(message.recipients()))]
         options = {"in_doubt": setting("EMAIL_IN_DOUBT", "hold"), "silently": self.fail_silently}
+        options["checks_first"] = type(self._plain).__module__.startswith("django.")
         return _send_as_effect(send, str(message.from_email), identity, message.extra_headers, **options)

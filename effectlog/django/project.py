@@ -64,8 +64,8 @@ def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> st
 
     The run is durable on return, or inside ``atomic()`` once that has committed. A rollback discards it.
     """
-    keyed, key = keyed_call(log := get_log(), task, args, kwargs)  # Raises while a rollback is possible.
-    if not connection.in_atomic_block:
+    keyed, key = keyed_call(log := get_log(), task, args, kwargs, transaction.on_commit)
+    if connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
         log.sync.enqueue(keyed, *args, **kwargs)
     elif setting("STORE") or under_test():
         transaction.on_commit(partial(log.sync.enqueue, keyed, *args, **kwargs))

@@ -4,6 +4,7 @@ import os
 import random
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from email.utils import make_msgid
 
 from asgiref.sync import sync_to_async
@@ -96,6 +97,24 @@ def mail_to(address, silently=False):
     return send_mail(
         "Hello", "", "shop@example.com", [address], **{"fail_silently": True} if silently else {}
     )
+
+
+@durable_task(retry=QUICK)
+def repeat_then_fail():
+    """Each first try fails, in the first attempt alone."""
+    first = current_attempt().number == 1
+    for refused in (first, False):
+        with suppress(OSError), transaction.atomic():
+            enqueue(note, "in a transaction")
+            if refused:
+                raise OSError("a deadlock")
+            break
+    for _ in range(2):
+        with suppress(OSError):
+            send_mail("Hello", "", "shop@example.com", ["busy-loop@x"])
+            break
+    if first:
+        raise ValueError("once")
 
 
 @effect(key="payout", approval="Pay {cents} cents?")

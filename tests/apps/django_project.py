@@ -26,8 +26,6 @@ PAGE = (HERE.parents[1] / "docs" / "django.md").read_text(encoding="utf-8")
 OVERRIDES = """
 import json, os
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]
-if "MAILERS" in globals():
-    MAILERS = {"default": {"BACKEND": globals().pop("EMAIL_BACKEND")}}
 if django.VERSION >= (5, 1):
     DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE"}
 globals().update(json.loads(os.environ["SETTINGS"]))

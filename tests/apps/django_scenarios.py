@@ -102,6 +102,18 @@ def mails(*addresses):
             print(address, type(error).__name__)
 
 
+def repeats():
+    more.repeat_then_fail.once("key")
+    print("children", len(get_log().sync.list_runs(task=more.note)))
+
+
+def manual_rollback():
+    transaction.set_autocommit(False)
+    place()
+    transaction.rollback()
+    print("runs", len(get_log().sync.list_runs()))
+
+
 def superuser():
     from django.contrib.auth.models import User
     from django.core.management import call_command

@@ -78,6 +78,7 @@ def test_mail_is_repeated_only_where_that_is_safe_or_chosen(
         "ann@x": ("sent 1", 1),
         "busy@x": ("sent 1", 2),
         "unknown@x": ("RunFailed", 1),
+        "two@x,b@@x": ("RunFailed", 0),
         "silent-unknown@x": ("sent 0", 1),
         "silent-lost@x": ("RunHeld" if policy == "hold" else "sent 0", 1),
         "lost@x": ("RunHeld", 1) if policy == "hold" else ("sent 1", 2),
@@ -89,6 +90,18 @@ def test_mail_is_repeated_only_where_that_is_safe_or_chosen(
     with EffectLog(project.store) as log:
         assert len(log.sync.list_doubts()) == (2 if policy == "hold" else 1)
     assert len({(one["Message-ID"], one["Date"]) for one in mailbox.mails if one["To"] == "lost@x"}) == 1
+
+
+def test_a_repeated_transaction_or_mail_is_not_made_again_by_the_next_attempt(
+    project: Project, mailbox: Any
+) -> None:
+    assert "children 1" in project.scenario("repeats")
+    assert (len(mailbox.tries), len(mailbox.mails)) == (2, 1)
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_a_rollback_without_atomic_enqueues_nothing(project: Project, database: str) -> None:
+    assert "runs 0" in project.scenario("manual_rollback")
 
 
 def test_the_worker_refuses_a_bad_option_in_the_words_of_the_command_line(project: Project) -> None:
