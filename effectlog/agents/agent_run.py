@@ -21,7 +21,7 @@ from effectlog.errors import (
     ConfigurationError,
     EffectConflict,
     EffectFailed,
-    EffectLogError,
+    EffectLogControl,
     EffectRejected,
     NotInAttempt,
     RunCancelled,
@@ -79,6 +79,10 @@ class Refusal(Exception):
     """A tool call failed for good. The message is meant for the model."""
 
 
+class NoOutcome(EffectLogControl):
+    """Ends the attempt as an error does. No middleware that retries or hides errors can catch it."""
+
+
 class AgentRun:
     """One run of an agent, in one attempt.
 
@@ -88,25 +92,27 @@ class AgentRun:
 
     def __init__(self, attempt: Attempt, handle: str, agent: str, given: str) -> None:
         self._agent = f"{_part(agent)}:"
-        self._input = f"{self._agent}{_digest(given)}"
+        self.key = f"{self._agent}{_digest(given)}"
         self._taken: set[str] = set()
         self._unsure: dict[str, str] = {}
         """The tool calls without a final outcome, each with its error as text."""
-        self._uses_tools = False
+        self._uses_tools = self.begun = False
         self.step = 0
         """How many answers the model has given."""
-        self.active = True
         with _lock:
-            runs = agent_runs(attempt)
-            twins = [run for run in runs.values() if run._input == self._input]  # noqa: SLF001 - its own kind
-            if any(twin.active for twin in twins):
+            agent_runs(attempt)[handle] = self
+
+    def begin(self, attempt: Attempt) -> None:
+        """Raise if the attempt has begun a run with this key. It could be a retry, or other work."""
+        with _lock:
+            if any(run.key == self.key and run.begun for run in agent_runs(attempt).values()):
                 raise ConfigurationError(
-                    f"run {attempt.run_id} runs agent {agent!r} twice at once with the same prompt, and a "
-                    "replay couldn't tell the two apart; give each a stable id of its own (run_id= in "
+                    f"run {attempt.run_id} starts agent {self._agent[:-1]!r} a second time with the same "
+                    "input. To try again after an error, let the task raise: its next attempt repeats no "
+                    "tool call. If this is other work, give it a stable id of its own (run_id= in "
                     "pydantic-ai, a thread_id in LangChain), or give different agents different names"
                 )
-            self.key = _numbered(self._input, len(twins) + 1)
-            runs[handle] = self
+            self.begun = True
 
     @contextmanager
     def operation(self, *parts: str) -> Iterator[str]:
@@ -227,8 +233,8 @@ def _unsettled(attempt: Attempt, keys: set[str]) -> bool:
     return any(effect is not None and not effect.settled_for_good for effect in effects)
 
 
-def _no_outcome(key: str, cause: str) -> EffectLogError:
-    return EffectLogError(
+def _no_outcome(key: str, cause: str) -> NoOutcome:
+    return NoOutcome(
         f"tool call {key!r} has no final outcome ({cause}), so the attempt ends without asking the model, "
         "which would call the tool again. To let the model hear an effect's error, name it in final="
     )
@@ -252,4 +258,4 @@ def _part(text: str) -> str:
 
 
 def _digest(text: str) -> str:
-    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:10]
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:12]

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired
 from effectlog.agents.agent_run import AgentRun, Refusal, agent_runs, task_attempt
 from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
 from effectlog.decorators.functions import is_async
+from effectlog.errors import ConfigurationError
 
 try:
     from langchain.agents.middleware.types import AgentMiddleware, AgentState, PrivateStateAttr
     from langchain_core.messages import ToolMessage
     from langchain_core.tools import ToolException
     from langgraph.config import get_config
-    from langgraph.errors import GraphBubbleUp
     from langgraph.types import Command
     from pydantic import ValidationError
 except ImportError as error:
@@ -27,6 +27,7 @@ except ImportError as error:
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping
+    from contextlib import AbstractContextManager
 
     from langchain.agents.middleware.types import ModelRequest
     from langchain.tools.tool_node import ToolCallRequest
@@ -55,7 +56,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
             ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself.
 
     Raises:
-        ConfigurationError: a rule is invalid.
+        ConfigurationError: a rule is invalid; in a task, if the agent has a checkpointer.
     """
 
     state_schema = _State
@@ -68,35 +69,29 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         """Begin the agent's run."""
         if (attempt := task_attempt()) is None:
             return None
-        handle = uuid.uuid4().hex
-        _run_of(attempt, {**state, "effectlog_agent_run": handle})
+        config, handle = _config(), uuid.uuid4().hex
+        prompt = [message.content for message in state["messages"] if message.type == "human"][-1:]
+        given = [config["configurable"].get("thread_id"), len(state["messages"]), prompt]
+        name = config.get("metadata", {}).get("lc_agent_name", "agent")
+        AgentRun(attempt, handle, name, json.dumps(given, default=str)).begin(attempt)
         return {"effectlog_agent_run": handle}
 
     async def abefore_agent(self, state: Any, runtime: Any) -> dict[str, Any] | None:
         """Begin the agent's run, without a thread."""
         return self.before_agent(state, runtime)
 
-    def after_agent(self, state: Any, runtime: Any) -> None:  # noqa: ARG002 - the hook's
-        """End the agent's run."""
-        if (attempt := task_attempt()) is not None:
-            _run_of(attempt, state).active = False
-
-    async def aafter_agent(self, state: Any, runtime: Any) -> None:
-        """End the agent's run, without a thread."""
-        self.after_agent(state, runtime)
-
     def wrap_model_call(self, request: ModelRequest[Any], handler: Callable[..., Any]) -> Any:
         """Record the model's answer, or replay it."""
         if (attempt := task_attempt()) is None:
             return handler(request)
-        with _during(attempt, request.state) as run, run.model_request() as key:
+        with _run_of(attempt, request.state).model_request() as key:
             return record(attempt, "agent.model", key, partial(handler, request))
 
     async def awrap_model_call(self, request: ModelRequest[Any], handler: Callable[..., Any]) -> Any:
         """Record the model's answer, or replay it."""
         if (attempt := task_attempt()) is None:
             return await handler(request)
-        with _during(attempt, request.state) as run, run.model_request() as key:
+        with _run_of(attempt, request.state).model_request() as key:
             return await record(attempt, "agent.model", key, partial(_awaited, handler, request))
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
@@ -135,44 +130,37 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
             request = request.override(tool=tool)
         if rule == "unrecorded":
             return handler(request)
-        call = partial(handler, request)
-        # LangGraph executes a tool again from its start after an interrupt, so that is no doubt.
-        return record_tool(
-            attempt, rule, tool.name, tool.args, request.tool_call["args"], call, (GraphBubbleUp,)
+        schema, arguments = partial(_schema, tool), request.tool_call["args"]
+        return record_tool(attempt, rule, tool.name, schema, arguments, partial(handler, request))
+
+
+def _config() -> Any:
+    """Return the graph's configuration. Raise if a checkpoint could start an attempt in another state."""
+    config = get_config()
+    if config["configurable"].get("__pregel_checkpointer"):
+        raise ConfigurationError(
+            "an agent with EffectlogMiddleware has a checkpointer, or inherits its graph's. A checkpoint "
+            "would start the next attempt in another state, and tools would be called again. Remove it, pass the "
+            "history in 'messages', and use approval= in place of an interrupt; or keep it outside the task, "
+            "in a graph whose node enqueues the task for a worker"
         )
+    return config
 
 
 def _run_of(attempt: Attempt, state: Mapping[str, Any]) -> AgentRun:
-    """Return the agent's run. One that resumes from a checkpoint has skipped ``before_agent``."""
-    handle = state.get("effectlog_agent_run", "")
-    if (run := agent_runs(attempt).get(handle)) is None:
-        config = get_config()
-        prompt = [message.content for message in state["messages"] if message.type == "human"][-1:]
-        given = config.get("configurable", {}).get("thread_id") or prompt
-        name = config.get("metadata", {}).get("lc_agent_name", "agent")
-        run = AgentRun(attempt, handle, name, json.dumps(given, default=str))
-    return run
+    _config()  # An agent that resumes from a checkpoint has skipped ``before_agent``.
+    return agent_runs(attempt)[state["effectlog_agent_run"]]
 
 
-@contextmanager
-def _during(attempt: Attempt, state: Mapping[str, Any]) -> Iterator[AgentRun]:
-    """Yield the agent's run. An error may end it, and ``after_agent`` is not called then."""
-    run = _run_of(attempt, state)
-    try:
-        yield run
-    except Exception as error:
-        run.active = run.active and isinstance(error, Refusal | GraphBubbleUp)
-        raise
+def _tool_call(attempt: Attempt, request: ToolCallRequest) -> AbstractContextManager[None]:
+    answers = (one.tool_calls for one in reversed(request.state["messages"]) if one.type == "ai")
+    this, *calls = [(one["id"], one["name"], one["args"]) for one in (request.tool_call, *next(answers, ()))]
+    return _run_of(attempt, request.state).tool_call(attempt, this, calls)
 
 
-@contextmanager
-def _tool_call(attempt: Attempt, request: ToolCallRequest) -> Iterator[None]:
-    answer: list[Any] = next(
-        (one.tool_calls for one in reversed(request.state["messages"]) if one.type == "ai"), []
-    )
-    this, *calls = [(one["id"], one["name"], one["args"]) for one in (request.tool_call, *answer)]
-    with _during(attempt, request.state) as run, run.tool_call(attempt, this, calls):
-        yield
+def _schema(tool: Any) -> Any:
+    schema = tool.tool_call_schema
+    return schema if isinstance(schema, dict) else schema.model_json_schema()
 
 
 def _with_doubts_raised(function: Callable[..., Any], tool: Any) -> Callable[..., Any]:

@@ -26,7 +26,7 @@ except ImportError as error:
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Mapping
 
-    from pydantic_ai import AgentRunResult, RunContext, ToolCallPart, ToolDefinition
+    from pydantic_ai import RunContext, ToolCallPart, ToolDefinition
     from pydantic_ai.agent import AbstractAgent, EventStreamHandler
     from pydantic_ai.capabilities import AbstractCapability
     from pydantic_ai.models import Model
@@ -113,17 +113,11 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
         """Return a conversation id that is the same in every attempt."""
         return durable.conversation_id_from_run_id(run_id) if self.in_durable_context else None
 
-    async def wrap_run(
-        self, ctx: RunContext[AgentDepsT], *, handler: Callable[[], Awaitable[AgentRunResult[Any]]]
-    ) -> AgentRunResult[Any]:
-        """Note for how long the agent's run is active."""
-        if (attempt := task_attempt()) is None:
-            return await handler()
-        run = _run_of(attempt, self.name, ctx)
-        try:
-            return await super().wrap_run(ctx, handler=handler)
-        finally:
-            run.active = False
+    async def before_run(self, ctx: RunContext[AgentDepsT]) -> None:
+        """Begin the agent's run. Raises ConfigurationError if the task has begun one with the same input."""
+        await super().before_run(ctx)
+        if (attempt := task_attempt()) is not None:
+            _run_of(attempt, self.name, ctx).begin(attempt)
 
     async def wrap_tool_execute(
         self,
@@ -157,7 +151,7 @@ def _run_of(attempt: Attempt, agent: str, ctx: RunContext[Any]) -> AgentRun:
     run_id = ctx.run_id or ""
     if (run := agent_runs(attempt).get(f"{agent}:{run_id}")) is None:
         chosen = not run_id.startswith(f"{attempt.run_id}#")
-        given = run_id if chosen else to_json(ctx.prompt, bytes_mode="hex").decode()
+        given = run_id if chosen else to_json([len(ctx.messages), ctx.prompt], bytes_mode="hex").decode()
         run = AgentRun(attempt, f"{agent}:{run_id}", agent, given)
     return run
 
@@ -243,8 +237,14 @@ class _Operation:
 
         if rule == "unrecorded":
             return await answered()
-        parameters = definition.parameters_json_schema.get("properties", ())
-        value = await record_tool(attempt, rule, call.tool_name, parameters, call.args_as_dict(), request)
+        value = await record_tool(
+            attempt,
+            rule,
+            call.tool_name,
+            lambda: definition.parameters_json_schema,
+            call.args_as_dict(),
+            request,
+        )
         if not (isinstance(value, dict) and value.keys() == {_ENVELOPE}):
             value = {_ENVELOPE: {"kind": "tool_return", "result": value}}
         return self.operation.result_codec.load(value[_ENVELOPE])

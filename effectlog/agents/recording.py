@@ -8,7 +8,7 @@ import keyword
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
-from effectlog.agents.agent_run import tool_call_key
+from effectlog.agents.agent_run import Refusal, tool_call_key
 from effectlog.context import current_attempt, watched_keys
 from effectlog.decorators.effect import is_effect
 from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
@@ -16,7 +16,7 @@ from effectlog.errors import ConfigurationError
 from effectlog.model import Policy
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Mapping
 
     from effectlog.attempt.attempt import Attempt
 
@@ -33,7 +33,7 @@ def record(
     key: str,
     request: Callable[[], Any],
     policy: str = "resend",
-    not_applied: tuple[type[BaseException], ...] = (),
+    advice: str | None = None,
 ) -> Any:
     """Call ``request`` as an effect. Return its result, or a coroutine if the function is async."""
     spec = EffectSpec(
@@ -42,7 +42,7 @@ def record(
         _ANYTHING,
         Policy(policy),
         declared_doubt=True,
-        not_applied=not_applied,
+        advice_for_nested=advice,
     )
     return attempt.call_effect(EffectCall(spec, key, {}, dict, request, (), {}))
 
@@ -75,21 +75,44 @@ def record_tool(
     attempt: Attempt,
     rule: ToolRule,
     name: str,
-    parameters: Iterable[str],
+    schema: Callable[[], Mapping[str, Any]],
     arguments: Mapping[str, Any],
     request: Callable[[], Any],
-    not_applied: tuple[type[BaseException], ...] = (),
 ) -> Any:
     """Call the tool as an effect with this rule. ``arguments`` are those that the model sent."""
     if isinstance(rule, str):
         key, watched = tool_call_key(), watched_keys.get()
         if watched is not None:
             watched.add(key)
-        return record(attempt, f"tool.{name}", key, request, rule, not_applied)
+        advice = f"to keep them, give the tool the rule tools={{{name!r}: 'unrecorded'}}"
+        return record(attempt, f"tool.{name}", key, request, rule, advice)
     _request.set(request)
-    names = tuple(parameters)
-    function = _as_effect(rule, name, names, inspect.iscoroutinefunction(request))
-    return function(**{one: arguments[one] for one in names if one in arguments})
+    values = _as_declared(schema(), arguments)
+    return _as_effect(rule, name, tuple(values), inspect.iscoroutinefunction(request))(**values)
+
+
+def _as_declared(schema: Mapping[str, Any], arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Return each parameter's value. Raise Refusal for one that the tool would refuse or convert.
+
+    A tool takes ``7``, ``7.0`` and ``"007"`` as one integer, but they would make three keys.
+    """
+    values = {}
+    for name, declared in schema.get("properties", {}).items():
+        value = arguments.get(name, declared.get("default"))
+        kinds = [one.get("type") for one in declared.get("anyOf", [declared])]
+        if type(value) is int and "number" in kinds:
+            value = float(value)
+        if name not in arguments and name in schema.get("required", ()):
+            raise Refusal(f"The call was not made: it needs the argument {name}.")
+        if name in arguments and all(isinstance(one, str) for one in kinds) and _kind(value) not in kinds:
+            raise Refusal(f"The call was not made: {name} must be of type {' or '.join(kinds)}.")
+        values[name] = value
+    return values
+
+
+def _kind(value: object) -> str:
+    kinds = {bool: "boolean", int: "integer", float: "number", str: "string", list: "array", dict: "object"}
+    return kinds.get(type(value), "null")
 
 
 @functools.lru_cache(maxsize=1024)

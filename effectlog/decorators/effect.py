@@ -32,7 +32,7 @@ from effectlog.features.undo.declared import undo_of
 from effectlog.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
 from effectlog.model import Policy
 from effectlog.retry import Retry
-from effectlog.user_warnings import users_level
+from effectlog.user_warnings import users_level, warn_caller
 from effectlog.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 
 if TYPE_CHECKING:
@@ -211,6 +211,10 @@ class _Caller:
         if here is None:
             return self._outside(wrapped, args, kwargs)
         if isinstance(here, Request):
+            if here.spec is not None and here.spec.advice_for_nested and not self._warned:
+                self._warned = True
+                message = f"effect {self.spec.name} has no key and no record inside {here.spec.name}"
+                warn_caller(f"{message}; {here.spec.advice_for_nested}", {})
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         call = self._bind(wrapped, instance, args, kwargs)
         if (keys := watched_keys.get()) is not None:

@@ -67,6 +67,8 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     transactional: bool = False
     """Whether the effect's writes commit with its completed record, in a transaction that the store opens."""
     undo: Undo | None = None
+    advice_for_nested: str | None = None
+    """If set, an effect that is called inside this one causes a warning with this advice."""
 
 
 class EffectCall(Struct, frozen=True):

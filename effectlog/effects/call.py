@@ -160,7 +160,7 @@ class Call(CallState):
             if spec.destination is not None and is_stale(self, reserved_at):
                 self._take_back("this process was suspended, and others have used its rate limit slot")
                 continue
-            if again and effect is not None:
+            if again and effect is not None and not spec.transactional:
                 self._log_resend(effect)  # Log the resend only once the rate limit has allowed it.
             done, value = await self._request()
             if done:

@@ -133,6 +133,8 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
         delay = max(delay, attempt.not_before - time.monotonic())
         error = reason if delay else None
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
+    if stop_reason is StopReason.HELD:  # The call that closed the attempt has had its answer since.
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
     message = f"attempt {attempt.fence.attempt} took longer than timeout={attempt.task.timeout:g} s"
     if attempt.paused_for:
         message += f", apart from {attempt.paused_for:.1f} s for which its process was suspended"

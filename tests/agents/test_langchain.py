@@ -7,16 +7,17 @@ import pytest
 pytest.importorskip("langchain")
 
 from langchain.agents import create_agent
-from langchain.agents.middleware import ModelFallbackMiddleware
+from langchain.agents.middleware import ModelFallbackMiddleware, ModelRetryMiddleware, ToolRetryMiddleware
 from langchain.agents.structured_output import ToolStrategy
 from langchain_core.messages import AIMessage, ToolMessage
 from langchain_core.tools import BaseTool, InjectedToolCallId, StructuredTool, ToolException
 from langgraph.checkpoint.memory import InMemorySaver
-from langgraph.types import Command, interrupt
+from langgraph.graph import MessagesState, StateGraph
+from langgraph.types import Command
 from pydantic import BaseModel
-from support.scripted_agents import CURRENT, Scripted, chat_model, scripted, twice
+from support.scripted_agents import CURRENT, Scripted, chat_model, scripted, talk, twice
 
-from effectlog import Retry, current_attempt, durable_task, effect
+from effectlog import Retry, RunFailed, current_attempt, durable_task, effect
 from effectlog.agents.langchain import EffectlogMiddleware
 
 CALLS = []
@@ -120,18 +121,42 @@ async def test_a_structured_response_is_replayed_in_a_task_without_async(log):
     assert (await log.run(decide), agent.requests) == (Verdict(cents=5), 1)
 
 
-@durable_task
-def resume(given: str | None) -> bool:
-    start = Command(resume="yes") if given is None else {"messages": [("user", given)]}
-    return "__interrupt__" in CURRENT[0].agent.invoke(start, {"configurable": {"thread_id": "T"}})
+@durable_task(retry=Retry(max_attempts=1))
+def in_a_thread(nested: bool) -> None:
+    agent = CURRENT[0].agent
+    if nested:
+        graph = StateGraph(MessagesState).add_node("agent", agent).set_entry_point("agent")
+        agent = graph.compile(checkpointer=InMemorySaver())
+    agent.invoke({"messages": [("user", "help")]}, {"configurable": {"thread_id": "T"}})
 
 
-async def test_an_interrupt_is_no_doubt_and_another_run_resumes_it(log):
+@pytest.mark.parametrize("nested", [False, True])
+async def test_a_checkpointer_is_refused_before_any_request(log, nested):
+    agent = scripted("langchain-sync").build(checkpointer=None if nested else InMemorySaver())
+    with pytest.raises(RunFailed, match="has a checkpointer"):
+        await log.run(in_a_thread, nested)
+    assert agent.requests == 0
+
+
+async def test_a_graph_with_a_checkpointer_may_enqueue_the_task(kind, log):
+    async def node(state):
+        return {"messages": [await (await log.enqueue(twice, "help")).result()]}
+
+    agent = scripted(kind).build()
+    graph = StateGraph(MessagesState).add_node(node).set_entry_point("node").compile(InMemorySaver())
+    async with log.worker(tasks=[twice]):
+        await graph.ainvoke({"messages": []}, {"configurable": {"thread_id": "T"}})
+    assert agent.requests == 1
+
+
+async def test_middleware_that_hides_errors_does_not_end_the_run_over_a_doubt(kind, log):
     def pay() -> str:
-        CALLS.append(interrupt("really?"))
+        CALLS.append(1)
+        if len(CALLS) == 1:
+            raise ConnectionResetError
         return "paid"
 
-    agent = scripted("langchain-sync", [("pay", {})]).build([pay], checkpointer=InMemorySaver())
-    assert await log.run(resume, "help")
-    assert not await log.run(resume, None)
-    assert (CALLS, agent.results) == (["yes"], [("ok", "paid")])
+    outer = [ModelRetryMiddleware(max_retries=0), ToolRetryMiddleware(max_retries=0)]
+    agent = scripted(kind, [("pay", {})]).build([pay], {"pay": "resend"}, outer=outer)
+    assert await log.run(talk, "help") == "done"
+    assert agent.ever_heard == {("ok", "paid")}

@@ -10,6 +10,7 @@ from support.scripted_agents import AT_ONCE, CURRENT, scripted, talk, twice
 from effectlog import (
     Applied,
     ConfigurationError,
+    EffectLogWarning,
     NotApplied,
     NotInAttempt,
     RunFailed,
@@ -266,6 +267,35 @@ async def test_a_rule_gives_a_plain_tool_a_key_an_approval_and_a_look_up(kind, l
     assert (sent(), agent.results) == (["A"], [("ok", "found")])
 
 
+def credit(order: int, cents: int = 5000) -> str:
+    return send(f"{order}: {cents}")
+
+
+async def test_a_rule_sees_defaults_and_refuses_what_the_tool_would_convert(kind, log):
+    rule = effect(key="credit:{order}", approval="Credit {cents}?", in_doubt="hold")
+    agent = scripted(kind, call("credit", 7), call("credit", "007"), call("credit", 7.0))
+    agent.build([credit], {"credit": rule})
+    question = await held(log)
+    assert [question.text for question in await log.list_questions()] == ['Credit "5000"?']
+    await log.approve(*question, by="ann")
+    await resumed(log)
+    assert sent() == ["7: 5000"]
+    assert agent.results[1:] == [("failed", "The call was not made: order must be of type integer.")] * 2
+
+
+async def test_an_effect_inside_a_recorded_tool_causes_a_warning(kind, log):
+    @effect(key="inner", name="test.nested_in_a_tool")
+    def inner():
+        pass
+
+    def outer(order: str) -> None:
+        inner()
+
+    scripted(kind, call("outer")).build([outer])
+    with pytest.warns(EffectLogWarning, match="no key and no record inside tool.outer.*'unrecorded'"):
+        await log.run(talk, "help")
+
+
 @pytest.mark.parametrize("rule", ["again", None, refund, {"in_doubt": "hold"}])
 def test_an_unknown_rule_is_refused(kind, rule):
     with pytest.raises(ConfigurationError, match="a tool's rule is 'hold', 'resend'"):
@@ -304,11 +334,11 @@ async def test_concurrent_runs_keep_their_own_answers(kind, log, prompts, names)
     assert (sorted(sent()), agent.requests) == (prompts, 4)
 
 
-@pytest.mark.parametrize("kind", ["pydantic-ai", "langchain"])
-async def test_concurrent_runs_that_look_alike_are_refused(kind, log):
+@pytest.mark.parametrize("name", [None, "one"])
+async def test_concurrent_runs_that_look_alike_are_refused(kind, log, name):
     scripted(kind, call("plain")).build([plain])
-    with pytest.raises(RunFailed, match="twice at once with the same prompt"):
-        await log.run(in_another_order, ["A", "A"], [None, None])
+    with pytest.raises(RunFailed, match="a second time with the same input"):
+        await log.run(in_another_order, ["A", "A"], [name, name])
 
 
 @durable_task(retry=AT_ONCE)
@@ -320,10 +350,11 @@ async def one_after_another(prompts: list[str], changing: bool = False, stable: 
         raise OSError("after the agents")
 
 
-async def test_the_same_prompt_again_is_another_run(kind, log):
+async def test_the_same_prompt_again_is_refused_because_it_may_be_a_retry(kind, log):
     scripted(kind, call("plain")).build([plain])
-    await log.run(one_after_another, ["help", "help", "more"])
-    assert len(SENT) == len(set(SENT)) == 3
+    with pytest.raises(RunFailed, match="let the task raise"):
+        await log.run(one_after_another, ["help", "more", "help"])
+    assert len(SENT) == len(set(SENT)) == 2
 
 
 async def test_a_prompt_that_changes_between_attempts_calls_no_tool_again(kind, log):

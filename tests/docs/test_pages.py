@@ -57,9 +57,7 @@ def test_a_link_leads_somewhere(paper: Path, link: str) -> None:
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
-    assert {f"docs/{paper.name}" for paper in PAGES} <= set(
-        re.findall(r"\((docs/\w+\.md)", TEXTS[README])
-    )
+    assert {f"docs/{paper.name}" for paper in PAGES} <= set(re.findall(r"\((docs/\w+\.md)", TEXTS[README]))
 
 
 def test_the_front_page_stays_one() -> None:

@@ -102,6 +102,20 @@ async def test_an_unfinished_stream_does_not_block_the_rollback(postgres: str) -
     assert await orders(postgres) == []
 
 
+async def test_a_stream_that_outlives_the_effect_fails_it_and_does_not_hang(postgres: str) -> None:
+    kept = []
+
+    def returns_halfway(connection: Any) -> None:
+        kept.append(connection.cursor().stream("SELECT generate_series(1, 3)"))
+        next(kept[-1])
+
+    set_hook("", returns_halfway)
+    async with EffectLog(postgres) as log:
+        with pytest.raises(RunFailed, match="left a statement unfinished"):
+            await log.run(order, "a")
+    assert await orders(postgres) == []
+
+
 async def test_a_connection_that_broke_while_idle_is_replaced(postgres: str) -> None:
     async with EffectLog(postgres) as log, psql(postgres) as other:
         await log.run(order, "a")

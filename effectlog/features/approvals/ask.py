@@ -41,9 +41,13 @@ async def ask_first(call: CallState) -> None:
     if call.question is None or (call.effect is not None and call.effect.unsettled):
         return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
     attempt, key = call.attempt, call.call.key
-    attempt.resting.open(key)
-    attempt.resting.questions.add(key)
+    asked = _last_question(call)
+    if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.waits.marks:
+        # An answered call waits for no person, so it must not stop a body that goes on beside it.
+        attempt.resting.open(key)
+        attempt.resting.questions.add(key)
     while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
+        attempt.resting.questions.add(key)
         attempt.waits.learn(outcome.mark)
         await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
     attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
@@ -83,12 +87,15 @@ def check_unchanged(call: CallState, question: Question) -> None:
         raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
 
 
+def _last_question(call: CallState) -> MarkRow | None:
+    marks = call.attempt.waits.marks
+    return newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
+
+
 def _question(call: CallState) -> Question | None:
     """Return the call's approval question, or None if no approval is required or was ever requested."""
     spec, arguments = call.spec, call.call.arguments
-    marks = call.attempt.waits.marks
-    asked = newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
-    approval = spec.approval
+    asked, approval = _last_question(call), spec.approval
     if asked is None and not call.unapproved and (approval is None or not approval.is_needed(arguments)):
         return None
     prints = _sealed(call, None if asked is None else question_of(asked).fingerprints)

@@ -151,10 +151,13 @@ class PsycopgLoan:
     async def roll_back(self) -> None:
         self.execute(b"ROLLBACK")
 
-    def execute(self, statement: bytes) -> None:
+    def refuse_unfinished(self) -> None:
         if self.connection.pgconn.transaction_status == _ACTIVE:
             # A generator of ``stream()`` that the effect left unfinished holds the connection's lock.
             raise psycopg.ProgrammingError("the effect has left a statement unfinished")
+
+    def execute(self, statement: bytes) -> None:
+        self.refuse_unfinished()
         psycopg.Cursor(self.connection, row_factory=tuple_row).execute(statement).close()
 
     def abandon(self) -> None:

@@ -62,6 +62,9 @@ class BlockingLoan(Loan, Protocol):
 
     def interrupt(self, reason: Callable[[], Exception | None]) -> AbstractContextManager[None]: ...
 
+    def refuse_unfinished(self) -> None:
+        """Raise if a statement is unfinished, because the next one would wait for it forever."""
+
 
 # --- The rules ----------------------------------------------------------------------------------------------
 
@@ -125,10 +128,12 @@ class BlockingTransaction:
     def __init__(self, opened: OpenTransaction) -> None:
         self._opened = opened
         self.connection = opened.connection
-        self.interrupt = cast("BlockingLoan", opened.loan).interrupt
+        self._loan = cast("BlockingLoan", opened.loan)
+        self.interrupt = self._loan.interrupt
 
     @property
     def is_open(self) -> bool:
+        self._loan.refuse_unfinished()
         return self._opened.is_open
 
     def commit(self) -> None:

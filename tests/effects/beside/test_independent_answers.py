@@ -3,11 +3,14 @@ with it."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 import pytest
 from support import side_by_side as shop
 from support.side_by_side import SOON, WAYS, keep_back, makes, questions, requests, until
+
+from effectlog import RunHeld, durable_task, effect
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -64,3 +67,29 @@ async def test_a_no_counts_while_others_are_at_work(log: EffectLog, reached: Rea
         record = await reached(run, "failed")
     assert {effect.key: str(effect.state) for effect in record.effects} == {"mail:eve": "completed"}
     assert requests() == {"mail eve": 1}
+
+
+@effect(key="asks", approval="Pay?")
+async def asks_beside() -> str:
+    return "paid"
+
+
+@effect(key="note")
+async def notes_meanwhile() -> str:
+    return "noted"
+
+
+@durable_task
+async def goes_on_beside_a_question() -> list[str]:
+    asking = asyncio.create_task(asks_beside())
+    await asyncio.sleep(0)  # The call has begun, and has not yet read its answer from the store.
+    return [await notes_meanwhile(), await asking]
+
+
+async def test_an_approved_call_does_not_stop_the_body_beside_it(log: EffectLog) -> None:
+    keyed = goes_on_beside_a_question.with_options(idempotency_key="k")
+    with pytest.raises(RunHeld) as held:
+        await log.run(keyed)
+    await log.approve(held.value.run_id, "asks", by="ann")
+    assert await log.run(keyed) == ["noted", "paid"]
+    assert len((await (await log.get_run(held.value.run_id)).record()).attempts) == 2
