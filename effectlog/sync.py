@@ -263,7 +263,7 @@ class Portal:
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
-        """Take this process's lock. After a fork, the loop has no thread and the parent's lock may be held."""
+        """Take this process's lock. After a fork, the loop has no thread and the old lock may be held."""
         with self._locks.setdefault(os.getpid(), threading.Lock()):
             if os.getpid() != self._pid:
                 self._loop = self._thread = None

@@ -140,9 +140,9 @@ def _config() -> Any:
     if config["configurable"].get("__pregel_checkpointer"):
         raise ConfigurationError(
             "an agent with EffectlogMiddleware has a checkpointer, or inherits its graph's. A checkpoint "
-            "would start the next attempt in another state, and tools would be called again. Remove it, pass the "
-            "history in 'messages', and use approval= in place of an interrupt; or keep it outside the task, "
-            "in a graph whose node enqueues the task for a worker"
+            "would start the next attempt in another state, and tools would be called again. Remove it, pass "
+            "the history in 'messages', and use approval= in place of an interrupt; or keep it outside the "
+            "task, in a graph whose node enqueues the task for a worker"
         )
     return config
 

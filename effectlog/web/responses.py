@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import logging
 import math
+import sys
 from http.client import responses
 from typing import TYPE_CHECKING
 
 from starlette.responses import JSONResponse
 
 from effectlog import errors
+from effectlog.printable import one_line
 from effectlog.runs.patience import RunUnderWay
 from effectlog.runs.run import is_caused_by
 from effectlog.web.key import HEADER, BadKeyError
@@ -20,8 +22,7 @@ if TYPE_CHECKING:
     from starlette.applications import Starlette
     from starlette.requests import Request
 
-logger = logging.getLogger("effectlog_web")
-"""Not below ``effectlog``, which is silent until logging is configured. Nothing else logs these errors."""
+logger = logging.getLogger("effectlog")
 
 _LONGEST_RETRY_AFTER = 60
 """Seconds. A signal or an operator can resume a run long before it is due."""
@@ -84,7 +85,7 @@ def _not_done(error: Exception) -> JSONResponse:
             return _problem(
                 410, "cancelled", "The operation was cancelled. It may have taken effect in part."
             )
-    logger.warning("effectlog: a request was answered with 503: %s", error)
+    _report(f"a request was answered with 503: {error}")
     return _problem(503, "unavailable", f"The outcome is not available right now. {again}", 5)
 
 
@@ -93,9 +94,15 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
         if is_caused_by(error, kind):
             ours = error.type_name.startswith("effectlog.")  # Also if the cause was in another run.
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
-    line = "effectlog: a request was answered with 500, because run %s failed with %s; see 'effectlog show'"
-    logger.warning(line, error.run_id, error.type_name)
+    _report(f"a request was answered with 500, because run {error.run_id} failed with {error.type_name}")
     return _problem(500, "failed", "The operation has failed. It may have taken effect in part.")
+
+
+def _report(text: str) -> None:
+    """Log the line. Without configured logging, print it, because the server no longer sees the error."""
+    logger.warning("effectlog: %s", text)
+    if all(isinstance(one, logging.NullHandler) for one in (*logger.handlers, *logging.root.handlers)):
+        sys.stderr.write(f"effectlog: {one_line(text)}\n")
 
 
 def _problem(status: int, code: str, detail: str, retry_after: float = 0, **more: object) -> JSONResponse:

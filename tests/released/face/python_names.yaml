@@ -285,9 +285,7 @@ effectlog.agents.langchain.EffectlogMiddleware:
   is: [AgentMiddleware]
   made: (*, tools=None)
   methods:
-    aafter_agent: async (state, runtime)
     abefore_agent: async (state, runtime)
-    after_agent: (state, runtime)
     awrap_model_call: async (request, handler)
     awrap_tool_call: async (request, handler)
     before_agent: (state, runtime)
@@ -298,11 +296,11 @@ effectlog.agents.pydantic_ai.EffectlogDurability:
   is: [BaseDurabilityCapability, dataclass]
   made: (*, tools=None, models=None, event_stream_handler=None, name=None)
   methods:
+    before_run: async (ctx)
     for_agent: (agent)
     get_default_conversation_id: (run_id)
     get_default_run_id: ()
     get_durable_operation_backend: ()
-    wrap_run: async (ctx, *, handler)
     wrap_tool_execute: async (ctx, *, call, tool_def, args, handler)
   values: [engine_spec, in_durable_context]
 effectlog.agents.tool_call_key: (*_args, **_kwargs)
