@@ -160,6 +160,7 @@ async def wires(order: str) -> str:
         return "expired" if no.expired else "rejected"
 
 
+@pytest.mark.slow
 async def test_an_answer_at_the_last_moment_counts_or_is_refused(log: EffectLog) -> None:
     """Answers around the very time at which their questions expire: what was accepted is what happens."""
     sent.clear()

@@ -110,6 +110,7 @@ async def many_ask(count: int) -> None:
     await asyncio.gather(asyncio.sleep(1.0), *(pay(str(number)) for number in range(count)))
 
 
+@pytest.mark.slow
 async def test_all_that_rest_look_at_the_others_together(
     log: EffectLog, reached: Reached, monkeypatch: pytest.MonkeyPatch
 ) -> None:

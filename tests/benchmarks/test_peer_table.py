@@ -79,6 +79,7 @@ def test_an_absent_server_is_reported(tmp_path: Path, monkeypatch: pytest.Monkey
     assert "npm install" in restate_peer.PEER.missing[-1]
 
 
+@pytest.mark.slow
 def test_before_imports_the_other_checkout_and_its_failure_spares_the_rest(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

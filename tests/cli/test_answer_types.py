@@ -78,6 +78,7 @@ def _suggested(shown: str) -> list[str]:
     return shlex.split(line)[1:]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("task", "example"), [("pays", '"..."'), ("tells", "null"), ("may", "null")])
 async def test_the_example_is_like_earlier_results(kinds: Terminal, task: str, example: str) -> None:
     run_id = await _in_doubt(kinds, task)
@@ -86,6 +87,7 @@ async def test_the_example_is_like_earlier_results(kinds: Terminal, task: str, e
         assert suggested[suggested.index("--applied") + 1] == example
 
 
+@pytest.mark.slow
 async def test_the_example_follows_the_declaration_where_its_module_is_named(kinds: Terminal) -> None:
     run_id = await _in_doubt(kinds, "may", earlier=False)
     shown = kinds("show", run_id, "--module", "kinds", "--store", kinds.store).out
@@ -113,6 +115,7 @@ async def test_a_program_is_warned_and_an_unusual_answer_is_taken(kinds: Termina
             assert await (await log.get_run(run_id)).result(20) == "perhaps ch_1"
 
 
+@pytest.mark.slow
 async def test_a_terminal_asks_before_anything_is_stored(kinds: Terminal) -> None:
     run_id = await _in_doubt(kinds, "pays")
     command = ["resolve", run_id, "pay:lost", "--applied", "4711", "--by", "ops"]

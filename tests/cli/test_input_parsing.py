@@ -114,6 +114,7 @@ def test_an_id_is_read_as_it_is_pasted(terminal):
         assert "no run" in terminal.inside("show", typed).err
 
 
+@pytest.mark.slow
 def test_a_key_with_a_character_that_can_not_be_seen_makes_no_second_run(shop):
     def enqueue(key):
         return shop.inside("enqueue", "shop_app:greet", '[{"name": "a"}]', "--key", key)

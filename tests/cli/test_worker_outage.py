@@ -28,6 +28,7 @@ def asked(port: int, path: str) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
+@pytest.mark.slow
 async def test_it_waits_and_says_so_and_serves_once_the_store_is_back(terminal, postgres_database):
     port, door = free_port(), free_port()
     url = urlsplit(postgres_database)._replace(netloc=f"postgres@127.0.0.1:{port}").geturl()

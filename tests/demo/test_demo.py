@@ -45,6 +45,7 @@ def gone(folder: Path) -> bool:
     return not processes_using(folder)
 
 
+@pytest.mark.slow
 def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     demo = start(tmp_path)
     out, err = demo.communicate(timeout=50)

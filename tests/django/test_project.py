@@ -38,6 +38,7 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
     assert not [*project.folder.glob("real.db*"), *project.folder.glob("db.sqlite3*")]
 
 
+@pytest.mark.slow
 def test_the_pytest_fixture_works(project: Project) -> None:
     if find_spec("pytest_django") is None:
         (project.folder / "conftest.py").write_text(WITHOUT_PYTEST_DJANGO)
@@ -61,6 +62,7 @@ def test_runs_follow_transactions_and_only_another_store_has_a_gap_at_the_commit
         assert len(log.sync.list_runs()) == len(runs)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", ["postgres"])
 def test_attempts_leave_no_connection_and_the_callers_stays_open(project: Project, database: str) -> None:
     project.settings["DATABASES"]["default"]["OPTIONS"] = {"application_name": "shop"}
@@ -69,6 +71,7 @@ def test_attempts_leave_no_connection_and_the_callers_stays_open(project: Projec
     assert "opened 73" in output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["hold", "resend"])
 def test_mail_is_repeated_only_where_that_is_safe_or_chosen(
     project: Project, mailbox: Any, policy: str

@@ -195,6 +195,7 @@ def started(place: Place) -> Iterator[Callable[[Deployment], subprocess.Popen[by
         process.wait()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [systemd, docker, kubernetes, kubernetes_with_sqlite])
 async def test_a_worker_is_deployed_asked_and_stopped_as_the_page_says(
     read: Callable[[Place], Deployment], place: Place, started: Any

@@ -40,6 +40,7 @@ LINKS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("code", BLOCKS)
 def test_a_snippet_runs_as_it_stands(code: str, tmp_path: Path) -> None:
     done = run_snippet(code, tmp_path)

@@ -181,6 +181,7 @@ async def test_nobody_decides_nothing(log: EffectLog, until: Any, by: str) -> No
     assert (await run.record()).state == "held"
 
 
+@pytest.mark.slow
 async def test_a_request_under_way_is_not_decided_until_its_owner_is_gone(log: EffectLog) -> None:
     run = await log.enqueue(patient_task, "loses")
     ghost = await Ghost(log, run, lease=1.0).begin(

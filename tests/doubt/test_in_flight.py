@@ -75,6 +75,7 @@ async def test_it_is_waited_out(log: EffectLog, destination: CountingDestination
     assert record.effects[0].requests == len(destination.requests()) >= 5
 
 
+@pytest.mark.slow
 async def test_what_takes_too_long_is_given_back_and_goes_on_later(
     log: EffectLog, destination: CountingDestination, monkeypatch: pytest.MonkeyPatch, until: Any
 ) -> None:

@@ -168,6 +168,7 @@ async def test_an_exception_is_overcome_by_a_later_answer(log: EffectLog) -> Non
     assert len(story.sent) == 1
 
 
+@pytest.mark.slow
 async def test_one_that_never_answers_is_held_after_the_longest_outage(
     log: EffectLog, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -212,6 +213,7 @@ async def test_a_miss_counts_only_after_the_settle_time(log: EffectLog) -> None:
     assert len(story.sent) == 1
 
 
+@pytest.mark.slow
 async def test_a_miss_that_was_asked_before_the_settle_time_does_not_count_after_it(log: EffectLog) -> None:
     def slow_miss() -> NotApplied:
         time.sleep(0.6)
@@ -310,6 +312,7 @@ async def test_a_miss_is_no_answer_while_the_earlier_owner_may_be_alive(
     assert story.sent == []
 
 
+@pytest.mark.slow
 async def test_a_paused_owner_that_sends_while_the_run_is_parked_has_as_long_to_show(
     log: EffectLog, path: str, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

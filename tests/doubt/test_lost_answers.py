@@ -31,6 +31,7 @@ def expected(cell: Cell, *, applied: bool) -> Seen:
     return Seen(2, 1 if cell.keyed or not applied else 2, "succeeded")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("applied", [True, False], ids=["applied", "not applied"])
 @pytest.mark.parametrize("form", list(TASKS))
 async def test_answer_lost(tmp_path: Path, form: str, applied: bool) -> None:
@@ -51,6 +52,7 @@ async def test_answer_lost(tmp_path: Path, form: str, applied: bool) -> None:
         assert len(record.attempts) == (1 if held_or_inside else 2) + (form == "approved"), cell
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", list(TASKS))
 async def test_an_error_that_tells_nothing_is_no_proof(tmp_path: Path, form: str) -> None:
     """A 500 whose request did nothing looks like one whose request did: held, looked up, or sent with the

@@ -86,6 +86,7 @@ async def other() -> str:
     return "done"
 
 
+@pytest.mark.slow
 async def test_it_gives_its_place_away_and_the_budget_goes_on(each_store: str, until: Until) -> None:
     """With a place for one run, another is executed between two questions."""
     answers[:] = [Unknown(retry_after=0.3)] * 3 + [Applied("found")]
@@ -115,6 +116,7 @@ async def test_the_budget_counts_over_all_attempts(each_store: str, until: Until
     assert len(sent) == 1
 
 
+@pytest.mark.slow
 async def test_a_provider_that_is_down_uses_no_budget_up(
     each_store: str, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,6 +51,7 @@ async def blocks_again_and_again(times: int) -> None:
         await asyncio.sleep(0.02)
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_one_attempt_that_keeps_blocking_is_told_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture

@@ -168,6 +168,7 @@ async def test_a_declaration_that_never_was_true_stops_nobody(log: EffectLog, ki
     assert record.effects[0].evidence is None
 
 
+@pytest.mark.slow
 async def test_what_a_person_supplied_can_be_supplied_again(log: EffectLog) -> None:
     run = await log.enqueue(deploy("sync", object, open))  # A function can't be stored.
     async with log.worker():

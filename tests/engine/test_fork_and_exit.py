@@ -99,6 +99,7 @@ def test_the_blocking_log_of_a_parent_is_refused_in_its_child(tmp_path: Path) ->
         assert sorted(record.args["text"] for record in log.sync.list_runs()) == ["child", "parent"]
 
 
+@pytest.mark.slow
 def test_forks_while_the_engine_writes_never_hang(tmp_path: Path) -> None:
     """F139: some child inherits whatever lock a thread held in that moment."""
     path = str(tmp_path / "runs.db")

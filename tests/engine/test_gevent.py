@@ -147,6 +147,7 @@ class Greets(socketserver.BaseRequestHandler):
         self.request.sendall(b"hello")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("store", ["sqlite", "postgres"])
 def test_a_process_with_patched_sockets_works(
     request: pytest.FixtureRequest, tmp_path: Path, store: str

@@ -11,6 +11,7 @@ from exploration.scopes import DEFAULT, LARGE, OPEN, WHOLE
 from exploration.search import Search
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DEFAULT)
 def test_no_order_of_events_breaks_a_promise(name: str) -> None:
     found = Search(DEFAULT[name]).run()

@@ -185,6 +185,7 @@ async def test_postgresql_holds_what_the_rules_say(
     assert not wrong, "\n".join(wrong[:3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", [OnThread, pytest.param(PostgresStore, marks=pytest.mark.slow)])
 async def test_postgresql_does_so_where_others_act_between_any_two_commands_of_an_owner(
     postgres_database: str, postgres_schema: str, traces: Traces, way: type[PostgresStore]

@@ -152,6 +152,7 @@ async def test_what_was_taken_over_and_what_was_given_back(tmp_path: Path, clock
     await store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [-HOUR, HOUR])
 async def test_a_sleep_of_an_attempt_under_way_is_as_long_as_it_was_to_be(
     log: EffectLog, clock: SettableClock, ahead: float

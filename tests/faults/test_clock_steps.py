@@ -86,6 +86,7 @@ async def test_a_live_lease_outlasts_any_step_of_either_sides_clock(tmp_path: Pa
     assert requested == ["slow"], "a peer took over from a live owner"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [TEN_MINUTES, -TEN_MINUTES])
 async def test_a_lost_owner_is_taken_over_on_time_whatever_the_clock_says(
     tmp_path: Path, ahead: float

@@ -57,6 +57,7 @@ def ours() -> set[threading.Thread]:
     return {thread for thread in threading.enumerate() if "effectlog" in thread.name}
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error::pytest.PytestUnhandledThreadExceptionWarning")
 @pytest.mark.parametrize("how", ["an exception", "a cancellation of everything"])
 @pytest.mark.parametrize("rounds", [8, pytest.param(100, marks=[pytest.mark.long, pytest.mark.timeout(300)])])

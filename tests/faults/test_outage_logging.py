@@ -89,6 +89,7 @@ async def test_a_server_that_stops_and_starts_is_two_lines(caplog: pytest.LogCap
         await asyncio.to_thread(server.stop, how=signal.SIGQUIT)
 
 
+@pytest.mark.slow
 async def test_a_file_that_others_lock_is_two_lines(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     path = tmp_path / "runs.db"
     store = SqliteStore(path, busy_timeout=0.05)
@@ -99,6 +100,7 @@ async def test_a_file_that_others_lock_is_two_lines(tmp_path: Path, caplog: pyte
             )
 
 
+@pytest.mark.slow
 async def test_runs_that_an_outage_takes_are_counted_and_not_each_told(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -225,6 +225,7 @@ def test_a_link_and_its_file_are_one_store(tmp_path: Path) -> None:
         EffectLog(link)
 
 
+@pytest.mark.slow
 def test_a_closed_store_is_one_file_and_its_descriptors_are_closed(tmp_path: Path) -> None:
     def descriptors() -> int:
         return len(list(Path("/proc/self/fd").iterdir()))
@@ -270,6 +271,7 @@ def test_a_backup_is_whole_while_others_write(tmp_path: Path) -> None:
     assert stored(tmp_path / "copy.db") >= 50
 
 
+@pytest.mark.slow
 def test_the_command_line_makes_the_same_backup(tmp_path: Path) -> None:
     path, copy = tmp_path / "o.db", tmp_path / "copy.db"
     with EffectLog(path) as log:

@@ -59,6 +59,7 @@ def test_eight_processes_of_four_tasks_never_see_a_lock(writers: Crew, seconds: 
 FORK_PROGRAM = APPS / "fork_program.py"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("forks", [12, pytest.param(300, marks=[pytest.mark.long, pytest.mark.timeout(300)])])
 def test_a_child_forked_in_the_middle_of_writes_works_with_a_log_of_its_own(tmp_path, forks: int) -> None:
     db = tmp_path / "runs.db"

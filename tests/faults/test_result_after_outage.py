@@ -83,6 +83,7 @@ async def test_postgresql(server: Server) -> None:
     await _asked_soon_after(server.url, lambda: _stopped(server))
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="knows where SQLite locks there")
 async def test_sqlite(tmp_path: Path) -> None:

@@ -114,6 +114,7 @@ async def failed_once(path: str, task: Any, *args: Any) -> str:
     return first.error.message
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("driver", WRITING)
 async def test_the_effect_fails_its_own_attempt_and_says_what_to_do(path: str, driver: int) -> None:
     told = await failed_once(path, commits_late, driver)
@@ -121,11 +122,13 @@ async def test_the_effect_fails_its_own_attempt_and_says_what_to_do(path: str, d
     assert "commit first" in told
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", [leaves_it_open, awaits, swallows])
 async def test_so_it_does_whatever_the_body_makes_of_it(path: str, task: Any) -> None:
     assert "commit first" in await failed_once(path, task)
 
 
+@pytest.mark.slow
 async def test_so_it_does_where_the_system_names_no_owner_of_a_lock(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -147,6 +150,7 @@ async def other(name: str) -> str:
     return await apay(name)
 
 
+@pytest.mark.slow
 async def test_enqueue_there_points_to_the_callers_transaction(path: str) -> None:
     async with EffectLog(path) as log, log.worker():
         run = await log.enqueue(makes_a_run, path)
@@ -230,6 +234,7 @@ def an_import(path: str) -> Iterator[None]:
         thread.join()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("busy", [another_process, an_import])
 async def test_who_waits_for_others_goes_on_waiting(path: str, busy: Callable[..., Any]) -> None:
     async with EffectLog(path) as log, log.worker():

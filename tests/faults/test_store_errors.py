@@ -63,6 +63,7 @@ def until_said(process: subprocess.Popen[str], *words: str) -> str:
     raise AssertionError(f"it never said {words}")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux limits another process")
 async def test_a_takeover_that_the_system_refused_to_write_comes_as_soon_as_it_can(tmp_path: Path) -> None:
     import resource

@@ -144,6 +144,7 @@ async def refused(caplog: pytest.LogCaptureFixture, text: str) -> None:
             await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_a_full_disk_before_started_keeps_the_effect_from_being_called(
     disk: Disk, log: EffectLog, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -205,6 +206,7 @@ async def settled(run: Run[object]) -> RunState:
     return state
 
 
+@pytest.mark.slow
 async def test_a_store_that_becomes_read_only_starts_no_effect_and_goes_on_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

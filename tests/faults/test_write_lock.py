@@ -80,6 +80,7 @@ async def test_live_effects_and_claims_go_on_by_themselves_once_it_is_free(
     assert requested == ["live", "after live", "later", "after later"]
 
 
+@pytest.mark.slow
 async def test_a_worker_whose_claims_fail_claims_again(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -241,6 +241,7 @@ def ordered(value: Any) -> Any:
     return type(value)(map(ordered, value)) if isinstance(value, list | tuple) else value
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(template=templates, a=values, b=values, c_d=values)
 def test_a_key_is_what_format_says_or_is_refused_by_name(template: str, a: Any, b: Any, c_d: Any) -> None:

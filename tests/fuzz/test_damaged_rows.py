@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+@pytest.mark.slow
 async def test_every_damaged_column_fails_its_own_run_at_most(tmp_path: Path) -> None:
     path = tmp_path / "damaged.db"
     damaged = await damage.damaged_store(path)

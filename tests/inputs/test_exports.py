@@ -375,6 +375,7 @@ def test_a_file_above_the_limit_is_refused_unread(outage):
     assert "more than the limit of 1.0 GiB" in outage.refusal(CLEAN, "--csv", huge)
 
 
+@pytest.mark.slow
 def test_every_id_is_found_and_memory_does_not_grow_with_the_file(tmp_path):
     def peak(count):
         ids = [operation_id("run", str(number)) for number in range(count)]

@@ -52,6 +52,7 @@ def test_every_spelling_of_a_call_binds_alike(call: Any) -> None:
     assert call(Binder(defaults)) == {"a": 1}
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.sampled_from(FUNCTIONS),

@@ -138,6 +138,7 @@ async def ask_retried() -> str:
     return await retried()
 
 
+@pytest.mark.slow
 async def test_tries_within_an_attempt_are_not_used_up_either(log: EffectLog) -> None:
     answers["retried"] = [TooManyRequestsError(429, "0.3") for _ in range(4)]
     async with asyncio.timeout(20), log.worker(tasks=[ask_retried]):
@@ -198,6 +199,7 @@ async def ask_looked_up(who: str) -> None:
     await looked_up(who)
 
 
+@pytest.mark.slow
 async def test_look_ups_count_as_requests(log: EffectLog) -> None:
     async with asyncio.timeout(20), log.worker(tasks=[ask_looked_up]):
         run = await log.enqueue(ask_looked_up, "a")

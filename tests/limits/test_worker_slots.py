@@ -85,6 +85,7 @@ async def fan_out() -> int:
     return sum(await asyncio.gather(*map(tight, range(15))))
 
 
+@pytest.mark.slow
 async def test_calls_beside_each_other_wait_in_place_and_none_fails(tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "runs.db") as log, log.worker(tasks=[fan_out]):
         begun = time.monotonic()

@@ -342,6 +342,7 @@ async def test_a_call_that_can_not_work_is_refused_with_advice(tmp_path: Path, w
     assert sent == []
 
 
+@pytest.mark.slow
 async def test_endless_recursion_stops_at_a_depth_of_100(tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         with pytest.raises(RunFailed):

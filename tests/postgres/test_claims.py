@@ -131,6 +131,7 @@ def filled(store: PostgresStore, postgres_url: str, postgres_schema: str) -> psy
     return psycopg.connect(postgres_url, autocommit=True)
 
 
+@pytest.mark.slow
 async def test_no_statement_reads_the_whole_table(filled: psycopg.Connection, postgres_schema: str) -> None:
     with filled as connection:
         if connection.info.server_version < 160000:

@@ -196,6 +196,7 @@ async def test_a_plan_follows_a_growing_table(
         assert (await fetch("EXPLAIN EXECUTE probe") != small) is replanned
 
 
+@pytest.mark.slow
 async def test_half_a_commit_and_then_silence_is_found_out(postgres_database: str) -> None:
     proxy = Proxy(postgres_database)
     async with proxy.running() as url:

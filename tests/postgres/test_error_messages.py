@@ -49,6 +49,7 @@ async def _kept_by_a_commit(
     raise AssertionError("no commit waits for a standby")
 
 
+@pytest.mark.slow
 async def test_a_commit_that_waits_for_its_standby_is_not_called_idle(server: Server) -> None:
     one, other = PostgresStore(server.url), PostgresStore(server.url)
     await one.open()

@@ -91,6 +91,7 @@ async def test_a_killed_process_is_dead_in_half_a_second(
         assert await _found_dead(store) < 0.5
 
 
+@pytest.mark.slow
 async def test_a_paused_process_is_alive(
     store: PostgresStore, postgres_url: str, postgres_schema: str
 ) -> None:
@@ -101,6 +102,7 @@ async def test_a_paused_process_is_alive(
             await asyncio.sleep(0.05)
 
 
+@pytest.mark.slow
 async def test_a_process_that_lost_its_session_is_alive_while_the_system_sees_it(
     open_store: OpenStore, postgres_url: str, postgres_schema: str
 ) -> None:
@@ -135,6 +137,7 @@ async def _move_to_another_host(url: str, schema: str) -> None:
         await connection.execute(f"UPDATE {schema}.owners SET host = 'elsewhere' WHERE owner = 'owner'")
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_on_another_host_a_free_lock_means_death_after_the_grace(
     open_store: OpenStore, postgres_url: str, postgres_schema: str
@@ -147,6 +150,7 @@ async def test_on_another_host_a_free_lock_means_death_after_the_grace(
         assert 0.5 < await _found_dead(store) < 2.0
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_lock_that_was_taken_again_begins_a_new_grace(
     open_store: OpenStore, postgres_url: str, postgres_schema: str
@@ -170,6 +174,7 @@ async def test_a_lock_that_was_taken_again_begins_a_new_grace(
     assert await store.liveness.dead(OWNER) == OWNER
 
 
+@pytest.mark.slow
 async def test_a_dropped_session_is_opened_again_and_no_effect_starts_before(
     open_store: OpenStore, postgres_url: str
 ) -> None:
@@ -260,6 +265,7 @@ async def test_a_stranger_who_takes_a_lost_lock_stops_nobody(
         assert await other.liveness.dead(OWNER) == frozenset()
 
 
+@pytest.mark.slow
 async def test_a_stranger_keeps_no_dead_worker_alive(
     store: PostgresStore, postgres_url: str, postgres_schema: str
 ) -> None:

@@ -59,6 +59,7 @@ async def test_a_doubt_is_held_and_decided(postgres_database: str) -> None:
     assert record.effects[1].resolved_by == "ann"
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_killed_workers_run_is_taken_over_long_before_its_lease_ends(postgres_database: str) -> None:
     async with EffectLog(postgres_database, lease=60.0) as log:
@@ -112,6 +113,7 @@ async def test_a_heartbeat_does_not_wait_for_user_traffic(postgres_database: str
         assert len((await run.record()).attempts) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_run_whose_row_is_kept_locked_is_not_believed_renewed(postgres_database: str) -> None:
     async with EffectLog(postgres_database, lease=1.0) as log:

@@ -163,6 +163,7 @@ async def _given_up(url: str, statement: str, writer: int, batch: int) -> bool:
         return await connection.fetchval(statement, writer, batch) is not None
 
 
+@pytest.mark.slow
 async def test_killed_backends_lose_and_double_nothing(
     store: PostgresStore, postgres_url: str, postgres_schema: str
 ) -> None:
@@ -252,5 +253,6 @@ with EffectLog(sys.argv[1]) as log:
 """
 
 
+@pytest.mark.slow
 def test_a_forked_child_never_advances_its_parents_writer(postgres_database: str) -> None:
     subprocess.run([sys.executable, "-c", FORKS, postgres_database], check=True, timeout=30)

@@ -56,6 +56,7 @@ async def test_a_completion_crosses_to_a_fresh_connection(forgetful: tuple[Proxy
     assert (finished.effect.requests, finished.effect.result) == (1, b"1")
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_heartbeat_crosses_before_the_lease_ends(forgetful: tuple[Proxy, PostgresStore]) -> None:
     proxy, store = forgetful

@@ -84,6 +84,7 @@ async def test_it_is_detected_and_guarantees_hold(pooler: str, postgres_schema: 
     report.raise_if_failed()
 
 
+@pytest.mark.slow
 async def test_many_processes_share_few_connections(pooler: str, postgres_schema: str) -> None:
     stores = [await _open(pooler, postgres_schema) for _ in range(4)]
     await stores[0].liveness.hold("owner")
@@ -102,6 +103,7 @@ async def test_many_processes_share_few_connections(pooler: str, postgres_schema
         await store.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", [order, aorder], ids=["psycopg", "asyncpg"])
 async def test_transactional_effects_share_few_connections(
     pooler: str, postgres_database: str, task: Any
@@ -125,6 +127,7 @@ async def test_the_url_may_say_so(pooler: str, postgres_url: str, postgres_schem
         await store.close()
 
 
+@pytest.mark.slow
 async def test_what_passes_sessions_on_is_a_direct_connection_once_the_url_says_so(
     postgres_url: str, postgres_schema: str, caplog: pytest.LogCaptureFixture
 ) -> None:

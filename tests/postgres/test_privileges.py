@@ -59,6 +59,7 @@ async def writes() -> None:
     await write()
 
 
+@pytest.mark.slow
 async def test_it_can_do_everything_but_create(postgres_database: str, worker_url: str) -> None:
     role = urlsplit(worker_url).username
     with pytest.raises(StoreRefused, match="effectlog migrate"):
@@ -110,6 +111,7 @@ NEEDED = [
 ]
 
 
+@pytest.mark.slow
 async def test_every_right_that_is_missing_is_named_at_open(
     postgres_database: str, worker_url: str, granted: str
 ) -> None:
@@ -130,6 +132,7 @@ async def test_every_right_that_is_missing_is_named_at_open(
     assert {row[0] for row in tables} == {needed.split()[-1] for needed in NEEDED}
 
 
+@pytest.mark.slow
 async def test_row_security_that_can_hide_a_row_is_named_at_open(
     postgres_database: str, worker_url: str, granted: str
 ) -> None:
@@ -179,6 +182,7 @@ async def test_what_only_reads_needs_select_alone(
         assert "INSERT on effectlog.attempts" in refused.stderr
 
 
+@pytest.mark.slow
 async def test_migrating_again_changes_nothing(postgres_database: str) -> None:
     _migrate(postgres_database)
     async with EffectLog(postgres_database) as log:

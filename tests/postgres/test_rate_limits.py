@@ -49,6 +49,7 @@ async def test_a_request_with_a_rate_is_one_round_trip(store: PostgresStore) -> 
     assert 59 < outcome.turn.delay < 61
 
 
+@pytest.mark.slow
 async def test_both_ways_let_the_same_go(
     open_store: OpenStore, postgres_url: str, postgres_schema: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -153,6 +153,7 @@ async def _retry(store: PostgresStore) -> tuple[c.Command, c.Command]:
     return _end(fence), c.RetryRun(fence.run_id)
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.parametrize("prepare", [_key, _cancel, _resolve, _retry])
 async def test_an_answer_that_wrote_nothing_waits_for_the_standby(
@@ -169,6 +170,7 @@ async def test_an_answer_that_wrote_nothing_waits_for_the_standby(
     await writing
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.parametrize("how", ["pg_terminate_backend", "pg_cancel_backend"])
 async def test_a_writer_whose_wait_was_ended_waits_for_the_standby(
@@ -260,6 +262,7 @@ async def told_once() -> int:
     return 7
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_result_waits_for_the_standby(
     pair: Pair, opened: Callable[[], Awaitable[PostgresStore]], postgres_schema: str
@@ -277,6 +280,7 @@ async def test_a_result_waits_for_the_standby(
         await writing
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_result_of_a_run_that_ends_here_waits_for_the_standby(
     pair: Pair, opened: Callable[[], Awaitable[PostgresStore]], postgres_schema: str
@@ -305,6 +309,7 @@ async def told_with_its_writes() -> int:
     return await seven()
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_a_transactional_effect_whose_wait_was_cancelled_waits_for_the_standby(
     pair: Pair, opened: Callable[[], Awaitable[PostgresStore]], postgres_schema: str

@@ -90,6 +90,7 @@ async def test_many_open_a_fresh_database_at_once(postgres_url: str, postgres_sc
     await asyncio.gather(*(store.close() for store in stores))
 
 
+@pytest.mark.slow
 async def test_a_standby_is_refused() -> None:
     """A real one: a copy of a primary that replays its log."""
     primary = await asyncio.to_thread(Server().start)
@@ -154,6 +155,7 @@ def test_a_schema_that_would_need_quoting_is_refused() -> None:
             PostgresStore("postgresql://h/db", schema=schema)
 
 
+@pytest.mark.slow
 async def test_a_server_without_fsync_is_warned_of() -> None:
     server = await asyncio.to_thread(Server(fsync="off").start)
     try:

@@ -72,6 +72,7 @@ async def _watch(fleet: list[PostgresStore], owners: list[str], seen: set[str]) 
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.slow
 async def test_a_lock_that_this_server_never_saw_proves_nothing(server: Server, postgres_schema: str) -> None:
     owner = PostgresStore(server.url, schema=postgres_schema)
     await owner.open()

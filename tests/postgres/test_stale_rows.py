@@ -153,6 +153,7 @@ def lazy_server() -> Iterator[Server]:
     server.stop(how=signal.SIGQUIT)
 
 
+@pytest.mark.slow
 async def test_each_batch_is_one_commit_that_is_on_the_disk(
     way: type[PostgresStore], lazy_server: Server
 ) -> None:

@@ -60,6 +60,7 @@ async def test_in_a_heartbeat_its_run_is_taken_over_when_the_lease_ends(
     assert 0 <= late < 1.5, "nobody waits for the server's time-outs"
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 @pytest.mark.parametrize("point", ["claimable:after", "insert_attempt:prepared"])
 @pytest.mark.parametrize("task", [ends_at_once, one_at_a_time], ids=["unlimited", "limited"])
@@ -82,6 +83,7 @@ async def test_in_a_claim_somebody_else_executes_what_it_had_chosen(
         assert len((await run.record()).attempts) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_while_it_counts_a_request_others_can_send(postgres_database: str) -> None:
     """It keeps the row of the limit locked that all of them count at."""
@@ -99,6 +101,7 @@ async def test_while_it_counts_a_request_others_can_send(postgres_database: str)
         assert time.monotonic() - began < 4.0, "it waited for the server's time-outs"
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_while_it_makes_a_keyed_run_others_can_make_it(postgres_database: str) -> None:
     async with EffectLog(postgres_database) as log:
@@ -115,6 +118,7 @@ async def test_while_it_makes_a_keyed_run_others_can_make_it(postgres_database: 
         assert [record.id for record in await log.list_runs()] == [run.id]
 
 
+@pytest.mark.slow
 @pytest.mark.paced
 async def test_what_is_silent_for_a_good_reason_is_left_alone(
     open_store: Callable[..., Awaitable[PostgresStore]], postgres_url: str, postgres_schema: str

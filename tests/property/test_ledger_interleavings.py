@@ -29,6 +29,7 @@ def possible(machine: Interleavings, move: str) -> bool:
             return True
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "block", [0, *(pytest.param(block, marks=pytest.mark.long) for block in range(1, 5))]
 )

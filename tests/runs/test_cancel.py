@@ -168,6 +168,7 @@ async def _race(log: EffectLog, count: int) -> Counter[str]:
     return seen
 
 
+@pytest.mark.slow
 async def test_cancel_against_completion_gives_one_state_and_says_which(log: EffectLog) -> None:
     assert (await _race(log, 60)).total() == 60
 

@@ -89,6 +89,7 @@ async def test_what_waits_runs_or_is_in_doubt_is_never_purged(field: Field, log:
         await log.purge(0, state="held")
 
 
+@pytest.mark.slow
 async def test_a_purge_that_is_killed_leaves_only_whole_runs(field: Field, log: EffectLog) -> None:
     async with log.worker():
         runs = await log.enqueue_many(quick, [(str(n),) for n in range(300)])

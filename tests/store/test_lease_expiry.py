@@ -54,6 +54,7 @@ async def takes_over() -> str:
     return "done"
 
 
+@pytest.mark.slow
 async def test_a_takeover_comes_right_after_the_lease(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("effectlog.worker.claim_loop.LEASE_INTERVAL", 30.0)
     monkeypatch.setattr("effectlog.worker.claim_loop.IDLE_INTERVAL", 30.0)

@@ -77,6 +77,7 @@ def command(*arguments: str, status: int = 0) -> Callable[[], Any]:
     return call
 
 
+@pytest.mark.slow
 def test_lists_and_bulk_actions_hold_no_value(store_url: str) -> None:
     at = ("--store", store_url)
     for warm in ("runs", "doctor"):  # What they import is no value.
@@ -101,6 +102,7 @@ def test_lists_and_bulk_actions_hold_no_value(store_url: str) -> None:
     assert record.result == record.args["text"] == record.effects[0].result == "a" * SIZE
 
 
+@pytest.mark.slow
 def test_a_look_at_large_values_holds_a_part_of_the_list(
     store_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,6 +122,7 @@ def test_a_look_at_large_values_holds_a_part_of_the_list(
     assert max(peaks.values()) < 7 * 3 * SIZE, "more than one run and its text"
 
 
+@pytest.mark.slow
 def test_whoever_waits_for_a_result_reads_nothing_else(store_url: str) -> None:
     with EffectLog(store_url) as log:
         run = log.sync.enqueue(small.with_options(idempotency_key="small"), "a" * SIZE)

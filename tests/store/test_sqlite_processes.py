@@ -143,6 +143,7 @@ assert statuses == [0] * {PROCESSES}, statuses
 """
 
 
+@pytest.mark.slow
 async def test_sixteen_processes_open_a_missing_file_at_once_and_write_to_it(tmp_path: Path) -> None:
     path = tmp_path / "effectlog.db"
     with children(STORE + CROWD, path) as (crowd,):

@@ -57,6 +57,7 @@ def _system_calls(folder: Path) -> str:
     return trace.read_text(encoding="utf-8")
 
 
+@pytest.mark.slow
 def test_each_commit_is_synced_once_and_before_the_effect_is_called(tmp_path: Path) -> None:
     _, before, in_sequence, after, side_by_side, _, _ = re.split(r'"commits (\d+)"', _system_calls(tmp_path))
     written: set[str] = set()

@@ -160,6 +160,7 @@ async def lose_and_release(log: EffectLog) -> None:
 KINDS = {"Sum": "counter", "Histogram": "histogram", "Gauge": "gauge"}
 
 
+@pytest.mark.slow
 async def test_every_documented_metric_is_emitted_and_no_other(store: str, seen: Seen) -> None:
     await everything(store, seen)
     found = seen.metrics()
@@ -202,6 +203,7 @@ async def test_every_documented_metric_is_emitted_and_no_other(store: str, seen:
     assert seen.total("effectlog.attempts", outcome="expired") == 1
 
 
+@pytest.mark.slow
 async def test_gauges_tell_of_the_whole_store_while_it_is_open(store: str, seen: Seen) -> None:
     async with EffectLog(store) as log:
         await log.enqueue_many(pinging, [(), ()])
@@ -226,6 +228,7 @@ async def test_gauges_tell_of_the_whole_store_while_it_is_open(store: str, seen:
     assert "effectlog.runs" not in seen.metrics()
 
 
+@pytest.mark.slow
 async def test_every_attribute_of_ours_is_documented_and_used(store: str, seen: Seen) -> None:
     telemetry.configure(decided_by=True, tracer_provider=seen.tracer_provider)
     await everything(store, seen)

@@ -100,6 +100,7 @@ async def caller(how: str) -> None:
     await pay()
 
 
+@pytest.mark.slow
 def test_a_joined_run_gets_faults_and_its_effects_are_counted_apart() -> None:
     report = crash_matrix(caller, "keyed", faults=("stale owner", "lost answer", "destination down"))
     report.raise_if_unsafe()

@@ -43,6 +43,7 @@ async def careful(order: str) -> None:
     await page(order)
 
 
+@pytest.mark.slow
 def test_a_sound_task_passes_every_round() -> None:
     report = crash_matrix(sound, "A")
     report.raise_if_unsafe()
@@ -61,6 +62,7 @@ def test_a_sound_task_passes_every_round() -> None:
     assert by_fault["destination down mail:A"].attempts == 2
 
 
+@pytest.mark.slow
 def test_a_hold_effect_is_never_asked_twice() -> None:
     report = crash_matrix(careful, "A")
     report.raise_if_unsafe()
@@ -102,6 +104,7 @@ def notifies_twice(order: str) -> None:
     push(order)
 
 
+@pytest.mark.slow
 def test_effects_of_one_name_are_judged_by_their_own_declarations() -> None:
     (problem,) = crash_matrix(notifies_twice, "A", faults=("crash",)).problems
     assert "'sms:A' would happen 2 times" in problem
@@ -158,6 +161,7 @@ async def tosses_a_coin(order: str) -> None:
         await mail(order)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("task", "words"),
     [
@@ -177,6 +181,7 @@ def test_a_planted_fault_is_found_and_named(task, words: str) -> None:
         report.raise_if_unsafe()
 
 
+@pytest.mark.slow
 def test_a_send_outside_any_effect_is_found() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         report = crash_matrix(sends_beside_its_effects, "A", server.getsockname()[1])
@@ -193,6 +198,7 @@ def orders(order: str, url: str) -> object:
     return place_order(order, url)["operation"]
 
 
+@pytest.mark.slow
 def test_a_real_destination_counts_what_the_matrix_says() -> None:
     with CountingDestination("replay") as destination:
         report = crash_matrix(orders, "A", destination.url, faults=("crash",))

@@ -79,6 +79,7 @@ def faults(report: CrashReport) -> set[str]:
     return {result.fault for result in report.results}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", [books_it, books_in_a_thread], ids=["async", "thread"])
 def test_a_task_that_writes_its_own_table_is_crashed_around_its_commit(task: Any) -> None:
     report = crash_matrix(task, "A-1", setup=with_tables)
@@ -168,6 +169,7 @@ async def enqueues(order: str) -> None:
     await current_log().emit("matrix: booked", order, idempotency_key=f"event:{order}")
 
 
+@pytest.mark.slow
 def test_a_task_that_makes_runs_is_crashed_around_them() -> None:
     report = crash_matrix(enqueues, "A-6")
     report.raise_if_unsafe()

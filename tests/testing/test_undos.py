@@ -167,6 +167,7 @@ def test_an_undo_that_waits_for_a_late_retry_is_reported_as_waiting() -> None:
     assert problem.startswith("the undo waits until")
 
 
+@pytest.mark.slow
 def test_a_task_that_succeeds_is_made_to_fail_with_faults_only_in_its_undo() -> None:
     report = crash_matrix(succeeds, "keyed", faults=("crash", "destination down"))
     report.raise_if_unsafe()

@@ -50,6 +50,7 @@ def pyright(*files: Path) -> dict[tuple[str, int], str]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("checker", [mypy, pyright], ids=["mypy", "pyright"])
 def test_right_calls_pass_and_wrong_ones_are_flagged(checker) -> None:

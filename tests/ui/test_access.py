@@ -248,6 +248,7 @@ async def test_the_printed_address_works_once_and_for_this_machine_alone(
     assert await process.wait() == 0
 
 
+@pytest.mark.slow
 async def test_who_lacks_the_extra_is_told_how_to_install_it(tmp_path: Path) -> None:
     for missing, command in (
         ("jinja2", ["-c", "import effectlog.ui"]),

@@ -122,6 +122,7 @@ async def test_a_form_of_one_process_is_taken_by_another(log: EffectLog, store: 
             await client.aclose()
 
 
+@pytest.mark.slow
 async def test_an_answer_that_is_no_json_decides_nothing(log: EffectLog, site: str, visit: Visit) -> None:
     run = await log.enqueue(fulfil, "B-2")
     await finish(log, run)
@@ -158,6 +159,7 @@ async def test_the_dead_letters_of_one_cause_are_retried_and_no_others(
     assert [(await run.record()).state for run in (other, late)] == ["failed", "failed"]
 
 
+@pytest.mark.slow
 async def test_a_run_that_moved_since_it_was_looked_at_is_not_cancelled(
     log: EffectLog, site: str, visit: Visit
 ) -> None:
@@ -192,6 +194,7 @@ async def test_an_order_is_found_by_its_key_with_what_happened_to_it(
     assert f"nothing is undone or paid back: {effect.key}" in await page.inner_text("main")
 
 
+@pytest.mark.slow
 async def test_a_run_leads_to_what_made_it_and_to_what_it_made(
     log: EffectLog, site: str, visit: Visit
 ) -> None:
@@ -210,6 +213,7 @@ async def test_a_run_leads_to_what_made_it_and_to_what_it_made(
     assert [one.split()[-2] for one in shown] == ["page.greet_all", "page.greet"]
 
 
+@pytest.mark.slow
 async def test_why_nothing_moves_is_said_where_somebody_looks(
     log: EffectLog, site: str, visit: Visit
 ) -> None:
@@ -223,6 +227,7 @@ async def test_why_nothing_moves_is_said_where_somebody_looks(
         assert "No live worker knows the task page.greet" in await page.inner_text("main")
 
 
+@pytest.mark.slow
 async def test_a_long_run_buries_what_is_open(log: EffectLog, desk: Callable[..., httpx.AsyncClient]) -> None:
     run = await log.enqueue(fulfil_many, 600)
     await finish(log, run)
@@ -241,6 +246,7 @@ async def test_a_long_run_buries_what_is_open(log: EffectLog, desk: Callable[...
         assert (await client.get(f"{whole}&from={odd}")).status_code == 200
 
 
+@pytest.mark.slow
 async def test_a_destination_that_asked_for_a_pause_is_named(log: EffectLog, site: str, visit: Visit) -> None:
     runs = [await log.enqueue(thank, order) for order in ("E-1", "E-2")]
     async with log.worker():

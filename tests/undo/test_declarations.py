@@ -168,6 +168,7 @@ async def failed_run(log: EffectLog) -> Any:
     return await log.get_run(raised.value.run_id)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("before", ["no undo", "fewer parameters"])
 async def test_an_effect_without_stored_arguments_is_a_question_to_a_person(
     log: EffectLog, before: str
@@ -185,6 +186,7 @@ async def test_an_effect_without_stored_arguments_is_a_question_to_a_person(
     assert got == []
 
 
+@pytest.mark.slow
 async def test_a_worker_without_the_undo_gives_the_run_back_instead_of_skipping_it(log: EffectLog) -> None:
     deploy(effect(key="u", name="declared.undo")(takes_result))
     run = await failed_run(log)

@@ -86,6 +86,7 @@ async def test_one_run_a_key_and_keys_side_by_side(field: Field, log: EffectLog)
     assert time.monotonic() - begun < 40 * 0.02 + 5
 
 
+@pytest.mark.slow
 async def test_the_place_of_a_killed_worker_comes_free_at_once(field: Field, log: EffectLog) -> None:
     for _ in range(2):
         field.worker()

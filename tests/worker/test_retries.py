@@ -158,6 +158,7 @@ async def test_of_two_retries_at_a_time_one_is_told_that_it_lost(log: EffectLog)
         assert [type(result) for result in results].count(ActionRefused) == 1, results
 
 
+@pytest.mark.slow
 async def test_a_retry_never_stops_the_attempt_that_it_causes(log: EffectLog) -> None:
     """The worker is in the same process and claims before ``retry`` has returned."""
 
@@ -221,6 +222,7 @@ async def test_every_dead_letter_makes_one_follow_up(field: Field, log: EffectLo
     assert child.state is RunState.SUCCEEDED
 
 
+@pytest.mark.slow
 async def test_a_follow_up_that_dies_itself_ends_somewhere(log: EffectLog) -> None:
     deaths: list[str] = []
 

@@ -341,6 +341,7 @@ def _interrupted(field: Field, how: str, seconds: float, *, signals: int) -> lis
     ).stdout.split()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["async", "sync"])
 def test_a_script_that_is_interrupted_in_a_request_does_not_send_it_again(field: Field, how: str) -> None:
     assert _interrupted(field, how, 4.0, signals=1) == ["page", "2", "sum", "3"]

@@ -117,6 +117,7 @@ async def test_a_store_of_the_earlier_build_is_opened_without_a_write(tmp_path: 
         assert other.execute(commits).fetchone() == before
 
 
+@pytest.mark.slow
 async def test_an_earlier_build_works_on_a_store_with_a_later_migration_until_that_is_used(
     store: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -112,6 +112,7 @@ async def ship(parcel: str) -> str:
     return await pack(parcel)
 
 
+@pytest.mark.slow
 async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker() -> None:
     example = runpy.run_path(str(laid_out(SECOND, EXAMPLE) / EXAMPLE))
     shared, clock = [example["Database"]()], MovableClock()

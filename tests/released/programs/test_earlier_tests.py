@@ -76,7 +76,10 @@ def is_docstring(node: ast.stmt) -> bool:
 
 
 def statements(text: str) -> tuple[dict[str, str], set[str]]:
-    """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports."""
+    """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
+
+    The marker ``slow`` is left out too, because CI runs a test with or without it.
+    """
     module = ast.parse(text)
     for node in ast.walk(module):
         if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
@@ -85,6 +88,9 @@ def statements(text: str) -> tuple[dict[str, str], set[str]]:
     for node in module.body:
         name = getattr(node, "name", "")
         if name.startswith(("test_", "Test")):
+            node.decorator_list = [
+                one for one in node.decorator_list if ast.unparse(one) != "pytest.mark.slow"
+            ]
             tests[name] = ast.dump(node)
         elif not is_import(node):
             others.add(ast.dump(node))

@@ -187,6 +187,7 @@ with EffectLog(sys.argv[1]) as log:
 """
 
 
+@pytest.mark.slow
 def test_a_result_that_was_never_as_declared_is_returned(not_yet_made: str, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(PROGRAM)
 
