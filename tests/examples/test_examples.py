@@ -148,7 +148,7 @@ def test_an_agent_refunds_once_wherever_it_crashes(monkeypatch: pytest.MonkeyPat
 
     report = crash_matrix(answer_customer, "Where is my parcel?")
     report.raise_if_unsafe()
-    assert {result.effects["tool:call_2"].accepted for result in report.results} == {1}
+    assert {result.effects["tool:1.0"].accepted for result in report.results} == {1}
 
 
 @pytest.mark.slow
