@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, cast
 
-from effectlog.context import Request, place, watched_keys
+from effectlog.context import attempt_or_none, in_task_body, watched_keys
 from effectlog.decorators.waits import fact
 from effectlog.error_info import text_of, type_name
 from effectlog.errors import (
@@ -65,8 +65,7 @@ def tool_call_key(*_args: Any, **_kwargs: Any) -> str:
 
 def task_attempt() -> Attempt | None:
     """Return the attempt whose task runs the caller. An agent inside an effect is part of that effect."""
-    here = place.get()
-    return None if isinstance(here, Request) else cast("Attempt | None", here)
+    return cast("Attempt", attempt_or_none()) if in_task_body() else None
 
 
 def agent_runs(attempt: Attempt) -> dict[str, AgentRun]:
