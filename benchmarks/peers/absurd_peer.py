@@ -156,5 +156,5 @@ PEER = Peer(
     journals=True,
     started="no, it is recorded at its end",
     fsync="yes",
-    after_crash="it is made again, unannounced",
+    after_crash="it is repeated in its task's next attempt",
 )

@@ -99,5 +99,5 @@ PEER = Peer(
     journals=True,
     started="no, it is recorded at its end",
     fsync="yes",
-    after_crash="it is made again, unannounced",
+    after_crash="it is repeated when its workflow is recovered",
 )

@@ -42,5 +42,5 @@ PEER = Peer(
     journals=False,
     started="no, only that its job was taken",
     fsync="no",
-    after_crash="its job stays taken until somebody looks for it",
+    after_crash="its job stays taken until your code retries it",
 )
