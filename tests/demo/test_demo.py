@@ -14,6 +14,8 @@ import pytest
 
 from effectlog.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
 
+README = Path(__file__).parents[2] / "README.md"
+
 
 def start(folder: Path) -> subprocess.Popen[str]:
     return subprocess.Popen(
@@ -62,6 +64,9 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     assert int(takeover) < 3000, "liveness decides, not the lease of 30 s"
     assert float(seconds) < 20
     assert max(map(len, out.splitlines())) <= 100
+    shown = README.read_text(encoding="utf-8").split("```text\n")[1].split("```")[0].splitlines()
+    assert len(shown) == 6
+    assert [line for line in out.splitlines() if line in shown] == shown
     assert list(tmp_path.iterdir()) == []
     assert gone(tmp_path)
 

@@ -62,7 +62,7 @@ def test_every_page_is_reached_from_the_front_page() -> None:
 
 
 def test_the_front_page_stays_one() -> None:
-    assert len(TEXTS[README].splitlines()) <= 180
+    assert len(TEXTS[README].splitlines()) <= 120
 
 
 @pytest.mark.parametrize("paper", PAPERS, ids=lambda paper: paper.name)
@@ -73,10 +73,24 @@ def test_lines_can_be_read_in_an_editor(paper: Path) -> None:
     assert [line for line in prose if len(line) > 110] == []
 
 
-def test_the_first_example_stays_as_short_as_its_title_says() -> None:
-    first = re.search(r"^```python\n(.*?)^```", TEXTS[README], re.MULTILINE | re.DOTALL)
-    assert first is not None
-    assert len([line for line in first[1].splitlines() if line.strip()]) <= 22
+def test_the_first_example_has_twelve_lines_and_sends_nothing_the_second_time(tmp_path: Path) -> None:
+    ((_, code),) = snippets(TEXTS[README])
+    assert len([line for line in code.splitlines() if line.strip()]) == 12
+    first, second = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
+    assert first.stdout.startswith("receipt for A-42 ch_")
+    assert (second.returncode, second.stdout) == (0, "")
+
+
+def test_the_headline_figures_are_those_of_the_figures_page() -> None:
+    rows = re.findall(
+        r"^\| \*\*effectlog [^|]*\| ([\d,]+) \|[^|]*\|[^|]*\| ([\d.]+) ",
+        TEXTS[ROOT / "docs" / "figures.md"],
+        re.MULTILINE,
+    )
+    sqlite, postgres = (round(int(speed.replace(",", "")), -2) for speed, _ in rows)
+    front = " ".join(TEXTS[README].split())
+    assert f"{sqlite:,} effects a second on SQLite, and {postgres:,} on PostgreSQL" in front
+    assert f"takes {round(float(rows[0][1]))} ms" in front
 
 
 def test_ci_runs_the_commands_that_the_readme_shows() -> None:
@@ -110,7 +124,7 @@ def test_the_glossary_uses_no_word_of_another_model() -> None:
 
 # Who builds the guide's web application, kills it and starts it again, has each order once.
 
-GUIDE = (Path(__file__).parents[2] / "docs" / "guide.md").read_text(encoding="utf-8")
+GUIDE = TEXTS[ROOT / "docs" / "start.md"]
 SOON = 30.0
 
 
