@@ -1,0 +1,158 @@
+"""The script of the cron page, started by the page's crontab line, does what the page's table says."""
+
+from __future__ import annotations
+
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+from effectlog import EffectLog
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.slow
+
+PAGE = (Path(__file__).parents[2] / "docs" / "cron.md").read_text(encoding="utf-8")
+(SCRIPT,) = re.findall(r"^```py\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+_, KILL, RESOLVE = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+(CRON_COMMAND,) = re.findall(r"^30 2 \* \* \* (.*)$", PAGE, re.MULTILINE)
+SOON = 30.0
+QUIET = (0, "")
+
+
+class Machine:
+    """The page's folder, and a cron whose day the test chooses through the time zone."""
+
+    def __init__(self, home: Path, stack: ExitStack) -> None:
+        self._home, self._stack = home, stack
+        self.folder = home / "mail"
+        self.folder.mkdir()
+        (self.folder / ".venv").symlink_to(sys.prefix)
+        (self.folder / "outbox.txt").touch()
+        self.script = SCRIPT
+        # A mail takes until the test sends a line, or no time once the input is closed.
+        self.edit("time.sleep(2)", "sys.stdin.readline()")
+        assert self.shell(KILL.splitlines()[0]) == QUIET
+        now = datetime.now(UTC)
+        self._east = (12 - now.hour) % 24 or 1  # Around noon, so that no real midnight falls into the test.
+        day = (now + timedelta(hours=self._east)).date()
+        self.today, self.yesterday = str(day), str(day - timedelta(days=1))
+
+    def edit(self, old: str, new: str) -> None:
+        assert self.script.count(old) == 1
+        self.script = self.script.replace(old, new)
+        (self.folder / "nightly.py").write_text(self.script, encoding="utf-8")
+
+    def _start(self, command: str, folder: Path, **environment: str) -> subprocess.Popen[str]:
+        process = subprocess.Popen(
+            ["/bin/sh", "-ec", command],
+            cwd=folder,
+            env={"PATH": "/usr/bin:/bin", "PYTHONWARNINGS": "error", **environment},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+        return process
+
+    def _zone(self, day: str) -> str:
+        return f"DAY{-self._east + (24 if day == self.yesterday else 0):+d}"
+
+    def cron(self, day: str) -> subprocess.Popen[str]:
+        command = CRON_COMMAND.replace("/srv/mail", str(self.folder))
+        return self._start(f"exec {command}", self._home, TZ=self._zone(day))
+
+    def shell(self, commands: str, day: str | None = None) -> tuple[int, str]:
+        return finish(self._start(commands, self.folder, TZ=self._zone(day) if day else "UTC"))
+
+    def mails(self, day: str) -> list[str]:
+        return re.findall(rf"^{day} (\w+)\n", (self.folder / "outbox.txt").read_text(), re.MULTILINE)
+
+    def in_bobs_mail(self, day: str) -> subprocess.Popen[str]:
+        process = self.cron(day)
+        assert process.stdin is not None
+        process.stdin.write("\n")
+        process.stdin.flush()
+        until = time.monotonic() + SOON
+        while self.mails(day) != ["ann", "bob"]:
+            assert process.poll() is None, finish(process)
+            assert time.monotonic() < until
+            time.sleep(0.01)
+        return process
+
+
+def finish(process: subprocess.Popen[str]) -> tuple[int, str]:
+    """The exit status, and what cron would mail."""
+    output, _ = process.communicate(timeout=SOON)
+    return process.returncode, output
+
+
+@pytest.fixture
+def machine(tmp_path: Path) -> Iterator[Machine]:
+    with ExitStack() as stack:
+        yield Machine(tmp_path, stack)
+
+
+def test_a_run_killed_yesterday_is_reported_today_and_ends_with_its_own_customers(machine: Machine) -> None:
+    killed = machine.in_bobs_mail(machine.yesterday)
+    killed.kill()
+    assert finish(killed) == (-signal.SIGKILL, "")
+    (machine.folder / "customers.txt").write_text("ann dee")
+
+    status, mail = finish(machine.cron(machine.today))
+    assert status == 1
+    assert "WARNING" in mail
+    assert re.search(
+        rf"^{machine.yesterday}: run \S+ is held.*effectlog resolve \S+ mail:bob", mail, re.MULTILINE
+    )
+    assert machine.mails(machine.yesterday) == ["ann", "bob"]
+    assert machine.mails(machine.today) == ["ann", "dee"]
+
+    status, output = machine.shell(RESOLVE, machine.today)
+    assert status == 0, output
+    assert finish(machine.cron(machine.today)) == QUIET
+    assert machine.mails(machine.yesterday) == ["ann", "bob", "cy"]
+    assert machine.mails(machine.today) == ["ann", "dee"]
+
+
+def test_of_two_starts_that_overlap_the_second_waits(machine: Machine) -> None:
+    first = machine.in_bobs_mail(machine.today)
+    machine.edit("            try:\n", "            print(day, flush=True)\n            try:\n")
+    second = machine.cron(machine.today)
+    assert second.stdout is not None
+    assert second.stdout.readline() == f"{machine.today}\n"  # It has found the first one's run unfinished.
+    assert finish(first) == QUIET
+    assert finish(second) == QUIET
+    assert machine.mails(machine.today) == ["ann", "bob", "cy"]
+
+
+def test_a_failed_run_is_reported_with_the_command_that_retries_it(machine: Machine) -> None:
+    machine.edit('name="nightly"', 'name="nightly", retry=__import__("effectlog").Retry(delay=0)')
+    machine.edit("    with open(", "    raise ConnectionRefusedError\n    with open(")
+    status, mail = finish(machine.cron(machine.yesterday))
+    assert status == 1
+    assert "(try 3 of 3)" in mail
+
+    machine.edit("    raise ConnectionRefusedError\n", "")
+    status, mail = finish(machine.cron(machine.today))
+    assert status == 1
+    (retry,) = re.findall(r"failed with ConnectionRefusedError.*'(effectlog retry [^']+)'", mail)
+    assert machine.mails(machine.yesterday) == []
+
+    assert machine.shell(f".venv/bin/{retry}")[0] == 0
+    machine.edit("timedelta(days=30)", "timedelta(0)")
+    assert finish(machine.cron(machine.today)) == QUIET
+    assert machine.mails(machine.yesterday) == machine.mails(machine.today) == ["ann", "bob", "cy"]
+    with EffectLog(machine.folder / "nightly.db") as log:
+        assert log.sync.list_runs() == []
