@@ -1,7 +1,46 @@
 """Durable tasks and journaled side effects for ordinary Python functions.
 
-All public names except errors and records are imported lazily. A module that only declares effects and tasks
-therefore does not load the worker code, and the CLI starts quickly.
+After a crash a task runs again, but its completed effects do not::
+
+    from effectlog import EffectLog, durable_task, effect, operation_id
+
+    @effect(key="charge:{order}")
+    def charge(order: str) -> str:
+        return operation_id()  # Send this id as the provider's idempotency key.
+
+    @durable_task
+    def pay(order: str) -> str:
+        return charge(order)
+
+    with EffectLog("shop.db") as log:
+        log.sync.run(pay.with_options(idempotency_key="order:A-42"), "A-42")
+
+Next: ``help(effectlog.effect)``, ``help(effectlog.EffectLog)``, and the command
+``effectlog demo``. The repository has docs/quickstart.md and docs/api.md.
+
+The main names, each with its own help::
+
+    declare   durable_task, effect, Retry, Task
+    execute   EffectLog, Run, Worker
+    inside    operation_id, fact, current_attempt, current_log
+    wait      sleep, sleep_until, signal, join
+    doubts    Destination, Rate, Applied, NotApplied, Unknown
+    inspect   RunRecord, RunState, EffectRecord, DoubtRecord
+    errors    EffectLogError; help("effectlog.errors") has the whole tree
+
+The public modules, as in ``help("effectlog.testing")``::
+
+    blocking       sleep, sleep_until and join for sync tasks
+    destinations   contracts of Stripe, SES and other services
+    clients        make httpx, requests and others send the operation id
+    testing        pytest fixtures, crash tests, simulated destinations
+    django         the Django app
+    web            the Idempotency-Key header for FastAPI and Starlette
+    agents         durable tool calls for pydantic-ai and LangChain
+    ui             the web page for operators
+    telemetry      spans, metrics and their settings
+    codec          how arguments and results are stored
+    store          SqliteStore in store.sqlite, PostgresStore in store.postgres
 """
 
 import sys
@@ -101,7 +140,11 @@ _LATER = {
     "sleep": "decorators.waits",
     "sleep_until": "decorators.waits",
 }
-"""Maps each lazily imported name to the module that defines it."""
+"""Maps each lazily imported name to the module that defines it.
+
+A module that only declares effects and tasks therefore does not load the worker code, and the CLI starts
+quickly.
+"""
 
 __all__ = [
     "ActionRefused",
@@ -200,4 +243,10 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
+    # ``help(effectlog)`` would print every class with all its inherited members: over 7,000 lines. pydoc has
+    # no hook to prevent that, so it is given only the functions. The module's docstring leads to the classes.
+    from traceback import walk_stack  # noqa: PLC0415 - keeps the import light
+
+    if any(frame.f_code.co_name == "docmodule" for frame, _ in walk_stack(sys._getframe())):  # noqa: SLF001
+        return [name for name in __all__ if name.islower()]
     return sorted({*globals(), *__all__})

@@ -233,7 +233,7 @@ class NotInDoubt(EffectLogError):
 
 
 class ActionRefused(EffectLogError):
-    """``retry`` or ``cancel`` was refused; ``reason`` says why. Fields: ``run_id``, ``reason``."""
+    """An action such as a retry, an undo or an approval was refused. Fields: ``run_id``, ``reason``."""
 
     run_id: str
     reason: str

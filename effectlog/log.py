@@ -83,6 +83,9 @@ MAX_VALUE_BYTES = 1024 * 1024
 class EffectLog:
     """A log of durable runs and their effects, kept in one store.
 
+    Open it with ``async with``. In code without an event loop, open it with ``with`` and call the methods of
+    ``log.sync``.
+
     Args:
         store: a path (``"orders.db"``), a URL (``sqlite:///orders.db``, ``postgresql://…``) or a store.
         lease: how many seconds a worker keeps ownership of a run without a heartbeat.
@@ -325,8 +328,9 @@ class EffectLog:
         caller stops new effects and releases the run. A request in flight finishes and is recorded before the
         release, even if the caller has left. Raises the same errors as ``enqueue`` and ``Run.result``.
 
-        The runs that it joins by ``once``, and its undo, are executed here too. RunHeld may name one of the
-        former. Inside an attempt, the task needs an idempotency key, and the call is ``Task.once``.
+        This process also executes the run's undo, and the runs that the task calls with ``once``. RunHeld may
+        therefore name a run that was called with ``once``. Inside an attempt, this method works like
+        ``Task.once``, and the task needs an idempotency key.
         """
         if attempt_or_none() is not None:
             return cast("R", await self._once_call("log.run(...)", task, args, kwargs).make(is_async=True))
@@ -725,7 +729,7 @@ class EffectLog:
 
 
 class SyncLog:
-    """Blocking versions of the ``EffectLog`` methods, for code without an event loop."""
+    """The type of ``log.sync``: blocking versions of the ``EffectLog`` methods."""
 
     def __init__(self, log: EffectLog) -> None:
         self._async = log

@@ -49,12 +49,18 @@ class AttemptOutcome(StrEnum):
 
     SUCCEEDED = "succeeded"
     ERROR = "error"
+    """The task raised. Counts towards ``max_attempts``."""
     TIMED_OUT = "timed_out"
+    """The attempt exceeded the task's ``timeout``. Counts towards ``max_attempts``."""
     EXPIRED = "expired"
+    """The owner died or its lease expired. Counts towards ``max_crashes``."""
     RELEASED = "released"
+    """The owner gave the run back, such as at shutdown."""
     HELD = "held"
+    """An effect needs a decision or an approval."""
     CANCELLED = "cancelled"
     WAITED = "waited"
+    """The run was parked, such as for a sleep or a signal."""
 
 
 class MarkKind(StrEnum):
@@ -92,8 +98,11 @@ class EffectState(StrEnum):
     """The state of an effect in the journal."""
 
     STARTED = "started"
+    """A request may have been sent, and its outcome is not known."""
     COMPLETED = "completed"
+    """The result is recorded. Later attempts get it and send nothing."""
     FAILED = "failed"
+    """The last request failed or was not applied. Another may follow unless the effect is ``final``."""
 
 
 class Policy(StrEnum):
@@ -222,7 +231,7 @@ class LimitRecord:
 
 @dataclass(frozen=True, slots=True)
 class AttemptRecord:
-    """One claimed execution of a run; ``number`` is its fence."""
+    """One execution of a run's task body. ``number`` counts from 1."""
 
     number: int
     worker: str
@@ -380,7 +389,7 @@ class QuestionRecord:
 
 @dataclass(frozen=True, slots=True)
 class RunSummary:
-    """One run without its values and its history, as ``list_runs(values=False)`` returns it; times in UTC."""
+    """One run without its values and history, as ``list_runs(values=False)`` returns it. Times are in UTC."""
 
     id: str
     task: str
@@ -408,7 +417,7 @@ class RunSummary:
 
 @dataclass(frozen=True, slots=True)
 class RunRecord(RunSummary):
-    """Everything stored about one run, times in UTC."""
+    """Everything stored about one run: the fields of ``RunSummary``, its values and its history."""
 
     args: Mapping[str, Any]
     attempts: tuple[AttemptRecord, ...]

@@ -131,12 +131,12 @@ class SyncRun(Generic[R_co]):
 
     @property
     def id(self) -> str:
-        """The run's id. See ``Run.id``."""
+        """The run's id."""
         return self._async.id
 
     @property
     def created(self) -> bool:
-        """Whether the call that returned this handle created the run. See ``Run.created``."""
+        """Whether the call that returned this handle created the run."""
         return self._async.created
 
     def result(self, timeout: Duration | None = None) -> R_co:

@@ -12,8 +12,8 @@ The exception's class is not enough: a client may fail to connect while followin
 retrying after a lost response. Groups detect both cases from the traceback, as well as a retry in an
 ``except`` block. They can't detect your own retry loop, so leave retries to effectlog, which counts them.
 
-Invariant: no ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a
-read timeout, a connection reset, a malformed response or an SMTP disconnect.
+No ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a read timeout,
+a connection reset, a malformed response or an SMTP disconnect.
 """
 
 from __future__ import annotations

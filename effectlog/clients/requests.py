@@ -84,7 +84,7 @@ class _CheckedBody:
 
 
 def carry_key(session: Session, *, default_header: str | None = None) -> Session:
-    """Mount the adapter for http and https, and return the session."""
+    """Mount an ``EffectKeyAdapter`` for http and https, and return the session."""
     for prefix in ("https://", "http://"):
         session.mount(prefix, EffectKeyAdapter(default_header=default_header))
     return session

@@ -104,9 +104,9 @@ def effect(
         approval_if: takes the call's arguments by name and returns True to require approval. Default: always.
         approval_within: the seconds (or a timedelta) allowed for answering the question, and then again for
             using the approval. By default, questions and approvals don't expire.
-        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. Its parameters that
-            this effect has too get this effect's arguments, which are stored with the *started* record. One
-            more parameter, the first or ``result``, gets this effect's result.
+        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. The undo receives
+            this effect's arguments by parameter name; they are stored with the *started* record. To receive
+            this effect's result too, give the undo one more parameter, either first or named ``result``.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).

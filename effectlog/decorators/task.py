@@ -399,7 +399,7 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         return _with_options, (found, self._self_options)
 
     def once(self, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Call_co:
-        """Return the result of the one run that has this idempotency key, whoever asks for it.
+        """Return the result of the run with this idempotency key. All callers share that one run.
 
         The first caller creates the run and executes it here, without a worker. Later callers, in any run or
         process, wait for it and get its result, until the run is purged. Await the call if the task is

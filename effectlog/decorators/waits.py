@@ -61,12 +61,12 @@ def sleep_until(key: str, when: datetime) -> Coroutine[Any, Any, None]:
 
 
 def sleep_blocking(key: str, duration: Duration) -> None:
-    """Blocking version of ``sleep`` for sync tasks, exported as ``effectlog.blocking.sleep``."""
+    """Blocking version of ``effectlog.sleep``, for sync tasks."""
     _block(_call_for("blocking.sleep", key, duration, is_async=False), "sleep")
 
 
 def sleep_until_blocking(key: str, when: datetime) -> None:
-    """Blocking version of ``sleep_until`` for sync tasks, exported as ``effectlog.blocking.sleep_until``."""
+    """Blocking version of ``effectlog.sleep_until``, for sync tasks."""
     _block(_call_until("blocking.sleep_until", key, when, is_async=False), "sleep_until")
 
 

@@ -68,6 +68,7 @@ class Rule:
     code: str | None = None
 
     def matches(self, answer: Answer) -> bool:
+        """Whether the response has this rule's status and code."""
         if self.verdict is Verdict.NOT_APPLIED and answer.retries:
             return False  # a refused retry does not prove that the earlier requests had no effect
         return self.status in {None, answer.status} and (self.code is None or self.code in answer.codes)

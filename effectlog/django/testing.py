@@ -16,7 +16,10 @@ from effectlog.worker.idle import wait_until_idle
 
 @contextmanager
 def temporary_log(store: Any = None) -> Iterator[EffectLog]:
-    """Replace the project's log with a new one. Its attempts share this thread's database transactions."""
+    """Replace the project's log with a new one for the duration of a ``with`` block.
+
+    The log's attempts share this thread's database transactions.
+    """
     with TemporaryDirectory() as folder, ExitStack() as stack:
         test_logs.append(log := EffectLog(store or f"{folder}/runs.db", **setting("OPTIONS", {})))
         stack.callback(test_logs.remove, log)

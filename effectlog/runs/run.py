@@ -58,7 +58,7 @@ R = TypeVar("R")
 
 
 class Run(Generic[R_co]):
-    """One durable call of a task. ``created`` is false if an idempotency key matched an existing run."""
+    """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
     __slots__ = ("_log", "_returns", "_undo", "_undoes", "created", "id")
 
@@ -76,8 +76,10 @@ class Run(Generic[R_co]):
         self._undoes = undoes
         self._undo: RunState | None = None
         """The state of the run's undo, if the caller has waited for it."""
-        self.id = run_id
-        self.created = created
+        self.id: str = run_id
+        """The run's id."""
+        self.created: bool = created
+        """Whether the call that returned this handle created the run, rather than finding an existing one."""
 
     def __repr__(self) -> str:
         return f"Run({self.id!r}, created={self.created})"
@@ -190,8 +192,8 @@ class Run(Generic[R_co]):
         other state means that the run had already ended. ``force`` fences the owner out and cancels at once.
 
         ``children=True`` also cancels all descendant runs except undos and ``on_dead=`` runs, from the top
-        down. ``undo=True`` waits until the run has ended, and then calls ``undo`` with ``by``, whose errors
-        leave the run cancelled. If the call is interrupted, make it again.
+        down. ``undo=True`` waits until the run has ended, and then calls ``undo(by=by)``. If that raises,
+        the run stays cancelled. If the call is interrupted, make it again.
         """
         if undo:
             check_by(by)
@@ -206,14 +208,17 @@ class Run(Generic[R_co]):
         return state
 
     async def undo(self, *, by: str) -> Run[dict[str, list[str]]]:
-        """Begin to undo a failed or cancelled run, and return the run that does it; durable on return.
+        """Start undoing a failed or cancelled run, and return the undo's own run; durable on return.
 
-        A worker calls the ``undo=`` of each completed effect, the last completed first. The returned run's
-        result lists the effect keys that are ``undone``, that ``failed`` to be, and that are ``kept`` for
-        lack of an undo, and the ids of the other ``runs`` that it leaves as they are. This run can never be
-        retried afterwards. Calling ``undo`` again returns the same run. ``by`` is stored with the undo.
+        A worker calls the ``undo=`` of each completed effect, in reverse order of completion. The original
+        run can never be retried afterwards. Calling ``undo`` again returns the same run. ``by`` is stored
+        with the undo.
 
-        Raises ActionRefused if the run is in another state, or names the effects in doubt to resolve first.
+        The undo's result is a dict of lists. ``undone`` and ``failed`` have the keys of the effects whose
+        undo succeeded or failed. ``kept`` has the keys of the effects without an undo. ``runs`` has the ids
+        of the runs that the original run created or called with ``once``; those are not undone.
+
+        Raises ActionRefused if the run is in another state, or if an effect in doubt must be resolved first.
         """
         check_by(by)
         if (since := await handled_before(self._log, self.id)) is not None:

@@ -1,7 +1,22 @@
-"""Tools for testing your own tasks, stores and effects.
+"""Tools for testing your own tasks, effects and stores.
 
-Product code never imports this package. Its names are imported lazily, because pytest imports the package in
-every project that has effectlog installed.
+pytest finds these fixtures as soon as effectlog is installed::
+
+    effect_log             an open log in a new file
+    django_effect_log      a new log in place of a Django project's
+    movable_clock          a clock for effect_log that only the test advances
+    counting_destination   starts HTTP servers that count requests and effects
+    crash_matrix           crashes a task at each journal record and reports
+
+For example::
+
+    def test_pay(effect_log, crash_matrix):
+        effect_log.sync.run(pay, "A-42")
+        crash_matrix(pay, "A-42").raise_if_unsafe()
+
+Without pytest, import ``crash_matrix``, ``CountingDestination`` and
+``MovableClock`` from here. ``check_store`` tests a store of your own.
+docs/testing.md in the repository has complete examples.
 """
 
 from importlib import import_module
@@ -14,6 +29,8 @@ if TYPE_CHECKING:
     from effectlog.testing.crash_rounds import crash_matrix, run_matrix
     from effectlog.testing.destinations import CountingDestination
 
+# These names are imported lazily, because pytest imports this package in every project that has effectlog
+# installed. Product code never imports this package.
 _LATER = {
     "CountingDestination": "destinations",
     "CrashReport": "crash_report",
@@ -42,3 +59,7 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = globals()[name] = getattr(import_module(f"{__name__}.{_LATER[name]}"), name)
     return value
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})

@@ -28,15 +28,19 @@ class MovableClock:
 
     @property
     def identity(self) -> str:
+        """The simulated boot's id, which ``reboot`` changes."""
         return f"movable/{self._boots}"
 
     def wall(self) -> float:
+        """Return the wall-clock time as a Unix timestamp."""
         return self._wall
 
     def monotonic(self) -> float:
+        """Return the seconds on a clock that stops while the machine is suspended."""
         return self._monotonic
 
     def boot(self) -> float:
+        """Return the seconds on a clock that keeps running while the machine is suspended."""
         return self._boot
 
     def on_move(self, listener: Callable[[], None], /) -> None:

@@ -101,9 +101,12 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
 
     Args:
         task: the durable task; ``args`` and ``kwargs`` are its arguments.
-        faults: the kinds of fault to inject. ``"crash"`` stops the owner before and after each record.
-            ``"stale owner"`` pauses the owner before a record and resumes it once another owner has finished.
-            ``"lost answer"`` and ``"destination down"`` make one request of each effect fail.
+        faults: the kinds of fault to inject, by default all four. ``"crash"`` stops the owner before and
+            after each record. ``"stale owner"`` pauses the owner before a record and resumes it once another
+            owner has finished. ``"lost answer"`` and ``"destination down"`` make one request of each effect
+            fail.
+        kill: run each crash round in a child process that receives a real SIGKILL. By default, crashes are
+            simulated in this process.
         setup: called before each round to create or empty the tables that the task writes. The function
             receives ``store`` or the path of the round's new SQLite file, and may be ``async def``.
         store: the URL of a PostgreSQL test database, for tasks that write to PostgreSQL. Each round gets a

@@ -57,6 +57,7 @@ class Worker:
         make_run: MakeRun,
     ) -> None:
         self.name = name or f"{socket.gethostname()}:{os.getpid()}:{uuid.uuid4().hex[:6]}"
+        """The name that was passed to ``EffectLog.worker``, or else host, process id and a random suffix."""
         self._runtime = runtime
         self._engine = runtime.engine
         self._tasks = tasks

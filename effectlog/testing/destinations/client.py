@@ -65,7 +65,7 @@ class CountingDestination:
     """A simulated destination that counts requests and accepted effects separately.
 
     Args:
-        kind: a key of ``KINDS``.
+        kind: a key of ``effectlog.testing.destinations.KINDS``.
         db: the SQLite file for the destination's records, which are kept in memory by default.
         process: run the destination in a separate process instead of a thread.
         remembers: overrides how long the destination really keeps a key (seconds or a timedelta).
@@ -85,6 +85,7 @@ class CountingDestination:
             raise ConfigurationError(f"no destination is simulated as {kind!r}; there are {', '.join(KINDS)}")
         self.kind = kind
         self.url = ""
+        """The address to send requests to, once the ``with`` block has started the destination."""
         self._behaviour = KINDS[kind].changed(remembers=remembers, index_lag=index_lag)
         self._db = str(db)
         self._start = self._start_process if process else self._start_thread
@@ -111,9 +112,11 @@ class CountingDestination:
         return self.wait_for_effects(0)
 
     def requests_for(self, operation: str) -> list[RequestSeen]:
+        """Return the requests whose JSON body has this value in its ``operation`` field."""
         return [request for request in self.requests() if request.operation == operation]
 
     def effects_for(self, operation: str) -> list[EffectSeen]:
+        """Return the accepted effects whose JSON body has this value in its ``operation`` field."""
         return [effect for effect in self.effects() if effect.operation == operation]
 
     def wait_for_requests(self, count: int, timeout: Duration = 10.0) -> list[RequestSeen]:

@@ -135,6 +135,7 @@ class Fault:
         object.__setattr__(self, "delay_after", in_seconds(self.delay_after))
 
     def to_json(self) -> dict[str, Any]:
+        """Return the fields as a dict."""
         return asdict(self)
 
 
@@ -176,7 +177,10 @@ KINDS: Final[dict[str, Behaviour]] = {
     "forgets": Behaviour(_contract("forgets"), remembers=timedelta(hours=1)),
     "late": Behaviour(_contract("late", on_repeat="ignores", look_up=_SEARCH), lands_after_look_up=True),
 }
-"""The behaviour of each kind of simulated destination, by name."""
+"""The ``Behaviour`` of each kind of simulated destination, by name. ``"replay"`` returns the first response
+for a repeated key. ``"look_up"`` ignores keys but can be searched. ``"blind"`` offers neither. The other
+kinds vary how failures and repeats are answered, how long keys are kept, or when a request takes effect.
+"""
 
 # --- The ledger ---------------------------------------------------------------------------------------------
 # Requests and accepted effects are recorded separately, because tests compare the two counts. The
@@ -505,7 +509,7 @@ def _error(status: int, code: str, **more: Any) -> Reply:
 
 
 class DestinationServer(ThreadingHTTPServer):
-    """The HTTP server for one ``Receiver``. It runs in a background thread until ``close`` is called."""
+    """The HTTP server behind a ``CountingDestination``. It listens on 127.0.0.1."""
 
     daemon_threads = False  # close() must join the handler threads before it closes the database
     request_queue_size = 128
@@ -520,9 +524,11 @@ class DestinationServer(ThreadingHTTPServer):
         return f"http://127.0.0.1:{self.server_address[1]}"
 
     def start(self) -> None:
+        """Serve requests in a background thread."""
         self._thread.start()
 
     def close(self) -> None:
+        """Stop the server and wait for its threads."""
         self.receiver.close()
         self.shutdown()
         self._thread.join()
