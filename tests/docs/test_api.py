@@ -1,0 +1,124 @@
+"""docs/api.md is current and complete, and ``help()`` tells a newcomer where to begin."""
+
+from __future__ import annotations
+
+import inspect
+import pydoc
+import re
+import runpy
+import textwrap
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+from released.face.offered import FOR_PROGRAMS, offered
+from released.face.package import package
+from released.face.python_names import class_of, is_ours
+from support.snippets import run_snippet
+
+import effectlog
+import effectlog.testing
+
+ROOT = Path(__file__).parents[2]
+PAGE = (ROOT / "docs" / "api.md").read_text(encoding="utf-8")
+NOT_FOR_USERS = {
+    "BlockingWithin.blocking",
+    "Retry.checked",
+    "Within.blocking",
+    *(f"DestinationServer.{n}" for n in ("daemon_threads", "handle_error", "request_queue_size")),
+}
+"""Members without an underscore that only effectlog or a base class uses."""
+ADAPTERS = ("effectlog.agents", "effectlog.clients")
+"""Their classes override the methods of another library, which is their only caller."""
+
+
+@pytest.mark.slow
+def test_the_page_is_current() -> None:
+    current = runpy.run_path(str(ROOT / "docs" / "make_api.py"))["render"]() == PAGE
+    assert current, "docs/api.md is stale: run `.venv/bin/python docs/make_api.py`"
+
+
+def entries() -> dict[str, str]:
+    """The page's text for each import path that it shows."""
+    found = {}
+    for entry in PAGE.split("\n### ")[1:]:
+        if constants := re.match(r"Constants of `(.+)`", entry):
+            found |= {f"{constants[1]}.{name}": entry for name in re.findall(r"(?m)^- `(\w+)`", entry)}
+        elif path := re.search(r"```py\n(?:class |async |@)?(effectlog[\w.]+)", entry):
+            found[path[1]] = entry
+    return found
+
+
+@pytest.mark.slow  # It imports every framework.
+def test_no_public_name_is_missing_and_each_path_can_be_imported() -> None:
+    shown = {}
+    for path, entry in entries().items():
+        module, _, name = path.rpartition(".")
+        shown[name, id(getattr(import_module(module), name))] = entry
+    public = {
+        (name, id(value)): value for names in offered(FOR_PROGRAMS).values() for name, value in names.items()
+    }
+    assert sorted(name for name, _ in public.keys() ^ shown.keys()) == []
+
+    missing = set()
+    for (name, _), cls in public.items():
+        if inspect.isclass(cls) and not cls.__module__.startswith(ADAPTERS):
+            bases = [shown.get((base.__name__, id(base)), "") for base in cls.__mro__ if is_ours(base)]
+            described = class_of(cls, set())
+            for member in (*described.get("values", ()), *described.get("methods", ())):
+                written = member.partition("=")[0]
+                listed = rf"(?m)^#### `\w+\.{written}`|^- `{written}`|\[`{written}`\]|[ (]{written}: "
+                if not written.startswith("_") and not re.search(listed, "".join(bases)):
+                    missing.add(f"{name}.{written}")
+    assert missing == NOT_FOR_USERS
+
+
+def test_the_page_has_every_fixture() -> None:
+    assert sorted(re.findall(r"(?m)^### fixture `(\w+)`", PAGE)) == package()["fixtures"]
+
+
+def test_the_page_shows_no_private_name_and_no_bare_signature() -> None:
+    signatures = "".join(re.findall(r"(?s)```py\n(.*?)```", PAGE))
+    assert re.findall(r"\b_\w+", signatures) == []
+    assert re.findall(r"(?m)^###+ (.*)\n\n```py\n[^`]*```\n\n(?:#|\*\*)", PAGE) == []
+
+
+def test_no_two_headings_share_an_anchor() -> None:
+    anchors = [re.sub(r"[^\w ]", "", title.lower()) for title in re.findall(r"(?m)^#+ (.*)", PAGE)]
+    assert len(anchors) == len(set(anchors))
+
+
+def blocks(module: object) -> list[str]:
+    """The indented blocks of a module's docstring."""
+    return [
+        textwrap.dedent(block) for block in re.findall(r"::\n\n((?:    .*\n|\n)+)", module.__doc__ + "\n")
+    ]
+
+
+def test_help_is_short_and_begins_with_an_example() -> None:
+    lines = pydoc.render_doc(effectlog, renderer=pydoc.plaintext).splitlines()
+    assert len(lines) < 300
+    assert "help(effectlog.EffectLog)" in "\n".join(lines[:25])
+    assert {*effectlog.__all__} <= {*dir(effectlog)}
+
+
+def test_the_names_that_help_lists_exist() -> None:
+    _, names, modules = blocks(effectlog)
+    listed = {name for row in names.strip().splitlines() for name in row.partition(";")[0].split()[1:]}
+    assert {name.rstrip(",") for name in listed} <= {*effectlog.__all__}
+    public = {path.split(".")[1] for path in FOR_PROGRAMS if "." in path}
+    assert {*re.findall(r"(?m)^\w+", modules)} == public - {"log", "runs", "sync"}  # Only return types.
+
+
+def test_help_names_the_fixtures_of_the_plugin() -> None:
+    fixtures, _ = blocks(effectlog.testing)
+    assert sorted(re.findall(r"(?m)^\w+", fixtures)) == package()["fixtures"]
+
+
+@pytest.mark.slow
+def test_the_examples_in_help_run(tmp_path: Path) -> None:
+    (tmp_path / "test_shop.py").write_text(blocks(effectlog)[0] + blocks(effectlog.testing)[1])
+    (tmp_path / "pytest.ini").touch()
+    options = ["-p", "effectlog.testing.plugin", "--disable-plugin-autoload", "test_shop.py"]
+    done = run_snippet(f"import pytest\nraise SystemExit(pytest.main({options}))", tmp_path)
+    assert "1 passed" in done.stdout, done.stdout + done.stderr
