@@ -1,0 +1,107 @@
+"""The site builds without a warning, and works in a browser without a request to anyone else."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import unquote, urldefrag
+
+import pytest
+from playwright.async_api import async_playwright, expect
+from ui.conftest import CHROMIUM, QUIET
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[2]
+PAGES = sorted(f"docs/{page.stem}.html" for page in (ROOT / "docs").glob("*.md"))
+
+
+def build(source: Path, site: Path, *options: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "sphinx", "-q", "-W", "-c", ROOT / "docs", *options, source, site]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+@pytest.fixture
+def address(tmp_path: Path) -> Iterator[str]:
+    """Serves the test's folder."""
+    handler = partial(SimpleHTTPRequestHandler, directory=tmp_path)
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.02,)).start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        server.shutdown()
+
+
+def broken_links(site: Path) -> list[str]:
+    """Links and images that lead to no file or no anchor of the site."""
+    pages = {page: page.read_text(encoding="utf-8") for page in site.rglob("*.html")}
+    broken = []
+    for page, text in pages.items():
+        for link in set(re.findall(r'<(?:a|img) [^>]*?(?:href|src)="(?!https://|mailto:)([^"]*)"', text)):
+            path, anchor = urldefrag(unquote(link))
+            target = (page.parent / path).resolve() if path else page
+            if not target.is_file() or (anchor and f'id="{anchor}"' not in pages[target]):
+                broken.append(f"{page.name}: {link}")
+    return broken
+
+
+async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Path, address: str) -> None:
+    """One test, because the build takes most of the time. The site lies below a path, as on most hosts."""
+    done = build(ROOT, tmp_path / "site")
+    assert done.returncode == 0, done.stderr
+    assert broken_links(tmp_path / "site") == []
+    if CHROMIUM is None:
+        pytest.skip("no Chromium here")
+
+    site = f"{address}site/"
+    requests: list[str] = []
+    complaints: list[str] = []
+    async with async_playwright() as playwright:
+        browser = await playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
+        page = await browser.new_page()
+        await page.route(lambda url: not url.startswith(address), lambda route: route.abort())
+        page.on("request", lambda request: requests.append(request.url))
+        page.on("response", lambda response: response.ok or complaints.append(response.url))
+        page.on("pageerror", lambda error: complaints.append(str(error)))
+
+        await page.goto(site)
+        await expect(page.locator("h1")).to_contain_text("effectlog")
+        sidebar = await page.locator(".sidebar-tree a").evaluate_all("links => links.map(a => a.href)")
+        assert sorted(sidebar) == [site + name for name in PAGES]
+        for url in sidebar:
+            await page.goto(url)
+
+        await page.get_by_placeholder("Search").fill("approval_within")
+        await page.keyboard.press("Enter")
+        await page.locator("#search-results").get_by_role("link", name="API reference").first.click()
+        await expect(page.locator("h1")).to_contain_text("API reference")
+
+        await page.goto(f"{site}docs/reference.html")
+        await page.get_by_role("link", name="web_shop.py").first.click()
+        await expect(page.locator("article pre")).to_contain_text("@durable_task")
+        await browser.close()
+
+    assert f"{site}searchindex.js" in requests
+    assert [url for url in requests if not url.startswith(site)] == []
+    assert complaints == []
+
+
+def test_a_broken_link_or_a_page_outside_the_sidebar_fails_the_build(tmp_path: Path) -> None:
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "README.md").write_text("# Front\n")
+    for page in (ROOT / "docs").glob("*.md"):
+        (tmp_path / "docs" / page.name).write_text("# Title\n")
+    links = "[a](../gone.py) [b](api.md#no-such-heading) [c](#not-here) ![d](lost.png)"
+    (tmp_path / "docs" / "unlisted.md").write_text(f"# Title\n\n{links}\n")
+    done = build(tmp_path, tmp_path / "site", "-b", "dummy")
+    assert done.returncode != 0
+    for complaint in ("gone.py", "no-such-heading", "not-here", "lost.png", "isn't included in any toctree"):
+        assert complaint in done.stderr
