@@ -117,7 +117,8 @@ def test_the_floors_that_the_page_shows_are_those_of_the_law() -> None:
 
 
 def test_the_glossary_uses_no_word_of_another_model() -> None:
-    _, _, glossary = TEXTS[ROOT / "docs" / "architecture.md"].partition("\n## Words\n")
+    _, _, glossary = TEXTS[ROOT / "docs" / "reference.md"].partition("\n## Words\n")
+    glossary, _, _ = glossary.partition("\n## ")
     assert "| run |" in glossary
     assert re.findall(r"\b(?:jobs?|steps?|workflows?|exactly[ -]once)\b", glossary.lower()) == []
 
