@@ -133,7 +133,21 @@ def main() -> None:
         command_line(prog_name="effectlog")
     except OSError as error:  # Writing the help or the version failed, before any command ran.
         Failure(f"{type(error).__name__}: {error}").show()
+        _drop_unwritable_output()
         sys.exit(Failure.exit_code)
+    except SystemExit as ended:
+        if ended.code:
+            _drop_unwritable_output()
+        raise
+
+
+def _drop_unwritable_output() -> None:
+    """Keep Python's last flush from reporting a write error again and replacing the exit status with 120."""
+    try:
+        if sys.stdout and not sys.stdout.closed:
+            sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 # --- Environment variables ----------------------------------------------------------------------------------

@@ -130,12 +130,13 @@ def test_every_promised_command_is_there(terminal):
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="the system has no full device")
-@pytest.mark.parametrize("asked", [("--help",), ("--version",), ("runs", "--help")], ids=" ".join)
-def test_a_help_that_can_not_be_written_is_one_line_too(asked):
+@pytest.mark.parametrize("asked", ["--help", "--version", "runs --help", "migrate --store new.db"])
+def test_output_that_can_not_be_written_is_one_line_too(asked, tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)  # CI sets it, and users don't.
     with Path("/dev/full").open("w") as full:
-        command = [sys.executable, "-m", "effectlog", *asked]
+        command = [sys.executable, "-m", "effectlog", *asked.split()]
         done = subprocess.run(
-            command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
+            command, cwd=tmp_path, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False
         )
     assert done.returncode == 1
     assert one_line(done.stderr), done.stderr

@@ -46,7 +46,8 @@ def laid_out(commit: str, *paths: str) -> Path:
     folder = Path(tempfile.mkdtemp(prefix=f"effectlog-{commit}-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as files:
-        files.extractall(folder, filter="data")
+        files.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none.
+        files.extractall(folder)
     return folder
 
 

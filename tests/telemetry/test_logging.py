@@ -46,6 +46,7 @@ def fields(record: logging.LogRecord) -> list[Any]:
     return [getattr(record, name, None) for name in ("run_id", "task", "attempt", "effect_key")]
 
 
+@pytest.mark.paced
 async def test_a_resend_warns_and_a_takeover_is_one_line(
     store: str, seen: Seen, caplog: pytest.LogCaptureFixture
 ) -> None:
