@@ -14,6 +14,7 @@ import pytest
 from support.scripted_agents import scripted, twice
 from support.snippets import snippets
 
+from effectlog import effect
 from effectlog.testing import crash_matrix
 
 PAGE = (Path(__file__).parents[2] / "docs" / "agents.md").read_text(encoding="utf-8")
@@ -92,3 +93,9 @@ def test_no_crash_books_an_amount_twice_or_loses_the_booking(budget):
     crash_matrix(budget.transfer, IBAN, 6000, setup=setup, faults=("crash",)).raise_if_unsafe()
     assert len(found) > 8
     assert set(found) == {4000}
+
+
+def test_the_rules_for_tools_are_accepted():
+    capability = pytest.importorskip("effectlog.agents.pydantic_ai", exc_type=ImportError).EffectlogDurability
+    (fragment,) = re.findall(r"(?s)```py\n(.*?)```", PAGE)
+    assert isinstance(eval(fragment, {"EffectlogDurability": capability, "effect": effect}), capability)

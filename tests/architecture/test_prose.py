@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = ("effectlog", "tests", "examples", "benchmarks")
+FOLDERS = ("effectlog", "tests", "examples", "benchmarks", "docs")
 FILES = [f"/{path.relative_to(ROOT).as_posix()}" for name in FOLDERS for path in (ROOT / name).rglob("*.*")]
 SOURCES = sorted((ROOT / "effectlog").rglob("*.py"))
 PAGES = [

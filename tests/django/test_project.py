@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 import sys
@@ -9,6 +10,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from django_project import PAGE
 
 from effectlog import EffectLog
 
@@ -25,6 +27,19 @@ setup_test_environment()
 client = pytest.fixture(lambda: Client(), name="client")
 db = pytest.fixture(lambda: setup_databases(0, False), name="db")
 """
+AROUND_THE_FRAGMENT = """
+import types, django, effectlog, effectlog.django
+
+django.setup()
+order = types.SimpleNamespace(pk=7)
+
+@effectlog.durable_task(name="ship")
+def ship(number):
+    print("shipped", number)
+
+with effectlog.django.get_log().sync.worker():
+    exec({!r})
+"""
 
 
 @pytest.mark.slow
@@ -36,6 +51,12 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
     assert "Ran 22 tests" in output
     assert "ResourceWarning" not in output
     assert not [*project.folder.glob("real.db*"), *project.folder.glob("db.sqlite3*")]
+
+
+@pytest.mark.slow
+def test_the_page_s_ways_to_start_a_durable_task_share_one_run(project: Project) -> None:
+    (fragment,) = re.findall(r"(?s)```py\n(from .*?)```", PAGE)
+    assert project.run("-c", AROUND_THE_FRAGMENT.format(fragment)) == "shipped 7\n"
 
 
 @pytest.mark.slow

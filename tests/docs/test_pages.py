@@ -15,9 +15,12 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import click
 import pytest
 from support.snippets import run_snippet, snippets
 from support.terminal import Terminal
+
+from effectlog.cli.main import command_line
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -55,6 +58,22 @@ def test_a_link_leads_somewhere(paper: Path, link: str) -> None:
     if anchor:
         headings = re.findall(r"^#+ (.*)$", target.read_text(encoding="utf-8"), re.MULTILINE)
         assert anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@pytest.mark.parametrize("paper", PAPERS, ids=lambda paper: paper.name)
+def test_the_commands_and_options_that_a_page_shows_exist(paper: Path) -> None:
+    text = TEXTS[paper].replace("\\\n", "")
+    shown = [
+        *re.findall(r"`effectlog\s+([a-z][\w-]*)([^`]*)`", text),
+        *re.findall(
+            r"\beffectlog ([a-z][\w-]*)([^#;|&\n]*)", "".join(re.findall(r"(?s)```sh\n(.*?)```", text))
+        ),
+    ]
+    for name, arguments in shown:
+        command = command_line.get_command(click.Context(command_line), name)
+        assert command is not None, name
+        options = {"--help", *(option for one in command.params for option in one.opts)}
+        assert {*re.findall(r"--[a-z-]+", arguments)} <= options, name
 
 
 def test_every_page_is_reached_from_the_front_page() -> None:
@@ -121,6 +140,38 @@ def test_the_glossary_uses_no_word_of_another_model() -> None:
     glossary, _, _ = glossary.partition("\n## ")
     assert "| run |" in glossary
     assert re.findall(r"\b(?:jobs?|steps?|workflows?|exactly[ -]once)\b", glossary.lower()) == []
+
+
+# A run that waits under the old version of a task ends under the recipe of the page on upgrading.
+
+OLD_VERSION = """
+from effectlog import EffectLog, blocking, durable_task
+
+@durable_task(name="order")
+def order(order_id):
+    blocking.sleep("cool-off", 3)
+
+with EffectLog("shop.db") as log, log.sync.worker():
+    run = log.sync.enqueue(order.with_options(idempotency_key="A-1"), "A-1")
+    while not run.record().marks:  # The sleep's end is recorded.
+        pass
+"""
+AFTER_THE_DEPLOY = """
+from effectlog import EffectLog
+
+with EffectLog("shop.db") as log, log.sync.worker():
+    run = log.sync.find_run("order", "A-1")
+    run.result(timeout=30)
+    print([effect.key for effect in run.record().effects])
+"""
+
+
+@pytest.mark.slow
+def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
+    ((_, recipe),) = snippets(TEXTS[ROOT / "docs" / "upgrading.md"])
+    assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
+    done = run_snippet(recipe.replace("days=1", "seconds=3") + AFTER_THE_DEPLOY, tmp_path)
+    assert done.stdout == "['ship:A-1']\n", done.stderr
 
 
 # Who builds the guide's web application, kills it and starts it again, has each order once.
