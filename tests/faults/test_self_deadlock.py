@@ -132,9 +132,20 @@ async def test_so_it_does_whatever_the_body_makes_of_it(path: str, task: Any) ->
 async def test_so_it_does_where_the_system_names_no_owner_of_a_lock(
     path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As on macOS."""
+    """As on macOS. The search for an open transaction meets every object, and must evaluate none."""
+
+    class Lazy:
+        evaluated = False
+
+        @property
+        def __class__(self) -> type:  # As Django's settings and ``request.user`` have it.
+            self.evaluated = True
+            return Lazy
+
+    lazy = Lazy()
     monkeypatch.setattr(file_guard, "HAS_OFD_LOCKS", False)
     assert "commit first" in await failed_once(path, leaves_it_open)
+    assert not lazy.evaluated
 
 
 @durable_task(retry=ONCE_MORE)

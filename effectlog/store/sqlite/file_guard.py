@@ -319,7 +319,8 @@ def _checkpoints_kept_off(index: _HeldFile) -> Iterator[None]:
 def _any_transaction() -> bool:
     """Whether this process has a SQLite transaction open on any file. macOS offers no per-file check."""
     for found in gc.get_objects():
-        if isinstance(found, sqlite3.Connection):
+        # ``isinstance`` would read ``__class__``, which evaluates lazy objects such as Django's settings.
+        if issubclass(type(found), sqlite3.Connection):
             with contextlib.suppress(sqlite3.ProgrammingError):  # The connection is closed.
                 if found.in_transaction:
                     return True
