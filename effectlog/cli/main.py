@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
-from effectlog.cli.output import Failure
+from effectlog.cli.output import Failure, discard_output
 from effectlog.errors import EffectLogError
 from effectlog.printable import printable
 
@@ -147,7 +147,7 @@ def _drop_unwritable_output() -> None:
         if sys.stdout and not sys.stdout.closed:
             sys.stdout.flush()
     except OSError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        discard_output()
 
 
 # --- Environment variables ----------------------------------------------------------------------------------

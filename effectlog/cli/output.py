@@ -21,6 +21,11 @@ def echo(text: str, *, err: bool = False, file: IO[Any] | None = None, nl: bool 
     click.echo(printable(text), err=err, file=file, nl=nl)
 
 
+def discard_output() -> None:
+    """Point standard output at the null device, so that Python's flush at exit can't fail again."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 def stderr_is_stdout() -> bool:
     """Whether standard output and standard error go to the same terminal or file."""
     try:

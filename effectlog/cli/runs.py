@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from contextlib import suppress
 from copy import copy
 from datetime import UTC, datetime, timedelta
@@ -14,7 +12,7 @@ import click
 
 from effectlog.cli.command import Invocation, View, command
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
-from effectlog.cli.output import Column, Failure, confirm, echo, short_id, table
+from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
 from effectlog.doctor.run_notes import Notes, notes_about
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 from effectlog.features.children.tree import aftermath_among, aftermath_of, cancel_tree
@@ -132,7 +130,7 @@ async def _print_whole(log: EffectLog, filters: RunFilters, limit: int, before: 
             echo(more, err=True)
     except BrokenPipeError:
         # Not an error: 'grep -q' closes the pipe on a match, and a script with pipefail must not fail.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # Python flushes again at exit.
+        discard_output()
 
 
 def _next_page(shown: int, last: str) -> str:
