@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from support.scripted_agents import scripted, twice
-from support.snippets import snippets
+from support.snippets import code_blocks, snippets
 
 from effectlog import effect
 from effectlog.testing import crash_matrix
@@ -32,9 +32,7 @@ def test_the_crash_goes_as_the_page_says(framework, tmp_path):
     pytest.importorskip(framework)
     (tmp_path / "helpdesk.py").write_text(program(f"effectlog.agents.{framework}"))
     section = PAGE.partition("\n## Crash it\n")[2].partition("\n## ")[0]
-    crash, again, doubts, resolve, last = "".join(
-        re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
-    ).splitlines()
+    crash, again, doubts, resolve, last = "".join(code_blocks(section, "sh")).splitlines()
     commands = {"python": [sys.executable, "-W", "error"], "effectlog": [sys.executable, "-m", "effectlog"]}
 
     def typed(line):
@@ -97,5 +95,5 @@ def test_no_crash_books_an_amount_twice_or_loses_the_booking(budget):
 
 def test_the_rules_for_tools_are_accepted():
     capability = pytest.importorskip("effectlog.agents.pydantic_ai", exc_type=ImportError).EffectlogDurability
-    (fragment,) = re.findall(r"(?s)```py\n(.*?)```", PAGE)
+    (fragment,) = code_blocks(PAGE, "py")
     assert isinstance(eval(fragment, {"EffectlogDurability": capability, "effect": effect}), capability)

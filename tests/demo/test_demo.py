@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 import pytest
+from support.snippets import code_blocks
 
 from effectlog.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
 
@@ -64,7 +65,7 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     assert int(takeover) < 3000, "liveness decides, not the lease of 30 s"
     assert float(seconds) < 20
     assert max(map(len, out.splitlines())) <= 100
-    shown = README.read_text(encoding="utf-8").split("```text\n")[1].split("```")[0].splitlines()
+    shown = code_blocks(README.read_text(encoding="utf-8"), "text")[0].splitlines()
     assert len(shown) == 6
     assert [line for line in out.splitlines() if line in shown] == shown
     assert list(tmp_path.iterdir()) == []

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 import subprocess
 import sys
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from django_project import PAGE
+from support.snippets import code_blocks
 
 from effectlog import EffectLog
 
@@ -55,7 +55,7 @@ def test_manage_py_test_passes_and_never_opens_the_real_store(project: Project, 
 
 @pytest.mark.slow
 def test_the_page_s_ways_to_start_a_durable_task_share_one_run(project: Project) -> None:
-    (fragment,) = re.findall(r"(?s)```py\n(from .*?)```", PAGE)
+    (fragment,) = [code for code in code_blocks(PAGE, "py") if code.startswith("from ")]
     assert project.run("-c", AROUND_THE_FRAGMENT.format(fragment)) == "shipped 7\n"
 
 

@@ -14,7 +14,7 @@ import pytest
 from released.face.offered import FOR_PROGRAMS, offered
 from released.face.package import package
 from released.face.python_names import class_of, is_ours
-from support.snippets import run_snippet
+from support.snippets import code_blocks, run_snippet
 
 import effectlog
 import effectlog.testing
@@ -78,7 +78,7 @@ def test_the_page_has_every_fixture() -> None:
 
 
 def test_the_page_shows_no_private_name_and_no_bare_signature() -> None:
-    signatures = "".join(re.findall(r"(?s)```py\n(.*?)```", PAGE))
+    signatures = "".join(code_blocks(PAGE, "py"))
     assert re.findall(r"\b_\w+", signatures) == []
     assert re.findall(r"(?m)^###+ (.*)\n\n```py\n[^`]*```\n\n(?:#|\*\*)", PAGE) == []
 

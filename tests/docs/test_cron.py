@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.snippets import code_blocks
 
 from effectlog import EffectLog
 
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 pytestmark = pytest.mark.slow
 
 PAGE = (Path(__file__).parents[2] / "docs" / "cron.md").read_text(encoding="utf-8")
-(SCRIPT,) = re.findall(r"^```py\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
-_, KILL, RESOLVE = re.findall(r"^```sh\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+(SCRIPT,) = code_blocks(PAGE, "py")
+_, KILL, RESOLVE = code_blocks(PAGE, "sh")
 (CRON_COMMAND,) = re.findall(r"^30 2 \* \* \* (.*)$", PAGE, re.MULTILINE)
 SOON = 30.0
 QUIET = (0, "")

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import click
 import pytest
-from support.snippets import run_snippet, snippets
+from support.snippets import code_blocks, run_snippet, snippets
 from support.terminal import Terminal
 
 from effectlog.cli.main import command_line
@@ -65,9 +65,7 @@ def test_the_commands_and_options_that_a_page_shows_exist(paper: Path) -> None:
     text = TEXTS[paper].replace("\\\n", "")
     shown = [
         *re.findall(r"`effectlog\s+([a-z][\w-]*)([^`]*)`", text),
-        *re.findall(
-            r"\beffectlog ([a-z][\w-]*)([^#;|&\n]*)", "".join(re.findall(r"(?s)```sh\n(.*?)```", text))
-        ),
+        *re.findall(r"\beffectlog ([a-z][\w-]*)([^#;|&\n]*)", "".join(code_blocks(text, "sh"))),
     ]
     for name, arguments in shown:
         command = command_line.get_command(click.Context(command_line), name)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 import httpx
 import pytest
+from support.snippets import code_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -91,7 +92,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 @pytest.mark.slow
 def test_the_page_can_be_followed_from_top_to_bottom(shell: Shell, tmp_path: Path) -> None:
-    (script,) = re.findall(r"^```py\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+    (script,) = code_blocks(PAGE, "py")
     (tmp_path / "shop.py").write_text(script, encoding="utf-8")
     # Blocks with their output, and the commands that stand in a sentence.
     install, *steps = re.findall(

@@ -12,6 +12,7 @@ import re
 from pathlib import Path
 
 import pytest
+from support.snippets import code_blocks
 
 ROOT = Path(__file__).parents[2]
 CODE = {
@@ -19,9 +20,7 @@ CODE = {
     for path in sorted((ROOT / "examples").rglob("*.py"))
 }
 PAPERS = {
-    path.name: "\n".join(
-        re.findall(r"^```python\n(.*?)^```", path.read_text(encoding="utf-8"), re.DOTALL | re.MULTILINE)
-    )
+    path.name: "\n".join(code_blocks(path.read_text(encoding="utf-8"), "python"))
     for path in [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 }
 CLIENTS = re.compile(r"(Client|Session|\bclient)$")

@@ -12,9 +12,18 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 
+def _fenced(page: str, language: str) -> Iterator[re.Match[str]]:
+    return re.finditer(rf"^```{language}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
+
+
+def code_blocks(page: str, language: str) -> list[str]:
+    """The text of each block that is marked with this language."""
+    return [match[1] for match in _fenced(page, language)]
+
+
 def snippets(page: str) -> Iterator[tuple[int, str]]:
     """Each program of a page's text, with the line at which it begins."""
-    for match in re.finditer(r"^```python\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
+    for match in _fenced(page, "python"):
         yield page[: match.start()].count("\n") + 2, match[1]
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+from support.snippets import code_blocks
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -63,7 +63,7 @@ def test_right_calls_pass_and_wrong_ones_are_flagged(checker) -> None:
 def test_the_page_on_agents_shows_nothing_that_a_type_checker_flags(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "agents.md").read_text(encoding="utf-8")
     examples = []
-    for number, example in enumerate(re.findall(r"```python\n(.*?)```", page, re.DOTALL)):
+    for number, example in enumerate(code_blocks(page, "python")):
         examples.append(tmp_path / f"example_{number}.py")
         examples[-1].write_text(example, encoding="utf-8")
     assert len(examples) > 1
