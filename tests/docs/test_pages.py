@@ -144,14 +144,17 @@ def test_the_glossary_uses_no_word_of_another_model() -> None:
 
 OLD_VERSION = """
 from effectlog import EffectLog, blocking, durable_task
+from effectlog.store.sqlite import SqliteStore
+from effectlog.testing import MovableClock
 
 @durable_task(name="order")
 def order(order_id):
-    blocking.sleep("cool-off", 3)
+    blocking.sleep("cool-off", 86_400)
 
-with EffectLog("shop.db") as log, log.sync.worker():
+long_ago = MovableClock(1_000_000_000.0)  # The sleep can't end here, and is over in the next process.
+with EffectLog(SqliteStore("shop.db", clock=long_ago)) as log, log.sync.worker():
     run = log.sync.enqueue(order.with_options(idempotency_key="A-1"), "A-1")
-    while not run.record().marks:  # The sleep's end is recorded.
+    while run.record().state != "waiting":
         pass
 """
 AFTER_THE_DEPLOY = """
@@ -168,7 +171,7 @@ with EffectLog("shop.db") as log, log.sync.worker():
 def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
     ((_, recipe),) = snippets(TEXTS[ROOT / "docs" / "upgrading.md"])
     assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
-    done = run_snippet(recipe.replace("days=1", "seconds=3") + AFTER_THE_DEPLOY, tmp_path)
+    done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
     assert done.stdout == "['ship:A-1']\n", done.stderr
 
 
