@@ -62,6 +62,7 @@ def effect(
     approval_if: Callable[..., bool] | None = None,
     approval_within: Duration | None = None,
     undo: Callable[..., Any] | None = None,
+    own_key: bool = False,
 ) -> Callable[[F], F]:
     """Declare that calls of this function act on the outside world.
 
@@ -107,6 +108,8 @@ def effect(
         undo: the effect that reverses this one if its run is undone; see ``Run.undo``. The undo receives
             this effect's arguments by parameter name; they are stored with the *started* record. To receive
             this effect's result too, give the undo one more parameter, either first or named ``result``.
+        own_key: declares that the function sends an idempotency key of its own, which is the same in every
+            attempt, instead of ``operation_id()``. effectlog then doesn't warn that no key is sent.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
@@ -150,6 +153,7 @@ def effect(
             transactional=transactional,
             final=error_types(final, f"{what}: final="),
             ignore=ignored,
+            own_key=own_key,
             approval=approval_of(
                 approval,
                 approval_if,

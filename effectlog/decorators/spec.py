@@ -69,6 +69,8 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     undo: Undo | None = None
     advice_for_nested: str | None = None
     """If set, an effect that is called inside this one causes a warning with this advice."""
+    own_key: bool = False
+    """Whether the function is declared to send a stable idempotency key that isn't the operation id."""
 
 
 class EffectCall(Struct, frozen=True):
