@@ -11,7 +11,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -37,7 +36,6 @@ def fulfil(order: str, cents: int) -> str:
 
 
 def pack_parcel() -> None:
-    time.sleep(0.1)
     if os.environ.get("DIES_HERE"):
         os.kill(os.getpid(), signal.SIGKILL)
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from benchmarks.failure_window.rig import PATIENCE, Player, Stage
 from benchmarks.failure_window.scenarios import Act, Case, Counts, Point
 from benchmarks.failure_window.worker import Settings, StoreAt, receipt, receipt_blocking
-from effectlog import Applied, EffectLog, EffectState, NotApplied, RunHeld
+from effectlog import Applied, EffectLog, NotApplied, RunHeld
 from effectlog.clock import SystemClock
 from effectlog.errors import StoreRefused
 
@@ -147,22 +147,11 @@ class _Play:
             if self.case.point is not Point.BEGUN:
                 self.a.order("go")
         if self.case.point is not Point.BEGUN:
-            await self._reached()
+            await self.a.told(self.case.point)
         await self._persisted("at the boundary")
         await self._interrupt()
         if self.case.act in (Act.KILL, Act.RELEASE):
             await self._taken_over()
-
-    async def _reached(self) -> None:
-        await self.a.told(self.case.point)
-        if self.case.point is Point.RETURNED:
-            await self._completed()
-
-    async def _completed(self) -> None:
-        """The effect has returned; the boundary is reached when its record is in the store."""
-        async with asyncio.timeout(PATIENCE):
-            while not any(e.state is EffectState.COMPLETED for e in (await self.run.record()).effects):
-                await asyncio.sleep(0.001)
 
     async def _interrupt(self) -> None:
         match self.case.act:

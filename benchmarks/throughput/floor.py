@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 GROUP = 100
 """Records in one commit, side by side."""
+STATES = ("started", "completed")
 BESIDE_EFFECTS = 3
 """Commits of a run beside those of its effects: enqueue, claim, end."""
 
@@ -37,14 +38,16 @@ def side_by_side(store: str, runs: int, effects: int = EFFECTS) -> Rate:
         [(f"run-{run}", f"effect:{number}", state) for run in range(first, min(first + GROUP, runs))]
         for first in range(0, runs, GROUP)
         for number in range(effects)
-        for state in ("started", "completed")
+        for state in STATES
     ]
     return _committed(store, groups, runs * effects)
 
 
 def in_sequence(store: str, effects: int) -> Rate:
-    """One record a commit, and one commit an effect."""
-    return _committed(store, [[("run", f"effect:{n}", "started")] for n in range(effects)], effects)
+    """One record a commit, and two commits an effect."""
+    return _committed(
+        store, [[("run", f"effect:{n}", state)] for n in range(effects) for state in STATES], effects
+    )
 
 
 def latency(store: str, samples: int, effects: int = EFFECTS) -> Rate:
@@ -53,7 +56,7 @@ def latency(store: str, samples: int, effects: int = EFFECTS) -> Rate:
     with _opened(store) as commit:
 
         def run() -> None:
-            for _ in range(BESIDE_EFFECTS + effects):
+            for _ in range(BESIDE_EFFECTS + len(STATES) * effects):
                 commit([("run", f"effect:{next(numbers)}", "started")])
 
         return p50_sync(run, samples)

@@ -96,6 +96,7 @@ class AgentRun:
         self._unsure: dict[str, str] = {}
         """The tool calls without a final outcome, each with its error as text."""
         self._uses_tools = self.begun = False
+        self._first_tool = threading.RLock()
         self.step = 0
         """How many answers the model has given."""
         with _lock:
@@ -142,7 +143,7 @@ class AgentRun:
 
         The key has the call's place in the answer, because ids may be missing or repeat, even in one answer.
         """
-        with _lock:
+        with self._first_tool:  # On a thread, ``fact`` waits for the store. Other runs must not wait too.
             if not self._uses_tools:
                 fact(f"{self.key}{_USES_TOOLS}", lambda: self._refuse_replacement(attempt))
                 self._uses_tools = True

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from msgspec.structs import replace
 
 from effectlog import user_warnings
-from effectlog.attempt.calls import InFlight, Resting, Waits, retrieve_exception
+from effectlog.attempt.calls import InFlight, Resting, Unanswered, Waits, retrieve_exception
 from effectlog.attempt.lease import PauseAwareTimer, why_lost
 from effectlog.clock import utc
 from effectlog.context import CurrentAttempt
@@ -31,13 +31,16 @@ from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, Leas
 from effectlog.model import EffectState, MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import note_outcome
+from effectlog.store.rules.late_outcomes import late_outcome_of
 from effectlog.store.working_set import WorkingSet
 from effectlog.telemetry import SILENT
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
+    from effectlog.attempt.receipt import Receipt
     from effectlog.decorators.spec import EffectCall, TaskSpec, WaitCall
+    from effectlog.engine.batches import Resolve
     from effectlog.engine.engine import Engine, Runtime
     from effectlog.errors import StoreError
     from effectlog.store.rows import EffectRow, RunRow, StoredRun
@@ -179,6 +182,7 @@ class Attempt:
     """The names of effects that the body called but that could not start before the body ended."""
     resting: Resting = field(default_factory=Resting)
     unawaited: dict[int, tuple[str, Any]] = field(default_factory=dict)
+    unanswered: dict[str, Unanswered] = field(default_factory=dict)
     _in_flight: dict[str, InFlight] = field(default_factory=dict)
     _left_behind: set[asyncio.Task[Any]] = field(default_factory=set)
     """The asyncio tasks that finish effect calls whose callers were cancelled."""
@@ -361,6 +365,10 @@ class Attempt:
         return self.stop_reason is StopReason.LOST
 
     @property
+    def body_is_over(self) -> bool:
+        return self.stop_reason is StopReason.OVER
+
+    @property
     def released(self) -> bool:
         """Whether the worker is releasing the run or has released it."""
         return self.stop_reason in (StopReason.RELEASED, StopReason.RELEASING)
@@ -470,6 +478,8 @@ class Attempt:
     def leave_behind(self, key: str) -> None:
         """Note that the caller was cancelled, so the call's current request will not be retried."""
         self._in_flight[key].left_behind = True
+        if (call := self.unanswered.get(key)) is not None:
+            call.cancelled = True
 
     def is_left_behind(self, key: str) -> bool:
         return self._in_flight[key].left_behind
@@ -514,17 +524,16 @@ class Attempt:
             else:
                 self._take_over(effect)
 
-    def record(self, command: c.FinishEffect) -> EffectRow:
-        """Submit an outcome to the engine, and return the row that the store is predicted to hold."""
+    def record(self, command: c.FinishEffect, receipt: Receipt | None = None) -> None:
+        """Submit an outcome to the engine, and predict the row that the store will hold."""
         with self._lock:
-            foreseen = self.journal[command.key]
-            _foresight.apply(self.run.row, foreseen, command)
+            _foresight.apply(self.run.row, self.journal[command.key], command)
+            self._in_flight[command.key].due_at = None  # The effect's ``timeout=`` ends with its request.
             self._returned_at[command.key] = time.monotonic()
             if command.outcome is c.RequestOutcome.COMPLETED and not self.is_left_behind(command.key):
                 self._answered.add(command.key)
-        self.post(command, self._recorded)
+        self.post(command, partial(self._recorded, receipt))
         self.observer.outcome(command)
-        return foreseen
 
     def committed(self, command: c.FinishEffect, effect: EffectRow) -> None:
         """Adopt an outcome that a transactional effect committed with its writes, bypassing the engine."""
@@ -534,14 +543,14 @@ class Attempt:
             self._answered.add(command.key)
         self.observer.outcome(command)
 
-    def post(
-        self, command: c.FinishEffect, resolve: Callable[[list[c.Outcome] | None, BaseException | None], None]
-    ) -> None:
+    def post(self, command: c.FinishEffect, resolve: Resolve) -> None:
         """Submit an outcome. Retry for at least one lease period, because even a late outcome is evidence."""
         until = max(self.lease_until, time.monotonic() + self.runtime.lease)
         self.engine.post(command, until=until, resolve=resolve, chain=self.chain)
 
-    def _recorded(self, outcomes: list[c.Outcome] | None, error: BaseException | None) -> None:
+    def _recorded(
+        self, receipt: Receipt | None, outcomes: list[c.Outcome] | None, error: BaseException | None
+    ) -> list[asyncio.Future[Any]]:
         if error is not None:
             logger.error(
                 "effectlog: an outcome of run %s, attempt %s could not be recorded; the effect is in doubt: "
@@ -552,12 +561,16 @@ class Attempt:
                 extra=self.extra,
             )
             self.end(StopReason.LOST, str(error))
-            return
         for outcome in outcomes or ():
             if isinstance(outcome, c.EffectStored):
                 self.learn(outcome.effect)
-            if not isinstance(outcome, c.EffectStored) or outcome.late:
+            if not isinstance(outcome, c.EffectStored) or outcome.late or self._is_evidence(outcome.effect):
                 self.end(StopReason.LOST)
+        return [] if receipt is None else receipt.close(stored=not self.lost)
+
+    def _is_evidence(self, effect: EffectRow) -> bool:
+        """Whether the store completed the effect with this attempt's result after the run had moved on."""
+        return effect.resolved_by is not None and effect.resolved_by == late_outcome_of(self.fence.attempt)
 
     def settle_left(
         self, effect: EffectRow, settle: float, *, also_own: bool, known: float | None = None
@@ -603,6 +616,7 @@ class Attempt:
         That context keeps the attempt alive for as long as the connection exists.
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
+        self.unanswered.clear()  # The errors refer to the body's frames.
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())
@@ -614,12 +628,12 @@ class Attempt:
 # runs can still succeed. Recording another awaited run's outcome doesn't count as acting on a failure.
 
 
-def post_mark(attempt: Attempt, command: c.Mark) -> None:
+def post_mark(attempt: Attempt, command: c.Mark, receipt: Receipt | None = None) -> None:
     """Submit a mark ahead of later writes, without waiting. If it can't be recorded, the attempt is lost."""
     if command.kind is not MarkKind.RESULT:
         record_failures(attempt)
 
-    def recorded(outcomes: list[c.Outcome] | None, error: BaseException | None) -> None:
+    def recorded(outcomes: list[c.Outcome] | None, error: BaseException | None) -> list[asyncio.Future[Any]]:
         if error is not None:
             logger.error(
                 "effectlog: a mark of run %s, attempt %s could not be recorded: %s",
@@ -629,9 +643,10 @@ def post_mark(attempt: Attempt, command: c.Mark) -> None:
                 extra=attempt.extra,
             )
             attempt.end(StopReason.LOST, str(error))
-        for outcome in outcomes or ():
-            if not isinstance(outcome, c.MarkStored):
-                stopped_by(attempt, outcome)
+        refused = [outcome for outcome in outcomes or () if not isinstance(outcome, c.MarkStored)]
+        if refused:
+            stopped_by(attempt, refused[0])
+        return [] if receipt is None else receipt.close(stored=error is None and not refused)
 
     attempt.engine.post(command, until=attempt.lease_until, resolve=recorded, chain=attempt.chain)
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Sequence
     from types import FrameType
 
+    from effectlog.attempt.receipt import Receipt
     from effectlog.model import ErrorInfo
     from effectlog.store.rows import MarkRow, RunEnd
 
@@ -58,6 +59,15 @@ class InFlight(Struct, eq=False):
         """Mark the call as ended. Requires the lock. Return the future to complete after releasing it."""
         self._done = True
         return self._over
+
+
+class Unanswered(Struct):
+    """A call of an effect that must not be duplicated, whose caller has not received a result."""
+
+    name: str
+    error: BaseException | None = None
+    """What the call raised."""
+    cancelled: bool = False
 
 
 def retrieve_exception(task: asyncio.Task[Any]) -> None:
@@ -215,6 +225,11 @@ class Waits:
     """The number of active calls to functions wrapped by ``current_attempt().bind``."""
     derived: set[str] | None = None
     """The keys that ``derived_key`` has given the body."""
+    unconfirmed: Receipt | None = None
+    """The latest record that no caller waited for: a fact on an event loop, or a cancelled caller's result.
+
+    The next replay or wait does so. The next request needn't, because its *started* record comes later.
+    """
     _callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
     """The asyncio tasks, other than the body's, that have called an effect or a wait."""
 

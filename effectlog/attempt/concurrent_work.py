@@ -6,10 +6,11 @@ import asyncio
 import concurrent.futures
 import contextlib
 import gc
+import logging
 import sys
 import time
 import weakref
-from contextvars import Context
+from contextvars import Context, ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
 
 T = TypeVar("T")
+logger = logging.getLogger("effectlog")
 
 # --- Work that prevents parking -----------------------------------------------------------------------------
 # Parking must not interrupt any work. A wait parks the run only from the body's own asyncio task or thread,
@@ -196,7 +198,7 @@ async def signals_last(operation: Coroutine[object, object, T]) -> T:
 class CallerLeft(BaseException):
     """The caller was cancelled. Its request is still running or has just returned."""
 
-    def __init__(self, request: asyncio.Task[Any], cancelled: asyncio.CancelledError) -> None:
+    def __init__(self, request: asyncio.Task[Any], cancelled: BaseException) -> None:
         super().__init__()
         self.request = request
         self.cancelled = cancelled
@@ -212,13 +214,18 @@ async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, An
     on_own_loop = isinstance(attempt.waits.body, int)
     request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
     attempt.own_request(key, request)
-    over = _RequestDone()
+    over = Waiter()
     request.add_done_callback(over.request_done)
     try:
         await over
     except asyncio.CancelledError as cancelled:
         if attempt.interrupted:
             request.cancel()
+        elif request.done() and not request.cancelled() and request.exception() is None:
+            if (instead := cancelled_after_return(attempt, cancelled, over)) is None:
+                return request.result()
+            attempt.leave_behind(key)
+            raise CallerLeft(request, instead) from None
         if not over.in_time_limit:
             await _until_returned(attempt, key, request)
         if not attempt.interrupted:
@@ -247,10 +254,10 @@ class _OutlivesMain(asyncio.Task[Any]):
         return True
 
 
-class _RequestDone(asyncio.Future[None]):
-    """The future that the caller awaits. It records whether a timeout cancelled it."""
+class Waiter(asyncio.Future[None]):
+    """The future that an effect's caller awaits. It records whether a timeout or a sibling cancelled it."""
 
-    in_time_limit = False
+    in_time_limit = by_sibling = False
 
     def request_done(self, request: asyncio.Task[Any]) -> None:
         retrieve_exception(request)  # The caller may have been cancelled.
@@ -259,11 +266,14 @@ class _RequestDone(asyncio.Future[None]):
 
     def cancel(self, msg: Any | None = None) -> bool:
         self.in_time_limit |= _called_by(_TIME_LIMITS)
+        self.by_sibling |= _called_by(_SIBLING_FAILED)
         return super().cancel(msg)
 
 
 _TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
 """The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
+_SIBLING_FAILED = frozenset({"_on_task_done", "task_done", "_cancel_again"})
+"""The functions in asyncio and anyio that cancel a task group because one of its tasks failed."""
 _ENDS_LOOP = frozenset({"_cancel_all_tasks"})
 """The function that cancels the remaining tasks when ``asyncio.run`` ends."""
 
@@ -298,3 +308,48 @@ def shielded_from_anyio() -> AbstractContextManager[object]:
     """Return a shielding scope if anyio is imported, because anyio repeats a cancellation until exit."""
     anyio = sys.modules.get("anyio")
     return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+
+
+# --- Cancellations after a call has returned ----------------------------------------------------------------
+# The caller must not conclude that the call failed: it could pay in another way. Handing it the result is not
+# enough, because a timeout around ``gather`` or a task group would still raise. So the run is released, and
+# the next attempt replays the call. A sibling's error must reach the body, though. Then the caller gets its
+# result, and is cancelled again at its next effect or ``await``.
+
+_deferred: ContextVar[tuple[asyncio.Task[Any], int] | None] = ContextVar("effectlog_cancelled", default=None)
+"""A cancelled task and its count of cancellations. Threads and tasks that it still starts inherit this."""
+
+
+def cancelled_after_return(
+    attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter | None = None
+) -> BaseException | None:
+    """Return what to raise instead of the cancellation, or None if the caller gets its result first."""
+    if attempt.interrupted or attempt.body_is_over:
+        return cancelled  # No effect starts any more.
+    if waiter is None or not waiter.by_sibling or (task := asyncio.current_task()) is None:
+        logger.info(
+            "effectlog: a caller in run %s was cancelled just after its effect returned, so the run is "
+            "released, and its next attempt gets the recorded result",
+            attempt.run_id,
+            extra=attempt.extra,
+        )
+        attempt.refuse("")  # Without a reason, the run is due again at once.
+        return attempt.signal()
+    _deferred.set((task, task.cancelling()))
+    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=_context_of(task))
+    return None
+
+
+def _cancel_again(task: asyncio.Task[Any], message: object = None) -> None:
+    if take_cancellation():
+        task.uncancel()  # It is still one cancellation.
+        task.cancel(message)
+
+
+def take_cancellation() -> bool:
+    """Whether the calling code has a deferred cancellation, which the caller must now deliver."""
+    if (deferred := _deferred.get()) is None:
+        return False
+    _deferred.set(None)
+    task, count = deferred
+    return task.cancelling() >= count  # A task group withdraws its cancellation when its block ends.

@@ -25,7 +25,15 @@ from effectlog.decorators.functions import (
     short_name,
 )
 from effectlog.decorators.registry import Definition, declare
-from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, LookUpArguments, check_effect
+from effectlog.decorators.spec import (
+    Annotation,
+    EffectCall,
+    EffectSpec,
+    LookUpArguments,
+    check_effect,
+    check_nested,
+    check_retry_decorators,
+)
 from effectlog.errors import ConfigurationError, EffectLogWarning
 from effectlog.features.approvals.declared import approval_of, needs_attempt
 from effectlog.features.undo.declared import undo_of
@@ -63,12 +71,13 @@ def effect(
     approval_within: Duration | None = None,
     undo: Callable[..., Any] | None = None,
     own_key: bool = False,
+    after_doubt: bool = False,
 ) -> Callable[[F], F]:
     """Declare that calls of this function act on the outside world.
 
-    Inside an attempt, effectlog commits a *started* record before the call and records the outcome
-    afterwards. A later attempt gets the recorded result and sends nothing. Outside an attempt, the function
-    behaves as if it were not decorated.
+    Inside an attempt, effectlog commits a *started* record before the call and the result, or a ``final``
+    error, before the caller gets it. A later attempt gets the recorded result and sends nothing. Outside an
+    attempt, the function behaves as if it were not decorated.
 
     The effect is not duplicated if the destination deduplicates by operation id (within its send horizon), if
     the policy is ``"hold"``, or if a look-up finds the first request. Without deduplication, one risk
@@ -110,6 +119,8 @@ def effect(
             this effect's result too, give the undo one more parameter, either first or named ``result``.
         own_key: declares that the function sends an idempotency key of its own, which is the same in every
             attempt, instead of ``operation_id()``. effectlog then doesn't warn that no key is sent.
+        after_doubt: declares that the effect is no fallback, as an alert isn't. It may then start without a
+            warning in the ``except`` block that handles the error of another effect in doubt.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
@@ -154,6 +165,7 @@ def effect(
             final=error_types(final, f"{what}: final="),
             ignore=ignored,
             own_key=own_key,
+            after_doubt=after_doubt,
             approval=approval_of(
                 approval,
                 approval_if,
@@ -169,6 +181,7 @@ def effect(
         if contract is not None:
             contract.check_operation_id()
         check_effect(spec)
+        check_retry_decorators(spec, inner)
         if isinstance(inner, FunctionType):
             plain(function).__effectlog__ = SentByValue(stored)
         caller = _Caller(spec, key, inner)
@@ -219,6 +232,8 @@ class _Caller:
                 self._warned = True
                 message = f"effect {self.spec.name} has no key and no record inside {here.spec.name}"
                 warn_caller(f"{message}; {here.spec.advice_for_nested}", {})
+            elif here.attempt is not None and here.spec is not None and not here.spec.advice_for_nested:
+                check_nested(self.spec, here.spec, here.attempt)
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         call = self._bind(wrapped, instance, args, kwargs)
         if (keys := watched_keys.get()) is not None:

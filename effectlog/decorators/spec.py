@@ -16,6 +16,7 @@ from effectlog.user_warnings import users_level, warn
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from effectlog.context import RunningAttempt
     from effectlog.contract import Destination
     from effectlog.features.approvals.declared import Approval
     from effectlog.keys import Binder, KeyTemplate
@@ -71,6 +72,8 @@ class EffectSpec(Struct, frozen=True, weakref=True):
     """If set, an effect that is called inside this one causes a warning with this advice."""
     own_key: bool = False
     """Whether the function is declared to send a stable idempotency key that isn't the operation id."""
+    after_doubt: bool = False
+    """Whether the effect is declared to be harmless in the error handler of an effect in doubt."""
 
 
 class EffectCall(Struct, frozen=True):
@@ -309,3 +312,46 @@ def _horizon_warning(effect: EffectSpec, retry: Retry | None, who: str) -> str |
         f"{effect.name} is in doubt after that, it will be held. Retry sooner or less often, or give the "
         "effect a look-up (in_doubt=)"
     )
+
+
+# --- Repeats that bypass the policy -------------------------------------------------------------------------
+
+_RETRY_LIBRARIES = ("tenacity", "stamina", "backoff")
+
+
+def check_retry_decorators(effect: EffectSpec, function: Any) -> None:
+    """Warn at decoration if another library repeats the request inside an effect that must not resend."""
+    if effect.policy is Policy.RESEND or (effect.destination is not None and effect.destination.deduplicates):
+        return
+    # ``functools.wraps`` overwrites a wrapper's ``__module__``, but not its globals.
+    found = inspect.unwrap(function, stop=_retry_library)
+    if library := _retry_library(found):
+        warn(
+            f"effect {effect.name} wraps a retry decorator of {library}, which repeats the request after a lost "
+            f"answer, before the policy {effect.policy.value!r} can prevent a duplicate. Remove that "
+            "decorator, and declare retry=Retry(...) with not_applied= for the errors that are safe to retry"
+        )
+
+
+def _retry_library(function: Any) -> str:
+    package = str(getattr(function, "__globals__", {}).get("__name__", "")).partition(".")[0]
+    return package if package in _RETRY_LIBRARIES else ""
+
+
+def check_nested(inner: EffectSpec, outer: EffectSpec, attempt: RunningAttempt) -> None:
+    """Warn if ``inner`` is called inside an effect that may be resent without the protection it declares."""
+    contract, around = inner.destination, outer.destination
+    if outer.policy is not Policy.RESEND or (inner.policy is Policy.RESEND and contract is None):
+        return
+    if contract is not None and around is not None and contract.shares_keys_with(around):
+        return
+    if attempt.runtime.is_first("nested", inner.name, outer.name):
+        declared = f"policy {inner.policy.value!r}"
+        if inner.policy is Policy.RESEND and contract is not None:
+            declared = f"contract {contract.name}"
+        warn(
+            f"effect {inner.name} is called inside effect {outer.name} (run {attempt.run_id}), so it has no "
+            f"record of its own and its {declared} is ignored: a resend of {outer.name} repeats it. Call it "
+            f"from the task, or remove @effect from {outer.name}, or declare in_doubt='hold' there",
+            run_id=attempt.run_id,
+        )

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from effectlog.decorators.task import Task
     from effectlog.model import RunRecord
-    from effectlog.runs.run import Run
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +46,7 @@ class Part:
     task: Task[..., str, Any]
     path: str
     killed_after: str
-    """``accepted`` kills before the response arrives. ``completed`` kills once the result is journaled."""
+    """``accepted`` kills before the response arrives. ``returned`` kills once the task has the result."""
     promised: Counts
     moral: str
 
@@ -73,10 +72,10 @@ PARTS = (
     ),
     Part(
         "order-3",
-        "Killed after the answer was recorded",
+        "Killed right after the call returned",
         tasks.sell_and_pack,
         "",
-        "completed",
+        "returned",
         Counts(attempts=2, requests=1, effects=1),
         "charged once: the result comes from the journal, nothing is sent",
     ),
@@ -158,8 +157,8 @@ async def _play(part: Part, setup: _Setup) -> Outcome:
     run = await setup.log.enqueue(part.task, f"{url}{part.path}", part.order, _CENTS)
     sent = await processes.wait_until("a worker sends the charge", "send", order=part.order)
     await processes.wait_until("the destination accepts it", "accepted", order=part.order)
-    if part.killed_after == "completed":
-        await _completed(run)
+    if part.killed_after == "returned":
+        await processes.wait_until("the task gets the answer", "returned", order=part.order)
     sent.child.kill()
     setup.workers.remove(sent.child)
     await run.result(timeout=_PATIENCE)
@@ -168,13 +167,6 @@ async def _play(part: Part, setup: _Setup) -> Outcome:
     counts = Counts(len(record.attempts), seen["requests"], seen["effects"])
     events = [event for event in processes.events if event.facts.get("order") == part.order]
     return Outcome(part, counts, tuple(sorted(_moments(events, sent, record))))
-
-
-async def _completed(run: Run[Any]) -> None:
-    """Wait until the effect's result is in the journal, where a crash can no longer lose it."""
-    async with asyncio.timeout(_PATIENCE):
-        while not any(effect.finished_at for effect in (await run.record()).effects):  # noqa: ASYNC110 - poll
-            await asyncio.sleep(0.001)
 
 
 def _get_json(url: str) -> Any:
@@ -325,6 +317,8 @@ def _moments(events: list[_Event], first: _Event, record: RunRecord) -> Iterator
 def _words(event: _Event, first: _Event) -> tuple[str, str]:
     if event.name == "send":
         return ("A", "sends the charge") if event is first else ("B", "sends the charge again")
+    if event.name == "returned":
+        return "A", "has the answer"
     if event.name == "accepted":
         return "destination", f"accepts it: effect {event.facts['nth']}"
     return "destination", "recognises the key: a duplicate, answered as the first"

@@ -37,6 +37,7 @@ def sell_and_pack(destination: str, order: str, cents: int) -> str:
     """Charge once. The first attempt then blocks until its worker is killed."""
     receipt = charge_with_key(destination, order, cents)
     if current_attempt().number == 1:
+        report("returned", order=order)
         threading.Event().wait()
     return receipt
 

@@ -1,7 +1,7 @@
 """Runs one effect call, from reading the journal to returning the result.
 
-The *started* record is durable before the function is called. The outcome is submitted to the engine before
-the caller receives it. An effect in doubt is resent only if its declared policy allows that.
+The *started* record is durable before the function is called. A result or a permanent failure is durable
+before the caller receives it. An effect in doubt is resent only if its declared policy allows that.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from effectlog.attempt.attempt import StopReason, stopped_by
-from effectlog.attempt.calls import running_loop
+from effectlog.attempt.calls import Unanswered, running_loop
+from effectlog.attempt.concurrent_work import cancelled_after_return, take_cancellation
 from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
 from effectlog.effects import doubt_policy, waits
@@ -27,7 +28,9 @@ from effectlog.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
+from effectlog.effects.fallbacks import warn_of_fallback
 from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
+from effectlog.effects.recorded import Recorded, confirm
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
 from effectlog.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog.error_info import declared_failure, describe
@@ -57,6 +60,8 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
     """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not isinstance(call, EffectCall):
         return waits.make(attempt, call)
+    if attempt.unanswered:
+        warn_of_fallback(attempt, call)
     steps = Call(attempt, call, in_time=attempt.stop_reason is None).run
     if not call.spec.is_async:
         began, credit = time.monotonic(), attempt.pause_credit
@@ -77,7 +82,9 @@ class Call(CallState):
         attempt, key = self.attempt, self.call.key
         attempt.unawaited.pop(id(self.call), None)
         task = attempt.waits.note_caller()
-        if (effect := attempt.replayable(key)) is not None:
+        if take_cancellation():
+            raise asyncio.CancelledError
+        if attempt.waits.unconfirmed is None and (effect := attempt.replayable(key)) is not None:
             # Nothing is awaited or written, so the key needs no reservation.
             attempt.check_open(self.spec.name if self.in_time else None)
             attempt.resting.close(key)
@@ -86,7 +93,8 @@ class Call(CallState):
         while other := attempt.enter(key, task if self.spec.is_async else None):
             try:
                 await Join(other, key)
-            except asyncio.CancelledError:
+            except asyncio.CancelledError as cancelled:
+                self._release_if_returned(cancelled)
                 if attempt.interrupted or not attempt.resting.binds(key):
                     raise
                 attempt.leave_resting(f"a caller of effect {key!r} was cancelled")  # No fallback, as below.
@@ -97,7 +105,7 @@ class Call(CallState):
                 try:
                     if reason:
                         await self._rest_in_doubt(reason)
-                    return await self._result()
+                    value = await self._result()
                 except NeedsDecision as needed:
                     reason = str(needed)
                 except asyncio.CancelledError:
@@ -105,12 +113,26 @@ class Call(CallState):
                     if attempt.interrupted or not attempt.resting.binds(key):
                         raise
                     leave(self)
+                else:
+                    if attempt.unanswered and not attempt.is_left_behind(key):
+                        attempt.unanswered.pop(key, None)
+                    return value
+        except (Exception, asyncio.CancelledError) as error:
+            if (unanswered := attempt.unanswered.get(key)) is not None:
+                unanswered.error = error
+                unanswered.cancelled |= isinstance(error, asyncio.CancelledError)
+            raise
         finally:
             if attempt.stop_reason is None:
                 attempt.resting.close(key)
             else:
                 attempt.resting.leave(key)
             attempt.leave(key)
+
+    def _release_if_returned(self, error: BaseException) -> None:
+        """Release the run if ``error`` is a cancellation that would hide the effect's result."""
+        if isinstance(error, asyncio.CancelledError) and self.effect and self.effect.settled_for_good:
+            raise cancelled_after_return(self.attempt, error) or error from None
 
     async def _rest_in_doubt(self, reason: str) -> None:
         attempt, key, seen = self.attempt, self.call.key, self.effect
@@ -129,6 +151,7 @@ class Call(CallState):
             if effect is not None:
                 if not effect.unsettled:
                     attempt.resting.close(key)
+                    await confirm(attempt)
                 match self._next_step(effect):
                     case NextStep.REPLAY:
                         if effect.resolved_by is not None and await take_back_unfit(self, effect):
@@ -318,6 +341,8 @@ class Call(CallState):
         attempt.resting.close(key)
         scope = self.request_scope(effect)
         attempt.begin_request(key, spec.timeout)
+        if self.binds:
+            attempt.unanswered[key] = Unanswered(spec.name)
         try:
             invoke = Invoke(
                 attempt,
@@ -334,9 +359,16 @@ class Call(CallState):
                 raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
             if spec.transactional:
+                self._release_if_returned(error)
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
-        return True, value if spec.transactional else self.complete(value)
+        else:
+            return True, value if spec.transactional else self.complete(value)
+        finally:
+            if self.receipt is not None and attempt.is_left_behind(key):
+                attempt.waits.unconfirmed = self.receipt  # The caller's loop may be about to close.
+            elif self.receipt is not None:
+                await Recorded(attempt, self.receipt)
 
     def _check_still_allowed(self, effect: EffectRow) -> None:
         """Recheck just before sending: the process may have been suspended since the *started* record."""

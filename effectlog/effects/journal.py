@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 from msgspec import json
 
+from effectlog.attempt.receipt import Receipt
 from effectlog.codec import convert, declared, misfit
 from effectlog.context import Request
 from effectlog.effects.doubt_policy import contract_of
@@ -237,6 +238,8 @@ class CallState:
     """The lane of the rate limit's queue in which this call waited for its slot."""
     stale = 0
     """How many rate limit slots this call was granted but could not use in time."""
+    receipt: Receipt | None = None
+    """The record of the call's result or permanent failure, once it is submitted."""
 
     def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
         self.attempt = attempt
@@ -285,10 +288,19 @@ class CallState:
 
     def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
         info = error if isinstance(error, ErrorInfo) else describe(error)
-        self.attempt.record(c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more))
+        command = c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more)
+        if outcome is c.RequestOutcome.FINAL:
+            self._record_for_good(command)
+        else:
+            self.attempt.record(command)
+
+    def _record_for_good(self, command: c.FinishEffect) -> None:
+        receipt = Receipt(f"effect {self.spec.name}", self.call.function)
+        self.attempt.record(command, receipt)
+        self.receipt = receipt
 
     def complete(self, value: Any) -> Any:
-        """Queue the *completed* record without awaiting its commit. Return the result as a replay would."""
+        """Submit the *completed* record, which ``receipt`` tracks. Return the result as a replay would."""
         if inspect.isawaitable(value):
             refusal = awaitable_error(self.spec.name, value)
             # The coroutine never ran, but the function that made it did.
@@ -300,11 +312,11 @@ class CallState:
             # The request has completed. It must not be repeated, even though its result can't be stored.
             info = describe(error)
             problem = info.message if isinstance(error, EffectLogError) else f"{info.type}: {info.message}"
-            self.attempt.record(self.completion(None, problem))
+            self._record_for_good(self.completion(None, problem))
             if not isinstance(error, Exception):
                 raise
             raise _unstorable(self.attempt.run_id, self.call.key, problem, error) from error
-        self.attempt.record(self.completion(data, not_as_declared))
+        self._record_for_good(self.completion(data, not_as_declared))
         return copy
 
     def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:

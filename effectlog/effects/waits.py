@@ -6,14 +6,18 @@ is parked only if it has no other active work.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from typing import TYPE_CHECKING, Any
 
 from effectlog.attempt.attempt import post_mark, stopped_by
-from effectlog.attempt.concurrent_work import Parking
+from effectlog.attempt.calls import running_loop
+from effectlog.attempt.concurrent_work import Parking, take_cancellation
+from effectlog.attempt.receipt import Receipt
 from effectlog.codec import convert
 from effectlog.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
 from effectlog.effects.parking import PARK_AFTER, blocked, park, refuse_beside
+from effectlog.effects.recorded import Recorded, confirm
 from effectlog.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.features.children.wait import wait_for_ends
@@ -21,6 +25,7 @@ from effectlog.model import BODY_MARKS, MarkKind
 from effectlog.printable import shell_word
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER, name_of_signal
+from effectlog.user_warnings import users_line
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
@@ -52,9 +57,12 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
     attempt.unawaited.pop(id(call), None)
     attempt.waits.note_caller()
     attempt.check_open()
+    if isinstance(call, FactCall):
+        return await _fact(attempt, call)
+    if take_cancellation():
+        raise asyncio.CancelledError
+    await confirm(attempt)
     match call:
-        case FactCall():
-            return _fact(attempt, call)
         case SleepCall():
             refuse_beside(attempt, call.what, call.length)
             return await _sleep(attempt, call)
@@ -65,7 +73,7 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             return await wait_for_ends(attempt, call)
 
 
-def _fact(attempt: Attempt, call: FactCall) -> Any:
+async def _fact(attempt: Attempt, call: FactCall) -> Any:
     mark = attempt.waits.claim_once(MarkKind.FACT, call.key, call.what)
     if mark is None:
         value = call.function()
@@ -77,7 +85,14 @@ def _fact(attempt: Attempt, call: FactCall) -> Any:
                 "outside system, so make it an effect"
             )
         data = attempt.runtime.stored(value, "the fact takes", path="fact")
-        post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence))
+        new = c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence)
+        file, number = line = users_line()
+        receipt = Receipt(f"the fact at {file}:{number}", line)
+        post_mark(attempt, new, receipt)
+        if running_loop() is None:
+            await Recorded(attempt, receipt)
+        else:
+            attempt.waits.unconfirmed = receipt  # Waiting here would block the loop.
     else:
         data = mark.value or b""
     return attempt.runtime.codec.decode(data)

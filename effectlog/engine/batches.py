@@ -12,7 +12,7 @@ import threading
 import time
 from collections import deque
 from itertools import compress, starmap
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 from weakref import WeakSet
 
 from msgspec import Struct, field
@@ -25,7 +25,7 @@ from effectlog.store.rules.execute import needs
 
 if TYPE_CHECKING:
     import asyncio
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from concurrent.futures import Future
 
     from effectlog.store.commands import Chain, Command, Outcome
@@ -38,8 +38,6 @@ PATIENCE = 2.0
 """Minimum seconds to retry a command while another session's transaction locks its run."""
 LATE = 10.0
 """Extra seconds to retry recording an outcome past its deadline. It may be the effect's only evidence."""
-LINGER = 0.0005
-"""Seconds that a batch of only *completed* records waits to share a commit with the run's next record."""
 BATCH_LIMIT = 512
 """Maximum commands per transaction, so that a heartbeat never waits long."""
 ENGINE_THREAD = "effectlog-engine"
@@ -50,16 +48,21 @@ STUCK = 0.25
 # --- Delivering results -------------------------------------------------------------------------------------
 
 
+Resolve: TypeAlias = "Callable[[Any, BaseException | None], Iterable[asyncio.Future[Any]] | None]"
+"""Receives a result or an error. It may return futures to wake, which saves a wake-up of the loop for each."""
+
+
 class Recipient(Struct, eq=False, kw_only=True):
     """A caller that receives one result or error, through a future on its event loop or a callback."""
 
     future: asyncio.Future[Any] | None = None
-    resolve: Callable[[Any, BaseException | None], None] | None = None
+    resolve: Resolve | None = None
     delivered: bool = False
 
 
 Delivery = tuple[Recipient, object, BaseException | None]
 """A recipient with its result, or with the error to raise instead."""
+_Wake: TypeAlias = "tuple[asyncio.Future[Any], object, BaseException | None]"
 
 # Prevents double delivery: a slow store may return an outcome just as the entry times out.
 _delivering = threading.Lock()
@@ -80,14 +83,15 @@ def deliver(deliveries: Sequence[Delivery]) -> None:
         new = [delivery for delivery in deliveries if not delivery[0].delivered]
         for recipient, _, _ in new:
             recipient.delivered = True
-    by_loop: dict[asyncio.AbstractEventLoop, list[Delivery]] = {}
+    by_loop: dict[asyncio.AbstractEventLoop, list[_Wake]] = {}
     defect: BaseException | None = None
     for recipient, result, error in new:
         if recipient.future is not None:
-            by_loop.setdefault(recipient.future.get_loop(), []).append((recipient, result, error))
+            by_loop.setdefault(recipient.future.get_loop(), []).append((recipient.future, result, error))
         elif recipient.resolve is not None:
             try:
-                recipient.resolve(result, error)
+                for future in recipient.resolve(result, error) or ():
+                    by_loop.setdefault(future.get_loop(), []).append((future, None, None))
             except BaseException as ours:  # The remaining recipients still need their results.
                 defect = ours
     for loop, waiting in by_loop.items():
@@ -102,10 +106,10 @@ def fail(recipients: Sequence[Recipient], error: BaseException) -> None:
     deliver([(recipient, None, error) for recipient in recipients])
 
 
-def _settle_all(deliveries: Sequence[Delivery]) -> None:
-    for recipient, result, error in deliveries:
-        if recipient.future is not None and not recipient.future.done():
-            settle(recipient.future, result, error)
+def _settle_all(wakes: Sequence[_Wake]) -> None:
+    for future, result, error in wakes:
+        if not future.done():
+            settle(future, result, error)
 
 
 def settle(future: asyncio.Future[Any] | Future[Any], result: object, error: BaseException | None) -> None:
@@ -127,8 +131,8 @@ class Submission(Recipient):
     """The monotonic deadline for retrying while the store is temporarily unavailable."""
     insist: bool = False
     """Whether to retry after any store error, because an external side effect must be recorded."""
-    linger: bool = False
-    """Whether this entry records an outcome and no caller waits for its commit."""
+    posted: bool = False
+    """Whether this entry records what has already happened, so that its chain must not go on without it."""
     late: bool = False
     """Whether the deadline has already been extended once by ``LATE``."""
     since: float = field(default_factory=time.monotonic)
@@ -142,7 +146,7 @@ class Submission(Recipient):
         An outcome's deadline is extended once by ``LATE``, because the process may have been suspended.
         """
         over = now >= (max(self.until, self.since + PATIENCE) if locked else self.until)
-        if over and self.linger and not self.late:
+        if over and self.posted and not self.late:
             self.late = True
             self.until = now + LATE
             return False
@@ -169,8 +173,6 @@ class SubmissionQueue:
         # Hold this lock from checking ``closing`` until the entry is added. If the queue closed in between,
         # the entry would never get an outcome.
         self.lock = threading.RLock()
-        self.more = threading.Condition(self.lock)
-        """Wakes a thread that is delaying a commit when an entry arrives or the queue closes."""
         self.closing = False
         """Whether the queue has stopped accepting entries."""
         self.waiting: deque[Submission] = deque()
@@ -181,16 +183,6 @@ class SubmissionQueue:
     def idle(self) -> bool:
         """Whether the queue is empty and the store is not applying a batch."""
         return not self.waiting and not self._with_store
-
-    def linger(self) -> float:
-        """Return the seconds that the commit may still be delayed to include another record, or 0."""
-        with self.lock:  # Other threads may be adding entries.
-            if self.closing or not self.waiting:
-                return 0.0
-            for entry in self.waiting:
-                if not entry.linger:
-                    return 0.0
-            return max(0.0, self.waiting[0].since + LINGER - time.monotonic())
 
     def take(self) -> list[Submission]:
         """Remove and return the next batch for the store."""
@@ -241,7 +233,6 @@ class SubmissionQueue:
         """Stop accepting entries. Entries that are already queued are still committed."""
         with self.lock:
             self.closing = True
-            self.more.notify_all()
 
     def empty(self) -> list[Submission]:
         """Remove and return all entries, including the batch that the store is applying."""
@@ -373,7 +364,7 @@ class Batches:
         self.outage.failed("write", error)  # The store may have timed out without reporting an error.
         for entry in entries:
             # Failing to end an attempt doesn't break its chain: pending outcomes may still be recorded.
-            if entry.linger and entry.chain is not None:
+            if entry.posted and entry.chain is not None:
                 entry.chain.broken = error
         fail(entries, error)
 
@@ -464,7 +455,7 @@ class FastPath:
         self._stopped = stopped
         self.is_open = store is not None
         """Whether new submissions use the fast path."""
-        self._working = self._lingering = False
+        self._working = False
         self._failure: Failure | BaseException | None = None
 
     @property
@@ -477,8 +468,6 @@ class FastPath:
         if self._store is None or not self.is_open:
             return False
         if self._working:
-            if self._lingering:
-                self._queue.more.notify()
             return True
         try:
             self._store.hand_over(self._commit)
@@ -505,12 +494,7 @@ class FastPath:
 
     def _commit(self, apply: Apply) -> None:
         """Commit one batch. Batches are scheduled separately, so other work can use the store's thread."""
-        with self._queue.lock:
-            while (seconds := self._queue.linger()) > 0:
-                self._lingering = True
-                self._queue.more.wait(seconds)
-            self._lingering = False
-            batch = self._queue.take()
+        batch = self._queue.take()
         failure: Failure | BaseException | None
         try:
             failure = self._batches.apply_here(batch, apply)

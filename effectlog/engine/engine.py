@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 
     from effectlog.codec import Codec
     from effectlog.context import Request
+    from effectlog.engine.batches import Resolve
     from effectlog.keys import Seals
     from effectlog.store.commands import Chain, Command, CreateRuns, Outcome, Renew
     from effectlog.store.protocol import Store
@@ -309,18 +310,12 @@ class Engine:
         self._push(Submission(commands, chain, resolve=partial(settle, done), until=until, insist=insist))
         return done.result()
 
-    def post(
-        self,
-        *commands: Command,
-        until: float,
-        resolve: Callable[[list[Outcome] | None, BaseException | None], None],
-        chain: Chain | None = None,
-    ) -> None:
-        """Submit an outcome without waiting. Its commit begins within a millisecond.
+    def post(self, *commands: Command, until: float, resolve: Resolve, chain: Chain | None = None) -> None:
+        """Submit an outcome without waiting.
 
         ``resolve`` is called on the engine's or the store's thread with the outcomes or the error.
         """
-        self._push(Submission(commands, chain, resolve=resolve, until=until, insist=True, linger=True))
+        self._push(Submission(commands, chain, resolve=resolve, until=until, insist=True, posted=True))
 
     async def renew(self, command: Renew, *, until: float) -> Outcome:
         """Renew leases, bypassing the queue if the store allows it. Must run on the engine's loop."""
@@ -441,8 +436,6 @@ class Engine:
         if failure is not None:
             again = await self._batches.after(failure)
         elif self._queue.waiting and not self._fast.is_open:
-            while (seconds := self._queue.linger()) > 0:
-                await self._woken(seconds)
             again = await self._batches.apply(self._queue.take())
         else:
             return []
@@ -533,12 +526,20 @@ class Runtime:
     patience: float = 1.0
     """Scales the time after which waiting calls treat their attempt as stalled. Tests lower it."""
 
+    warned: set[object] = field(default_factory=set, compare=False)
+    """What this log has warned about. Each mistake in the user's code causes one warning."""
     use: Use = field(default_factory=Use, compare=False)
     """Once this token is garbage-collected, no code can close the log any more."""
 
     @property
     def store(self) -> Store:
         return self.engine.store
+
+    def is_first(self, *mistake: object) -> bool:
+        """Whether this log has yet to warn about the mistake. From now on it counts as reported."""
+        first = mistake not in self.warned
+        self.warned.add(mistake)
+        return first
 
     def stored(self, value: Any, what: str, *, path: str) -> bytes:
         """Encode a value. Raises EncodingError if it can't be stored, or takes more than ``max_value_bytes``.

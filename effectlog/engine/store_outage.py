@@ -144,10 +144,13 @@ class OwnTransactions:
         self._store = store
         self._seen: object = None
         self._since = self._looked = 0.0
+        self.reported: object = None
+        """The last transaction that made a call return before its record was durable."""
         self.tried: float | None = None
         """When the attempt currently suspected of owning the transaction was given the error."""
 
-    def _open(self) -> object:
+    def open_now(self) -> object:
+        """Return a token for the transaction that has the store's write lock, if this process opened it."""
         return self._store.open_in_this_process() if isinstance(self._store, TellsWhoWrites) else None
 
     def try_one(self, waited: float) -> bool:
@@ -157,7 +160,7 @@ class OwnTransactions:
         """
         if waited < _LOOK_AFTER:
             return False
-        seen, now = self._open(), time.monotonic()
+        seen, now = self.open_now(), time.monotonic()
         if seen is None or seen != self._seen or now - self._looked > _LOOK_AFTER * 2:
             self._seen, self._since = seen, now
         self._looked = now
@@ -171,7 +174,7 @@ class OwnTransactions:
     def still_open(self) -> bool:
         """Whether the blocking transaction is still open now that the suspected attempt has ended."""
         self.tried = None
-        return self._seen is not None and self._open() == self._seen
+        return self._seen is not None and self.open_now() == self._seen
 
     def error(self) -> StoreError:
         """Return the error for callers that the transaction has blocked."""

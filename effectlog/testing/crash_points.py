@@ -2,8 +2,9 @@
 
 A boundary is the moment just before or just after a durable record is written. An effect function is called
 between its *started* and *completed* records. So "after started" is a crash before the request is sent, and
-"before completed" is a crash after the destination accepted it. A transactional effect's record is
-*committed* together with the effect's writes: an earlier crash loses both, and a later crash keeps both.
+"before completed" is a crash after the destination accepted it. The task gets the result only "after
+completed". A transactional effect's record is *committed* together with the effect's writes: an earlier crash
+loses both, and a later crash keeps both.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from effectlog.errors import StoreClosed
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
+from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions, TellsWhoWrites
 from effectlog.store.rules.execute import FEATURES
 from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of, without_ids
 
@@ -141,6 +142,9 @@ class StoppingStore:
         if self.stopped:
             raise self._gone()
         return self.inner
+
+    def open_in_this_process(self) -> object:
+        return self.inner.open_in_this_process() if isinstance(self.inner, TellsWhoWrites) else None
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands up to the boundary, then stop."""

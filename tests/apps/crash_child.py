@@ -34,21 +34,13 @@ def install_points() -> None:
         "end": lambda commands: _holds(commands, c.EndAttempt),
     }
 
-    def apply_before_end(*how: Any, commands: Any) -> list[Any]:
-        """A completed record may share its commit with the run's end; to stop between them, part them."""
-        first = next((i for i, command in enumerate(commands) if isinstance(command, c.EndAttempt)), 0)
-        parted = first and os.environ["PAUSE_AT"] in ("after completed", "before end")
-        return stopping_apply(*how, commands[:first]) if parted else []
-
     def stopping_apply(*how: Any) -> list[Any]:
         """On the thread of the store's connection, whoever hands in the batch."""
         *how, commands = how
-        earlier = apply_before_end(*how, commands=commands)
-        commands = commands[len(earlier) :]
         for name, matches in records.items():
             if matches(commands):
                 pause(f"before {name}")
-        outcomes = [*earlier, *apply(*how, commands)]
+        outcomes = apply(*how, commands)
         for name, matches in records.items():
             if matches(commands):
                 say(f"durable {name}")

@@ -118,17 +118,14 @@ def test_a_record_that_went_wrong_is_not_passed_over(case: Case, record: dict[st
     assert any("not kept as evidence" in what for what in judge(forgotten, case).wrong)
 
 
-# The danger: *completed* gets a commit of its own, and a run of effects in sequence takes twice as long.
+# The danger: an effect takes a third commit, or returns before its second.
 
 EFFECTS = 200
 AROUND = 5
 """Commits for creating, claiming and ending the run, and for heartbeats that come in between."""
 
 
-async def test_a_sequence_costs_one_durable_commit_an_effect(tmp_path: Path) -> None:
+async def test_a_sequence_costs_two_durable_commits_an_effect(tmp_path: Path) -> None:
     rate = await in_sequence(str(tmp_path / "runs.db"), EFFECTS)
     assert rate.commits is not None
-    # Never fewer: each *started* record must be durable before its call, and the calls follow each other.
-    assert rate.commits >= EFFECTS
-    # A busy machine may let the half millisecond pass in which *completed* waits for the next record.
-    assert rate.commits <= EFFECTS * 1.25 + AROUND
+    assert 2 * EFFECTS <= rate.commits <= 2 * EFFECTS + AROUND

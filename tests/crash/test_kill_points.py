@@ -47,8 +47,6 @@ async def killed_at(point: str, spawn: Any) -> float:
     """A worker claims what is enqueued and is killed at the point; gives when."""
     first = spawn(f"--lease={LEASE}", pause_at=point)
     await asyncio.to_thread(first.wait_for, f"reached {point}")
-    if point == "after effect" and "durable completed" not in first.lines:
-        await asyncio.to_thread(first.wait_for, "durable completed")
     return await asyncio.to_thread(first.kill)
 
 

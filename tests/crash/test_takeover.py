@@ -152,8 +152,6 @@ async def test_killed_between_two_effects_it_resumes_at_the_third(
         run = await log.enqueue(crash_tasks.three_sync)
         first = spawn("--concurrency=1", pause_at="third")
         await asyncio.to_thread(first.wait_for, "reached third")
-        while [str(effect.state) for effect in (await run.record()).effects] != ["completed"] * 2:
-            await asyncio.sleep(0.001)
         await asyncio.to_thread(first.kill)
         spawn("--concurrency=1")
         assert await run.result(timeout=10) == ["done:one", "done:two", "done:three"]

@@ -68,28 +68,20 @@ def _fresh() -> None:
 
 
 @pytest.mark.parametrize("task", [in_sequence, ain_sequence], ids=["sync", "async"])
-async def test_effects_in_sequence_cost_one_durable_commit_each(
-    tmp_path: Path, task: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The completed record goes along with the next started one.
-
-    A long linger keeps a busy machine from parting them.
-    """
-    monkeypatch.setattr("effectlog.engine.batches.LINGER", 0.1)
+async def test_effects_in_sequence_cost_two_durable_commits_each(tmp_path: Path, task: Any) -> None:
     async with EffectLog(str(tmp_path / "runs.db"), check_store=False) as log:
         log_of_test.append(log)
         assert await log.run(task) == sum(range(COUNT))
-        assert commits[1] - commits[0] == COUNT
+        assert commits[1] - commits[0] == 2 * COUNT
         (record,) = await log.list_runs()
     assert [effect.state for effect in record.effects] == ["completed"] * COUNT
 
 
-async def test_concurrent_effects_share_commits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog.engine.batches.LINGER", 0.1)
+async def test_concurrent_effects_share_commits(tmp_path: Path) -> None:
     async with EffectLog(str(tmp_path / "runs.db"), check_store=False) as log:
         log_of_test.append(log)
         assert await log.run(side_by_side) == sum(range(COUNT))
-        assert commits[1] - commits[0] <= 4
+        assert commits[1] - commits[0] <= COUNT // 2  # In sequence they take two each.
 
 
 @durable_task

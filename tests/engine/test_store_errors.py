@@ -103,10 +103,8 @@ async def test_a_completed_record_is_tried_again_while_the_lease_lives(
 @FORMS
 @pytest.mark.parametrize("failures", [1, 2, 3, 4, 5])
 async def test_no_record_overtakes_an_outcome_that_is_tried_again(
-    store: FailingStore, task: Any, failures: int, monkeypatch: pytest.MonkeyPatch
+    store: FailingStore, task: Any, failures: int
 ) -> None:
-    """The outcome and what follows it share a batch that fails for good, so each is tried by itself."""
-    monkeypatch.setattr("effectlog.engine.batches.LINGER", 0.05)
     async with EffectLog(store, check_store=False) as log:
         store.fail = failing("FinishEffect:completed", failures, transient=False)
         run = await log.enqueue(task, "a", "b")
@@ -122,7 +120,6 @@ async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
 ) -> None:
     """Given up after the lease, an outcome takes what was handed in behind it along."""
     monkeypatch.setattr("effectlog.engine.batches.LATE", 0.2)
-    monkeypatch.setattr("effectlog.engine.batches.LINGER", 0.05)
     async with EffectLog(store, lease=0.4, check_store=False) as log:
         store.fail = lambda commands: (
             StoreError("broken", transient=False) if holds(commands, "FinishEffect:completed") else None
@@ -141,11 +138,7 @@ async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
     assert [effect.state for effect in record.effects] == ["completed", "completed"]
 
 
-async def test_a_defect_of_the_store_hurts_only_the_command_that_provokes_it(
-    store: FailingStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("effectlog.engine.batches.LINGER", 0.05)
-
+async def test_a_defect_of_the_store_hurts_only_the_command_that_provokes_it(store: FailingStore) -> None:
     def fail(commands: Sequence[Command]) -> Exception | None:
         bad = any(getattr(command, "key", "") == "bad" for command in commands)
         return TypeError("a defect") if bad and holds(commands, "StartEffect") else None

@@ -14,7 +14,7 @@ import math
 import threading
 import time
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -62,11 +62,14 @@ from effectlog.effects import after_error as after_error_module
 from effectlog.effects import call as call_module
 from effectlog.effects import doubt as waits_in_doubt_module
 from effectlog.effects import doubt_policy as doubt_module
+from effectlog.effects import recorded as recorded_module
 from effectlog.effects import waits as waits_module
 from effectlog.effects.call import Call
+from effectlog.effects.recorded import Recorded
 from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
 from effectlog.engine.engine import Runtime
-from effectlog.errors import StoreError
+from effectlog.engine.store_outage import OwnTransactions
+from effectlog.errors import EffectLogControl, StoreError
 from effectlog.features.approvals import ask as approvals_module
 from effectlog.features.limits import slots as rate_limits_module
 from effectlog.keys import Seals, fingerprints
@@ -152,6 +155,7 @@ _TIMED = (
     concurrent_work_module,
     resting_module,
     rate_limits_module,
+    recorded_module,
 )
 _TELL_TIME = (waits_module, waits_in_doubt_module, rate_limits_module, approvals_module)
 
@@ -209,6 +213,7 @@ class FakeEngine:
 
     def __init__(self) -> None:
         self.store = FakeStore()
+        self.own_transactions = OwnTransactions(self.store)  # type: ignore[arg-type]
         self.posted: list[Any] = []
         self.resolves: list[Any] = []
 
@@ -699,12 +704,27 @@ class _Driven:
                 self.attempt.end(event[1])
             case "trust ends":
                 self.attempt.lease_until = float("-inf")
+        self._after_record()
+
+    def _after_record(self) -> None:
+        """Let a call go on that waits for its record, once the production code says that the wait is over."""
+        while isinstance(self.op, Recorded):
+            try:
+                if self.op.is_pending():
+                    return
+            except EffectLogControl as signal:
+                self._go(partial(self.program.throw, signal))
+                continue
+            self._go(lambda: self.program.send(None))
 
     def _tell_cancelled(self) -> None:
         """As ``run_async`` does, once a question or a look-up has come to its end."""
         if self.op is None or not self.op.shielded:
             self.cancelled = False
-            self._go(lambda: self.program.throw(asyncio.CancelledError()))
+            error: Any = asyncio.CancelledError()
+            if isinstance(self.op, Recorded):
+                error = concurrent_work_module.cancelled_after_return(self.attempt, error)
+            self._go(lambda: self.program.throw(error))
 
     def _read_run(self) -> None:
         reading = ReadRun(self.attempt).read(self.engine.store)
@@ -744,7 +764,7 @@ class _Driven:
             _since(attempt.began),
             _since(attempt._returned_at.get(KEY)),
             KEY in attempt._answered,
-            tuple(getattr(resolve, "__name__", "") for resolve in self.engine.resolves),
+            tuple(getattr(resolve, "func", resolve).__name__ for resolve in self.engine.resolves),
             self.interrupted,
             asked,
             frames.key,

@@ -20,6 +20,7 @@ from effectlog.codec import JsonCodec
 from effectlog.context import place
 from effectlog.decorators.registry import declared_effects
 from effectlog.effects.call import Call
+from effectlog.effects.recorded import Recorded
 from effectlog.effects.sync_or_async import Commit, Invoke
 from effectlog.engine.engine import Runtime
 from effectlog.errors import EffectLogControl
@@ -126,6 +127,9 @@ class UndoRuns:
                 _record(engine, own)
                 if isinstance(op, Commit):
                     answer = execute(own, op.command)
+                elif isinstance(op, Recorded):
+                    assert not op.is_pending()
+                    answer = None
                 else:
                     assert isinstance(op, Invoke), op
                     sent.append((*op.args, *op.kwargs.values()))

@@ -102,6 +102,12 @@ class _HeldFile:
             self.try_lock(fcntl.F_UNLCK, 0, 0)
             self.locked = False
 
+    def first_bytes(self, count: int) -> bytes:
+        if hasattr(os, "pread"):
+            return os.pread(self.descriptor, count, 0)
+        os.lseek(self.descriptor, 0, os.SEEK_SET)  # Windows.
+        return os.read(self.descriptor, count)
+
     def locked_by(self, start: int, length: int) -> int:
         """Return the pid that holds a write lock on this byte range, or 0. Requires OFD locks."""
         query = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, length, 0)
@@ -214,11 +220,7 @@ class FileGuard:
 
     def first_bytes(self) -> bytes:
         """Read the file's header without reopening the file. A new file's header is empty."""
-        descriptor = self._database.descriptor
-        if hasattr(os, "pread"):
-            return os.pread(descriptor, 100, 0)
-        os.lseek(descriptor, 0, os.SEEK_SET)  # Windows.
-        return os.read(descriptor, 100)
+        return self._database.first_bytes(100)
 
     def hold_database(self) -> None:
         """Prevent other connections from deleting the WAL. Do nothing if the file isn't in WAL mode."""
@@ -253,11 +255,11 @@ class FileGuard:
 
     def written_here(self) -> bytes | None:
         """Return the WAL index header if a connection in this process holds the write lock, else None."""
-        if self._index is None or not hasattr(os, "pread"):
+        if self._index is None:
             return None
         with contextlib.suppress(OSError):  # The store is being closed.
             here = self._index.locked_by(*_WRITING) == os.getpid() if HAS_OFD_LOCKS else _any_transaction()
-            return os.pread(self._index.descriptor, _INDEX_HEADER, 0) if here else None
+            return self._index.first_bytes(_INDEX_HEADER) if here else None
         return None
 
     def blocking_checkpoints(self) -> contextlib.AbstractContextManager[None]:
@@ -317,7 +319,7 @@ def _checkpoints_kept_off(index: _HeldFile) -> Iterator[None]:
 
 
 def _any_transaction() -> bool:
-    """Whether this process has a SQLite transaction open on any file. macOS offers no per-file check."""
+    """Whether this process has a SQLite transaction open on any file. Only Linux can check one file."""
     for found in gc.get_objects():
         # ``isinstance`` would read ``__class__``, which evaluates lazy objects such as Django's settings.
         if issubclass(type(found), sqlite3.Connection):

@@ -1,0 +1,98 @@
+"""Holds a result back from its caller until the record of it is durable.
+
+Otherwise a crash on the caller's next line would leave the effect in doubt, or give a fact another value.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from typing import TYPE_CHECKING
+
+from effectlog.attempt.concurrent_work import Waiter, cancelled_after_return, shielded_from_anyio
+from effectlog.effects.sync_or_async import Operation
+from effectlog.user_warnings import warn
+
+if TYPE_CHECKING:
+    from effectlog.attempt.attempt import Attempt
+    from effectlog.attempt.receipt import Receipt
+
+POLL = 0.05
+"""Seconds between checks of the lease and of SQLite's write lock, while a commit takes longer than usual."""
+
+
+class Recorded(Operation[None]):
+    """Wait until a submitted record is durable. Raises a control signal if the attempt can't record it."""
+
+    attempt: Attempt
+    receipt: Receipt
+    polls: int = 0
+    transaction: object = None
+    """The transaction of this process that had the write lock at the last check."""
+
+    def block(self) -> None:
+        while self.is_pending():
+            self.receipt.block(POLL)
+
+    async def wait(self) -> None:
+        waiter = None
+        try:
+            while self.is_pending():
+                await self.receipt.wait(waiter := Waiter(), POLL)
+        except asyncio.CancelledError as cancelled:
+            if waiter is not None and waiter.by_sibling:
+                await self._despite_cancellation()
+            if (instead := cancelled_after_return(self.attempt, cancelled, waiter)) is not None:
+                raise instead from None
+
+    async def _despite_cancellation(self) -> None:
+        with shielded_from_anyio():
+            while not self.attempt.interrupted and self.is_pending():
+                with contextlib.suppress(asyncio.CancelledError):  # The task is cancelled again afterwards.
+                    await self.receipt.wait(Waiter(), POLL)
+
+    def is_pending(self) -> bool:
+        """Whether the caller must keep waiting. Raises a control signal if it must not get the result."""
+        attempt, receipt = self.attempt, self.receipt
+        if attempt.lost or time.monotonic() >= attempt.lease_until:
+            raise attempt.lose()
+        if not receipt.over:
+            return not self._is_locked_here()
+        if not receipt.stored:
+            attempt.check_open()  # The refusal has stopped the attempt, so this raises.
+        return False
+
+    def _is_locked_here(self) -> bool:
+        """Whether a transaction of this process blocks the record. The caller may be the one to end it.
+
+        A transaction first gets one poll to end, because it may be another thread's. Code that is known to
+        keep its own open isn't delayed again: it blocks all other writers meanwhile.
+        """
+        attempt, receipt, transactions = self.attempt, self.receipt, self.attempt.engine.own_transactions
+        known = (receipt.what,) in attempt.runtime.warned
+        self.polls += 1
+        if self.polls == 1 and not known:
+            return False  # Nearly every commit ends within the first poll.
+        before, self.transaction = self.transaction, transactions.open_now()
+        if self.transaction is None or not (known or self.transaction in (before, transactions.reported)):
+            return False
+        if attempt.runtime.is_first(receipt.what) and self.transaction != transactions.reported:
+            warn(
+                f"{receipt.what} returned before its record was durable, because an open transaction in this "
+                f"process has the write lock of {attempt.store_name} (run {attempt.run_id}). If the process "
+                "dies before that transaction ends, the call may be made again. Commit first, or keep the "
+                "store in a file of its own",
+                receipt.about,
+                **attempt.extra,
+            )
+        transactions.reported = self.transaction
+        return True
+
+
+async def confirm(attempt: Attempt) -> None:
+    """Wait for the records that no caller has waited for."""
+    if (receipt := attempt.waits.unconfirmed) is not None:
+        await Recorded(attempt, receipt)
+        if attempt.waits.unconfirmed is receipt:
+            attempt.waits.unconfirmed = None
