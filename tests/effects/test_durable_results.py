@@ -169,13 +169,13 @@ def ending() -> Iterator[None]:
         gate.reached.set()
 
 
-@durable_task(retry=ONCE)
+@durable_task
 def notes_sync() -> None:
     with ending(), contextlib.suppress(Exception):
         seen.append((current_attempt().number, pay_sync("bank")))
 
 
-@durable_task(retry=ONCE)
+@durable_task
 async def notes() -> None:
     with ending(), contextlib.suppress(Exception):
         seen.append((current_attempt().number, await pay("bank")))
