@@ -12,6 +12,7 @@ from datetime import timedelta
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar, cast
 
+from effectlog.codec.classes import OversizedError
 from effectlog.errors import ConfigurationError, EncodingError
 from effectlog.printable import shown
 from effectlog.user_warnings import users_frame
@@ -59,10 +60,19 @@ def timeout_seconds(given: Duration | None, what: str) -> float | None:
 
 def checked_size(data: bytes, most: int, what: str, *, path: str, value: Any) -> bytes:
     """Return ``data``, or raise EncodingError (prefixed with ``what``) if it exceeds ``most`` bytes."""
-    if len(data) <= most:
-        return data
+    return encoded_within(lambda _: data, most, what, path=path, value=value)
+
+
+def encoded_within(encode: Callable[[int], bytes], most: int, what: str, *, path: str, value: Any) -> bytes:
+    """Return ``encode(most)``, or raise EncodingError (prefixed with ``what``) if it exceeds ``most``."""
+    try:
+        if len(data := encode(most)) <= most:
+            return data
+        size = str(len(data))
+    except OversizedError as error:
+        size = f"at least {error}"
     raise EncodingError(
-        f"{what} {len(data)} bytes and {most} are allowed; store the data elsewhere and use its "
+        f"{what} {size} bytes and {most} are allowed; store the data elsewhere and use its "
         "address instead, or raise EffectLog(max_value_bytes=)",
         path=path,
         type_name=type(value).__qualname__,

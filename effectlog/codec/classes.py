@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import dataclasses
 import io
+import reprlib
 import sys
 import types
 import typing
@@ -267,6 +268,10 @@ class RefusalError(Exception):
         return "".join(parts)
 
 
+class OversizedError(Exception):
+    """A value exceeds the size limit. The argument is a lower bound on its size in bytes."""
+
+
 def item(key: object) -> str:
     """Format a dict key or list index as a path segment."""
     return f'["{key[:60]}"]' if type(key) is str and key.isprintable() else f"[{shown(key)}]"
@@ -275,7 +280,7 @@ def item(key: object) -> str:
 def shown(value: object) -> str:
     """Return a truncated ``repr``. Never raises, even if the value's ``__repr__`` does."""
     try:
-        return repr(value)[:60]
+        return (reprlib.repr if type(value) in (tuple, frozenset) else repr)(value)[:60]  # They may be huge.
     except Exception:
         return f"<{type_name(type(value))}>"
 

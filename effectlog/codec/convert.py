@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from effectlog.codec.classes import (
+    RefusalError,
     classes_in,
     field_names,
     is_namedtuple,
@@ -27,7 +28,7 @@ from effectlog.codec.classes import (
     item,
     type_name,
 )
-from effectlog.codec.json_codec import MAX_DEPTH
+from effectlog.codec.json_codec import MAX_DEPTH, Tagger
 from effectlog.errors import DecodingError, EncodingError
 
 if TYPE_CHECKING:
@@ -48,7 +49,7 @@ def misfit(value: object, annotation: Any) -> str | None:
     if type(value) is annotation and annotation in _PLAIN:
         return None
     try:
-        found = _first_misfit(value, annotation)
+        found = _first_misfit(value, annotation, {})
     except Exception:  # An annotation can be any object, so inspecting it can raise any error.
         return None
     if found is None:
@@ -67,14 +68,17 @@ def declared(annotation: Any) -> str:
     return annotation.__qualname__ if isinstance(annotation, type) else str(annotation)
 
 
-def _first_misfit(value: Any, annotation: Any) -> tuple[str, str] | None:
+def _first_misfit(value: Any, annotation: Any, seen: dict[tuple[int, int], Any]) -> tuple[str, str] | None:
     """Return the path and actual type of the first part of ``value`` that does not match the annotation."""
     annotation = _unwrapped(annotation)
     if isinstance(annotation, str) or any(annotation is open_ for open_ in _OPEN):
         return None
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in (typing.Union, types.UnionType):
-        arms = [_first_misfit(value, part) for part in parts]
+        # Without ``seen``, arms that share a recursive field would double the work at each level.
+        if (place := (id(value), id(annotation))) not in seen:
+            seen[place] = [_first_misfit(value, part, seen) for part in parts], value, annotation
+        arms: list[tuple[str, str] | None] = seen[place][0]  # The entry also keeps both ids in use.
         return None if None in arms else next((arm for arm in arms if arm and arm[0]), arms[0])
     if origin is typing.Literal:
         fits = any(type(value) is type(part) and value == part for part in parts)
@@ -85,7 +89,7 @@ def _first_misfit(value: Any, annotation: Any) -> tuple[str, str] | None:
     if not fits:
         return "", _kind(value)
     for path, inner, part in _declared_parts(value, annotation, parts):
-        if (found := _first_misfit(inner, part)) is not None:
+        if (found := _first_misfit(inner, part, seen)) is not None:
             return path + found[0], found[1]
     return None
 
@@ -359,6 +363,8 @@ def _members(value: dict[str, Any], model: Any) -> Mapping[str, Any]:
 def plain(value: object, what: str) -> Any:
     """Convert ``value`` to JSON values in deterministic order. An EncodingError is prefixed with ``what``."""
     try:
+        with suppress(RefusalError):  # Check only for repeated parts, which ``to_builtins`` would expand.
+            Tagger(canonical=True).tag(value)
         # Keep an entered number that a float would round as a Decimal. A float field would refuse a string.
         value, kept = (numbers_like(value), (Decimal,)) if has_digits(value) else (value, None)
         return msgspec.to_builtins(

@@ -33,6 +33,7 @@ from collections import Counter, OrderedDict, defaultdict
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Enum, Flag
+from functools import partial
 from hashlib import blake2b
 from json import JSONEncoder
 from json.encoder import encode_basestring_ascii
@@ -45,7 +46,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from effectlog.codec import classes
-from effectlog.codec.classes import RefusalError, item, reason_against, shown, type_name
+from effectlog.codec.classes import OversizedError, RefusalError, item, reason_against, shown, type_name
 from effectlog.errors import DecodingError, EncodingError
 from effectlog.model import OwnError
 
@@ -58,6 +59,9 @@ TAG = "!"
 MAX_DEPTH = 100
 _LARGEST = 2**63 - 1
 _SMALLEST = -(2**63)
+_SHORT = 256
+_MOST_REPEATED, _REPEATS = 2**28, 16
+"""The bytes that repeated parts may add to a value, and how often any value may be repeated beyond that."""
 
 _FACTORIES: Mapping[str, Callable[[], Any]] = {
     cls.__name__: cls for cls in (list, dict, set, frozenset, tuple, str, bytes, int, float, bool)
@@ -68,6 +72,7 @@ to_sorted_ascii = JSONEncoder(allow_nan=False, separators=(",", ":"), sort_keys=
 
 _hash = blake2b(digest_size=12)
 _whole_hash = blake2b(digest_size=32)
+_qualname = attrgetter("__qualname__")
 _TAG_BYTES = b'{"!":'  # Always a tag, because these quotes would be escaped inside a string.
 
 # msgspec reads and writes the JSON because it is several times faster than the standard library here. Values
@@ -100,12 +105,7 @@ class JsonCodec:
 
         The error names the path to the unsupported part (starting with ``root``), its type and the remedy.
         """
-        try:
-            tagged = _stored.tag(value)
-            data = _write(tagged)
-            return data if data.isascii() else _to_ascii(tagged).encode("ascii")
-        except Exception as error:
-            raise _encoding_error(error, value, root) from None
+        return _encode(value, root, inf)
 
     def decode(self, data: bytes, annotation: Any = None) -> Any:
         """Decode a stored value. Stored class names are looked up in ``annotation`` first.
@@ -131,9 +131,23 @@ class JsonCodec:
             ) from error
 
 
-def encode_as(codec: Codec, value: object, root: str) -> bytes:
-    """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``."""
-    return codec.encode(value, root=root) if type(codec) is JsonCodec else codec.encode(value)
+def encode_as(codec: Codec, value: object, root: str, most: float = inf) -> bytes:
+    """Encode ``value``. The built-in codec's error messages refer to the value by the name ``root``.
+
+    The built-in codec raises OversizedError as soon as the value is certain to exceed ``most`` bytes.
+    """
+    return _encode(value, root, most) if type(codec) is JsonCodec else codec.encode(value)
+
+
+def _encode(value: object, root: str, most: float) -> bytes:
+    try:
+        tagged = Tagger(canonical=False, most=most).whole(value)
+        data = _write(tagged)
+        return data if data.isascii() else _to_ascii(tagged).encode("ascii")
+    except OversizedError:
+        raise
+    except Exception as error:
+        raise _encoding_error(error, value, root) from None
 
 
 def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> str:
@@ -150,7 +164,7 @@ def fingerprint(value: object, *, root: str = "value", whole: bool = False) -> s
         elif type(value) is int and _SMALLEST <= value <= _LARGEST:
             canonical = str(value)
         else:
-            canonical = to_sorted_ascii(_canonical.tag(value))
+            canonical = to_sorted_ascii(Tagger(canonical=True).whole(value))
     except Exception as error:
         raise _encoding_error(error, value, root) from None
     mixed = (_whole_hash if whole else _hash).copy()  # Copying a hasher is twice as fast as creating one.
@@ -173,38 +187,59 @@ def _encoding_error(error: Exception, value: object, root: str) -> EncodingError
 
 
 class Tagger:
-    """Converts a value to tagged JSON. With ``canonical``, the output is for hashing instead of storage."""
+    """Converts one value to tagged JSON. With ``canonical``, the output is for hashing instead of storage.
 
-    def __init__(self, *, canonical: bool) -> None:
+    A part that occurs several times is converted once, but counts each time. So a small value that would
+    expand enormously, such as ``x = [x, x]`` nested 40 times, is refused before anything expands it.
+    """
+
+    def __init__(self, *, canonical: bool, most: float = inf) -> None:
         self._canonical = canonical
-        self._name: Callable[[Any], str] = attrgetter("__qualname__") if canonical else classes.stored_name
-        self._handlers: dict[type, Callable[[Any, int], Any]] = {
-            str: _text,
-            int: _integer,
-            float: _float,
-            list: self._items,
-            dict: self._dict,
-            tuple: self._tagged("tuple", self._items),
-            set: self._tagged("set", self._unordered),
-            frozenset: self._tagged("frozenset", self._unordered),
-            Counter: self._tagged("counter", self._pairs),
-            OrderedDict: self._tagged("ordereddict", self._pairs),
-            defaultdict: self._defaultdict,
-            **_SCALARS,
-        }
+        self._name: Callable[[Any], str] = _qualname if canonical else classes.stored_name
+        self._most = most
+        self._size = self._repeated = 0
+        """A lower bound on the bytes of the output so far, and how many of them repeat an earlier part."""
+        self._seen: dict[tuple[int, int], tuple[Any, int, object]] = {}
+        """By id and depth: a part's output, its size, and the part, so that its id is not reused."""
+        self._sorts: list[Callable[[], None]] = []
+
+    def whole(self, value: Any) -> Any:
+        """Like ``tag``, and sort the unordered parts. Sorting expands them, so it must come last."""
+        tagged = self.tag(value)
+        self._grow(0)  # The fast paths count without checking.
+        for sort in self._sorts:  # Inner parts come first.
+            sort()
+        return tagged
 
     def tag(self, value: Any, depth: int = MAX_DEPTH) -> Any:
         """Convert ``value`` to plain JSON values. Raise ``RefusalError`` if it can't be stored."""
         kind = type(value)
-        if (kind is str and value.isascii()) or value is None or kind is bool:
-            return value  # Fast path for the most common values.
-        handler = self._handlers.get(kind, self._object)
-        return handler(value, depth)
+        if kind is str and len(value) < _SHORT and value.isascii():  # Fast paths for the most common values.
+            self._size += len(value)
+            return value
+        if (kind is int and _SMALLEST <= value <= _LARGEST) or value is None or kind is bool:
+            return value
+        if kind in _SCALARS:
+            return _SCALARS[kind](value, depth)
+        before, place = self._size, (id(value), depth)
+        if place in self._seen:
+            tagged, size, _ = self._seen[place]
+            self._repeated += size
+            self._grow(size)
+            if self._repeated > _MOST_REPEATED + _REPEATS * (self._size - self._repeated):
+                raise OverflowError(f"its repeated parts would take over {_MOST_REPEATED >> 20} MiB")
+            return tagged
+        self._grow(1 + len(value) if kind in _SIZED else 1)
+        tagged = _SIZED.get(kind, Tagger._object)(self, value, depth)
+        self._seen[place] = tagged, self._size - before, value
+        return tagged
 
-    def _tagged(self, name: str, content: Callable[[Any, int], Any]) -> Callable[[Any, int], Any]:
-        return lambda value, depth: {TAG: name, "v": content(value, depth)}
+    def _grow(self, size: int) -> None:
+        self._size += size
+        if self._size > self._most:
+            raise OversizedError(self._size)
 
-    def _items(self, value: Iterable[Any], depth: int) -> list[Any]:
+    def items(self, value: Iterable[Any], depth: int) -> list[Any]:
         _check_depth(value, depth)
         tagged: list[Any] = []
         try:
@@ -214,7 +249,7 @@ class Tagger:
             raise refusal.under(f"[{len(tagged)}]") from None
         return tagged
 
-    def _unordered(self, value: Iterable[Any], depth: int) -> list[Any]:
+    def unordered(self, value: Iterable[Any], depth: int) -> list[Any]:
         _check_depth(value, depth)
         tagged: list[Any] = []
         for part in value:
@@ -222,21 +257,24 @@ class Tagger:
                 tagged.append(self.tag(part, depth - 1))
             except RefusalError as refusal:
                 raise refusal.under("{" + shown(part) + "}") from None
-        return sorted(tagged, key=to_sorted_ascii)
+        self._sorts.append(partial(tagged.sort, key=to_sorted_ascii))
+        return tagged
 
-    def _dict(self, value: dict[Any, Any], depth: int) -> Any:
+    def members(self, value: dict[Any, Any], depth: int) -> Any:
         _check_depth(value, depth)
+        for key in value:  # Check all keys first. Starting again later would double the work at each level.
+            if type(key) is not str or key == TAG or not (key.isascii() or _is_encodable(key)):
+                return {TAG: "dict", "v": self.pairs(value, depth)}
+        self._size += sum(map(len, value))
         tagged: dict[str, Any] = {}
         for key, part in value.items():
-            if type(key) is not str or key == TAG or not (key.isascii() or _is_encodable(key)):
-                return {TAG: "dict", "v": self._pairs(value, depth)}
             try:
                 tagged[key] = self.tag(part, depth - 1)
             except RefusalError as refusal:
                 raise refusal.under(item(key)) from None
         return tagged
 
-    def _pairs(self, value: Mapping[Any, Any], depth: int) -> list[Any]:
+    def pairs(self, value: Mapping[Any, Any], depth: int) -> list[Any]:
         _check_depth(value, depth)
         pairs: list[Any] = []
         for key, part in value.items():
@@ -244,23 +282,29 @@ class Tagger:
                 pairs.append([self.tag(key, depth - 1), self.tag(part, depth - 1)])
             except RefusalError as refusal:
                 raise refusal.under(item(key)) from None
-        return sorted(pairs, key=to_sorted_ascii) if self._canonical else pairs
+        if self._canonical:
+            self._sorts.append(partial(_sort_pairs, pairs))
+        return pairs
 
-    def _defaultdict(self, value: defaultdict[Any, Any], depth: int) -> Any:
+    def default_dict(self, value: defaultdict[Any, Any], depth: int) -> Any:
         factory = value.default_factory
         name = getattr(factory, "__name__", "") if factory is not None else None
         if name is not None and _FACTORIES.get(name) is not factory:
             raise RefusalError(
                 "its default factory can't be stored; use a builtin type or return dict(...)", "defaultdict"
             )
-        return {TAG: "defaultdict", "f": name, "v": self._pairs(value, depth)}
+        return {TAG: "defaultdict", "f": name, "v": self.pairs(value, depth)}
 
     def _object(self, value: Any, depth: int) -> Any:
         cls = type(value)
+        if cls is int or cls is Decimal:  # They can have any length, so they count towards the size.
+            number = _integer(value, depth) if cls is int else {TAG: "decimal", "v": str(value)}
+            self._grow(len(number["v"]))
+            return number
         if isinstance(value, Enum):
             return {TAG: "enum", "c": self._name(cls), "v": _member(value)}
         if isinstance(value, tuple) and classes.is_namedtuple(cls) and not getattr(value, "__dict__", None):
-            return {TAG: "namedtuple", "c": self._name(cls), "v": self._items(value, depth)}
+            return {TAG: "namedtuple", "c": self._name(cls), "v": self.items(value, depth)}
         if not classes.is_record(cls):
             raise RefusalError(reason_against(value), type_name(cls))
         state = classes.state_of(value)
@@ -281,6 +325,17 @@ class Tagger:
         return tagged
 
 
+def _sort_pairs(pairs: list[Any]) -> None:
+    """Sort by the pairs' text. Distinct keys decide that order, so nested values need not be written out."""
+    by_key = {f"{to_sorted_ascii(pair[0])},": pair for pair in pairs}
+    distinct = len(by_key) == len(pairs)
+    pairs[:] = [by_key[key] for key in sorted(by_key)] if distinct else sorted(pairs, key=to_sorted_ascii)
+
+
+def _tagged(name: str, content: Callable[[Tagger, Any, int], Any]) -> Callable[[Tagger, Any, int], Any]:
+    return lambda walk, value, depth: {TAG: name, "v": content(walk, value, depth)}
+
+
 def _check_depth(value: object, depth: int) -> None:
     if depth <= 0:
         raise RefusalError(
@@ -288,7 +343,7 @@ def _check_depth(value: object, depth: int) -> None:
         )
 
 
-def _text(value: str, _: int) -> Any:
+def _text(value: str) -> Any:
     if value.isascii() or _is_encodable(value):
         return value
     # JSON would join two lone surrogates into one character.
@@ -320,11 +375,22 @@ def _scalar(name: str, content: Callable[[Any], Any]) -> Callable[[Any, int], An
     return lambda value, _: {TAG: name, "v": content(value)}
 
 
+_SIZED: dict[type, Callable[[Tagger, Any, int], Any]] = {
+    str: lambda _walk, value, _: _text(value),
+    bytes: lambda _walk, value, _: {TAG: "bytes", "v": _to_base64(value)},
+    list: Tagger.items,
+    dict: Tagger.members,
+    tuple: _tagged("tuple", Tagger.items),
+    set: _tagged("set", Tagger.unordered),
+    frozenset: _tagged("frozenset", Tagger.unordered),
+    Counter: _tagged("counter", Tagger.pairs),
+    OrderedDict: _tagged("ordereddict", Tagger.pairs),
+    defaultdict: Tagger.default_dict,
+}
 _SCALARS: dict[type, Callable[[Any, int], Any]] = {
-    bytes: _scalar("bytes", _to_base64),
+    float: _float,
     date: _scalar("date", date.isoformat),
     timedelta: _scalar("timedelta", lambda value: [value.days, value.seconds, value.microseconds]),
-    Decimal: _scalar("decimal", str),
     UUID: _scalar("uuid", str),
     datetime: lambda value, _: {TAG: "datetime", **_moment_parts(value)},
     time: lambda value, _: {TAG: "time", **_moment_parts(value)},
@@ -340,9 +406,6 @@ def _member(value: Enum) -> Any:
         raise RefusalError("it isn't a named member of its enum", type_name(type(value)))
     return value.name
 
-
-_stored = Tagger(canonical=False)
-_canonical = Tagger(canonical=True)
 
 # --- Decoding -----------------------------------------------------------------------------------------------
 

@@ -44,7 +44,7 @@ from effectlog.errors import ConfigurationError, StoreClosed, StoreError
 from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.protocol import Concurrent, threaded
 from effectlog.user_warnings import guard_logger, users_line
-from effectlog.validation import checked_size
+from effectlog.validation import encoded_within
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
@@ -546,9 +546,8 @@ class Runtime:
 
         ``what`` begins the message, as in ``"the result takes"``; ``path`` names the value.
         """
-        return checked_size(
-            encode_as(self.codec, value, path), self.max_value_bytes, what, path=path, value=value
-        )
+        encode = partial(encode_as, self.codec, value, path)
+        return encoded_within(encode, self.max_value_bytes, what, path=path, value=value)
 
 
 class Unclosed:

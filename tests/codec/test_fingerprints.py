@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import effectlog
 from effectlog.codec import fingerprint
-from effectlog.codec.json_codec import _canonical, to_sorted_ascii
+from effectlog.codec.json_codec import Tagger, to_sorted_ascii
 from effectlog.errors import EncodingError
 
 PROGRAM = textwrap.dedent("""
@@ -126,5 +126,5 @@ def test_what_has_no_stable_form_is_refused() -> None:
 @settings(max_examples=100, deadline=None)
 @given(st.integers() | st.text() | st.text(st.characters(exclude_categories=())))
 def test_the_short_way_gives_what_the_walk_gives(value: object) -> None:
-    inside = to_sorted_ascii(_canonical.tag([value]))[1:-1]
+    inside = to_sorted_ascii(Tagger(canonical=True).whole([value]))[1:-1]
     assert fingerprint(value) == blake2b(inside.encode(), digest_size=12).hexdigest()
