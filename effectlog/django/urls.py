@@ -11,19 +11,24 @@ from django.utils.module_loading import import_string
 from django.views.decorators.csrf import csrf_exempt
 
 from effectlog.django.project import get_log, setting
+from effectlog.ui.access import awaited
 from effectlog.ui.embedded import answer
 
 
 @csrf_exempt  # The page refuses every post that the browser doesn't mark as same-origin.
 def _page(request: Any, rest: str) -> HttpResponse:
-    def who(_: Any, action: str, name: str) -> Any:
-        may = action == "look" or request.user.is_superuser
-        may = import_string(path)(request, action, name) if (path := setting("AUTHORIZE")) else may
-        return request.user.get_username() if may else None
+    def may(action: str, name: str) -> Any:
+        if path := setting("AUTHORIZE"):
+            return import_string(path)(request, action, name)
+        return action == "look" or request.user.is_superuser
 
+    async def who(_: Any, action: str, name: str) -> Any:
+        return user if await awaited(await sync_to_async(may)(action, name)) else None
+
+    user = request.user.get_username()
     headers = {**request.headers, "Host": request.get_host()}
     sent = request.method, request.path, rest, request.GET.urlencode(), headers, request.body
-    return HttpResponse(**async_to_sync(answer)(get_log(), sync_to_async(who), *sent))
+    return HttpResponse(**async_to_sync(answer)(get_log(), who, *sent))
 
 
 app_name = "effectlog"  # ATOMIC_REQUESTS would lock the page's decisions out of a shared SQLite file.

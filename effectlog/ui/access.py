@@ -53,6 +53,13 @@ Authorize: TypeAlias = "Callable[[Request, str, str], str | Awaitable[str | None
 """
 
 
+async def awaited(answer: Any) -> Any:
+    """Await a callback's answer until it is a value, because an awaitable would count as true."""
+    while isawaitable(answer):
+        answer = await answer
+    return answer
+
+
 class Visitor:
     """The sender of an HTTP request, whom the application's callback authorizes for each view and action."""
 
@@ -62,8 +69,8 @@ class Visitor:
 
     async def name_for(self, action: Action, name: str = "") -> str | None:
         """Return the visitor's name if the action is allowed, otherwise None."""
-        who = self._authorize(self._request, action.value, name)
-        return await who if isawaitable(who) else who
+        who: str | None = await awaited(self._authorize(self._request, action.value, name))
+        return who
 
     async def may(self, action: Action, name: str = "") -> bool:
         """Whether the visitor may perform the action. Used to hide forms that would be refused."""

@@ -8,7 +8,7 @@ from datetime import timedelta
 from importlib import import_module
 
 from django.conf import settings
-from django.contrib.auth.models import User
+from django.contrib.auth.models import Group, User
 from django.core import mail
 from django.db import connection, transaction
 from django.test import Client, TestCase, override_settings
@@ -168,6 +168,14 @@ def in_finance(request, action, name):
     return request.user.groups.filter(name="finance").exists()
 
 
+async def in_finance_async(request, action, name):
+    return await request.user.groups.filter(name="finance").aexists()
+
+
+async def in_finance_without_await(request, action, name):
+    return in_finance_async(request, action, name)
+
+
 class Page(WithLog):
     def setUp(self):
         super().setUp()
@@ -218,6 +226,16 @@ class Page(WithLog):
         assert {self.client.get(link).status_code for link in links} == {200}
         assert self.client.get("/effectlog/runs/é").status_code == 404
         self.assertNotContains(self.client.get("/effectlog/runs?state=failed"), self.run_id)
+
+    def test_an_async_rule_is_awaited(self):
+        user = self.log_in(is_staff=True)
+        for rule in "in_finance_async", "in_finance_without_await":
+            with override_settings(EFFECTLOG={"AUTHORIZE": f"shop.test_more.{rule}"}):
+                assert (self.approve(origin="http://testserver"), self.approver()) == (403, None)
+                assert self.client.get("/effectlog/").status_code == 403
+                user.groups.add(Group.objects.get_or_create(name="finance")[0])
+                assert self.client.get(self.form).status_code == 200
+                user.groups.clear()
 
     @override_settings(EFFECTLOG={"AUTHORIZE": "shop.test_more.in_finance"})
     def test_own_rules_may_use_the_orm(self):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import time
+from contextlib import suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from effectlog import (
     EffectLog,
     Rate,
     Retry,
+    RunFailed,
     RunState,
     SlowDown,
     Unknown,
@@ -178,6 +180,30 @@ class LockTimeoutError(TooManyRequestsError):
 def test_what_concerns_one_object_slows_nobody_else_down() -> None:
     assert STRIPE.concerns_all(TooManyRequestsError(429, "1"))
     assert not STRIPE.concerns_all(LockTimeoutError(429, "1"))
+
+
+async def _concerns_one(_: BaseException) -> bool:
+    return False
+
+
+@effect(key="{who}", destination=Destination("async rule", concerns_all=_concerns_one))
+async def under_an_async_rule(who: str) -> str:
+    return answer(who)
+
+
+@durable_task(retry=ONCE)
+async def ask_under_an_async_rule(who: str) -> str:
+    return await under_an_async_rule(who)
+
+
+async def test_a_coroutine_from_concerns_all_pauses_no_other_caller(log: EffectLog) -> None:
+    answers["first"] = [SlowDown(retry_after=0.05)]
+    with (
+        pytest.warns(Warning, match="concerns_all= of async rule returned an awaitable"),
+        suppress(RunFailed),
+    ):
+        await log.run(ask_under_an_async_rule, "first")
+    assert await log.list_limits() == []
 
 
 HALF = Destination("half a second", rate=Rate(2, per=1))

@@ -263,3 +263,12 @@ async def test_who_lacks_the_extra_is_told_how_to_install_it(tmp_path: Path) -> 
         assert b"the web page needs the extra 'ui': pip install jinja2" in told
         assert process.returncode == 1
         (tmp_path / f"{missing}.py").unlink()
+
+
+async def test_a_rule_that_forgets_an_await_allows_nothing(desk: Desk) -> None:
+    async def deny() -> None: ...
+
+    async def who(*_: object) -> object:
+        return deny()
+
+    assert (await desk(who).get("/runs")).status_code == 403

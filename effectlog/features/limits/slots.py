@@ -6,6 +6,7 @@ parked. A slot does not guarantee permission to send: every check is repeated af
 
 from __future__ import annotations
 
+import inspect
 import time
 from typing import TYPE_CHECKING
 
@@ -84,7 +85,16 @@ def note_slow_down(state: CallState, error: BaseException) -> bool:
     """Apply a destination's slow-down request to all callers. Return True if the error costs no attempt."""
     attempt, contract, effect = state.attempt, state.spec.destination, state.effect
     pause = slow_down_delay_of(error)
-    if not pause or contract is None or not contract.concerns_all(error):
+    if not pause or contract is None:
+        return False
+    concerns_all: object = contract.concerns_all(error)
+    if inspect.isawaitable(concerns_all):
+        if inspect.iscoroutine(concerns_all):
+            concerns_all.close()
+        what = f"concerns_all= of {contract.name}"
+        attempt.warn(what, f"{what} returned an awaitable, which counts as False; declare it without 'async'")
+        return False
+    if not concerns_all:
         return False
     attempt.engine.post(
         c.SlowDownAll(contract.limit_name, pause), until=attempt.lease_until, resolve=lambda *_: None
