@@ -246,7 +246,7 @@ _SILENT = 10.0
 """Seconds before the first warning about an unresponsive store. A migration can take this long."""
 _USUAL = 1.0
 """Seconds within which a store usually opens. After that, a temporary health endpoint is started."""
-_PAUSES = (0.25, 5.0)
+_PAUSES = (0.25, 1.0)
 """The initial and the maximum delay between connection attempts, in seconds."""
 
 

@@ -28,6 +28,8 @@ _SHARE = 1 / 16
 """The maximum fraction of time spent rereading all awaited runs, however often the store changes."""
 _CREDIT = 0.05
 """Seconds of rereading allowed before ``_SHARE`` applies, so that the first reads are never delayed."""
+_LONGEST_READ = 0.25 * _SHARE
+"""The most seconds that a read counts, since it may wait through an outage. Caps each pause at 0.25 s."""
 _PAUSE_AFTER_FAILURE = 0.25
 OWN_END_WITHIN = 0.05
 """Seconds before the first read of a run that executes here. A short run's commit reports its end sooner."""
@@ -300,7 +302,7 @@ class EndWatch:
         some, self._to_reread = self._to_reread[:LIMIT], self._to_reread[LIMIT:]
         began = time.monotonic()
         if await self._read(some):
-            self._spent += time.monotonic() - began
+            self._spent += min(time.monotonic() - began, _LONGEST_READ)
 
     async def _read(self, run_ids: Sequence[str]) -> bool:
         """Read these runs and notify the waiters of those that ended. Return False on a transient error."""

@@ -16,7 +16,7 @@ import time
 from typing import TYPE_CHECKING, NamedTuple
 
 from effectlog.engine.run_ends import woken
-from effectlog.engine.store_outage import log_level
+from effectlog.engine.store_outage import is_unavailable, log_level
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.features.children.wait import wake_parents
 from effectlog.store import commands as c
@@ -49,6 +49,7 @@ CLAIM_LIMIT = 100
 _NEXT_LOOK = 0.01
 """Seconds until the next poll after a claim that took every due run."""
 _LONGEST_PAUSE = 5.0
+"""Maximum seconds between failed rounds. In an outage it is ``IDLE_INTERVAL``, so that work resumes soon."""
 
 
 class _Sent(NamedTuple):
@@ -173,7 +174,7 @@ class ClaimLoop:
                     logger.error("effectlog: %s claims nothing more: %s", name, error)  # noqa: TRY400
                     self.store_gone.set_result(error)
                     return
-                pause = min(pause * 2, _LONGEST_PAUSE)
+                pause = min(pause * 2, IDLE_INTERVAL if is_unavailable(error) else _LONGEST_PAUSE)
                 known = isinstance(error, EffectLogError)
                 message = "effectlog: %s can't claim and tries again: %s"
                 logger.log(log_level(error), message, name, error, exc_info=not known)

@@ -251,4 +251,4 @@ class Owner:
 
     def _beat_soon(self) -> None:
         if self._loop is not None and self._beat_now is not None:
-            self._loop.call_later(self._heartbeat / 4, self._beat_now.set)
+            self._loop.call_later(min(self._heartbeat / 4, 1.0), self._beat_now.set)

@@ -61,9 +61,9 @@ async def purge(
 ) -> AsyncIterator[int]:
     """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
 
-    After each batch, the purge sleeps three times as long as the batch took. Other writers poll for the write
-    lock and would otherwise starve. A purge can safely be interrupted at any time: each run is deleted
-    atomically, and the next purge deletes the rest.
+    After each batch, the purge sleeps three times as long as the batch took, up to a second. Other writers
+    poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
+    run is deleted atomically, and the next purge deletes the rest.
     """
     limit = PURGE_BATCH
     while True:
@@ -74,7 +74,7 @@ async def purge(
         yield count
         if count < limit:
             return
-        await asyncio.sleep(_REST * took)
+        await asyncio.sleep(min(_REST * took, AWAY_INTERVAL))  # A batch may have waited through an outage.
         limit = max(_SMALLEST_BATCH, min(PURGE_BATCH, int(limit * _BATCH_SECONDS / took)))
 
 
