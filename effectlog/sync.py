@@ -221,26 +221,24 @@ class Portal:
                 "log.sync was used from a coroutine, where it would block the event loop; use 'await "
                 f"{twin}' instead. If the call is in a helper function, declare the helper with 'async def'"
             )
-        done = threading.Event()
         try:
             loop = self._running()
         except BaseException:
             coroutine.close()
             raise
-        watched = _run_and_set_done(coroutine, done)
-        try:
-            future = self._pending.add(asyncio.run_coroutine_threadsafe(watched, loop))
-        except RuntimeError:  # The background thread has just closed the loop.
-            watched.close()
-            coroutine.close()
-            raise _lost() from None
-        try:
+        call, future = _Call(coroutine), None
+        try:  # Ctrl-C may arrive anywhere from here on, even before the submission returns its future.
+            try:
+                future = self._pending.add(asyncio.run_coroutine_threadsafe(call.watched, loop))
+            except RuntimeError:  # The background thread has just closed the loop.
+                call.cancel()
+                raise _lost() from None
             return future.result()
         except BaseException:
-            if not done.is_set() and not future.done():
-                # On Ctrl-C, cancel the coroutine and give it time to release its resources.
-                future.cancel()
-                done.wait(_CANCEL_GRACE)
+            if not call.done.is_set() and not (future and future.done()):
+                with contextlib.suppress(RuntimeError):  # The loop has closed.
+                    loop.call_soon_threadsafe(call.cancel)
+                    call.done.wait(_CANCEL_GRACE)
             raise
 
     def _running(self) -> asyncio.AbstractEventLoop:
@@ -323,8 +321,28 @@ def _lost() -> StoreClosed:
     )
 
 
-async def _run_and_set_done(coroutine: Coroutine[Any, Any, T], done: threading.Event) -> T:
-    try:
-        return await coroutine
-    finally:
-        done.set()
+class _Call(Generic[T]):
+    """A coroutine that can be cancelled without its future, whether or not it was submitted or has begun."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, T]) -> None:
+        self._coroutine = coroutine
+        self._task: asyncio.Task[Any] | None = None
+        self.done = threading.Event()
+        self.watched = self._run()
+
+    async def _run(self) -> T:
+        self._task = asyncio.current_task()
+        try:
+            return await self._coroutine
+        finally:
+            self._task = None  # The task holds the result, which must not wait for garbage collection.
+            self.done.set()
+
+    def cancel(self) -> None:
+        """Cancel the coroutine, or keep it from beginning. Must run on the loop, unless that has closed."""
+        if self._task is not None:
+            self._task.cancel()
+        else:
+            self.watched.close()
+            self._coroutine.close()
+            self.done.set()
