@@ -16,7 +16,7 @@ from effectlog.model import RunState
 from effectlog.printable import counted, one_line
 from effectlog.runs.records import dumps
 from effectlog.store.from_url import resolve_store
-from effectlog.store.protocol import RunFilter, TellsMigrations
+from effectlog.store.protocol import BacksUp, RunFilter, TellsMigrations
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -52,7 +52,11 @@ def backup(cli: Invocation, file: str) -> None:
     """Copy an SQLite store into a new FILE while the store is in use. For PostgreSQL, use its own tools."""
     if flaw := path_flaw(file):
         raise click.BadParameter(f"{file!r} {flaw}; correct the name", param_hint="FILE")
-    cli.write(lambda log: log.backup(file))
+    check_store_file(cli.store, create=False)
+    store = resolve_store(cli.store)  # It stays closed, because opening it would migrate it.
+    if not isinstance(store, BacksUp):
+        raise Failure(f"{store.name} is backed up by its server's own tools, such as pg_dump")
+    asyncio.run(store.backup(file))
     cli.report({"file": file}, f"{file}: a complete copy of the store, ready to open")
 
 

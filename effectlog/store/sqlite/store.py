@@ -329,12 +329,15 @@ class SqliteStore(SqlReads):
         """Copy a consistent snapshot of the store to a new file, without blocking writers.
 
         The copy is on disk when the call returns. Raises ConfigurationError if the target exists or the store
-        is in memory, and StoreError if the target can't be written.
+        is in memory, and StoreError if the target can't be written. The store need not be open.
         """
-        self._opened(self._writer)
+        self._check_process()
         if self._in_memory:
             raise ConfigurationError("a store in memory has no file to copy; use a store in a file")
-        with self._translating():
+        with self._translating(), contextlib.ExitStack() as guards:
+            if self._guard is None:  # Refuse the files that ``open`` refuses, whose WAL may be out of reach.
+                database_file.check_path(self._path)
+                guards.callback(database_file.guarded(self._path).release)
             await asyncio.to_thread(at_work, self._back_up, real_path(path))
 
     def _back_up(self, target: str) -> None:
