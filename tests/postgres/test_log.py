@@ -173,7 +173,7 @@ def server() -> Iterator[Server]:
 @pytest.mark.paced
 async def test_after_a_pause_and_an_outage_in_the_middle_of_its_record(server: Server) -> None:
     """Paused while it records an outcome in time, it wakes after its lease, to a server that is away."""
-    point = "commit_effects|commit_ends:before"  # The outcome is committed alone, or with the attempt's end.
+    point = "commit_completion:before"
     async with EffectLog(server.url, lease=LEASE) as log:
         async with stopping(server.url, point, lease=LEASE, patience=0.5) as a:
             run = await log.enqueue(charges)

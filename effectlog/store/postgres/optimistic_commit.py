@@ -19,7 +19,7 @@ from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.transaction import LEASE_CLOCK
 from effectlog.store.rules.execute import execute, needs
-from effectlog.store.sql.row_mapping import COLUMNS
+from effectlog.store.sql.row_mapping import COLUMNS, effect_completion, effect_insert
 from effectlog.store.sql.statements import columns_in
 from effectlog.store.working_set import RowsNeeded, WorkingSet
 
@@ -137,6 +137,8 @@ class KnownRuns:
             or any(working_set.effects[one].version != seen.get(one, 0) + 1 for one in changed)
         ):
             return None
+        if len(commands) == 1 and not wanted.limits and (alone := _one_record(working_set)) is not None:
+            return Decided(*alone, working_set, outcomes)
         statement = _statement(working_set, counts=limits.counts)
         if statement is None:
             return None
@@ -196,6 +198,18 @@ def _rate_limit_args(commands: Iterable[c.Command]) -> _RateLimitArgs | None:
 
 
 _NO_LIMITS = _rate_limit_args(())
+
+
+def _one_record(working_set: WorkingSet) -> tuple[str, list[Any]] | None:
+    """Return the cheaper statement for a batch that only starts a new effect, or only completes one."""
+    if working_set.changed_runs or len(working_set.changed_effects) != 1:
+        return None
+    ((identity, only_completed),) = working_set.changed_effects.items()
+    effect = working_set.effects[identity]
+    run = working_set.runs[effect.run_id]
+    if only_completed:
+        return "commit_completion", [run.id, run.attempt, *effect_completion(effect)]
+    return ("commit_start", [run.id, run.attempt, *effect_insert(effect)]) if effect.version == 1 else None
 
 
 def _statement(working_set: WorkingSet, *, counts: bool) -> tuple[str, list[Sequence[Any]]] | None:

@@ -518,21 +518,27 @@ WHERE a.run_id = new.run_id AND a.number = new.number;
 {new_effects}
 {over_older_effects};
 
+-- include: flushed_commit
+pg_catalog.set_config('synchronous_commit',
+    CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
+
+-- include: may_start
+r.state = 'running' AND NOT r.releasing AND NOT r.cancel_requested
+      AND r.lease_clock = 'server' AND r.lease_expires > extract(epoch FROM pg_catalog.clock_timestamp())::float8
+      AND NOT EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id AND m.kind = 'question')
+
 -- include: of_known_runs
 -- Locks the runs that match this process's cache, meaning that only their lease changed since the claim. $1
 -- and $2 are the writer's id and next counter value. If a run's attempt is ending, its number of effects
 -- without an outcome must also match the cache.
 WITH known AS MATERIALIZED (
-    SELECT r.id, pg_catalog.set_config('synchronous_commit',
-        CASE WHEN pg_catalog.current_setting('synchronous_commit') = 'remote_apply' THEN 'remote_apply' ELSE 'on' END, true)
+    SELECT r.id, {flushed_commit}
     FROM unnest($3::text[], $4::bigint[], $5::text[], $6::float8[], $7::bigint[], $8::bigint[], $9::bigint[])
          AS k(id, attempt, owner, due_at, errors, crashes, unsettled)
     -- OFFSET hides the conditions below from this lookup. Otherwise the server scans all running runs.
     CROSS JOIN LATERAL (SELECT * FROM {schema}.runs WHERE id = k.id OFFSET 0 FOR UPDATE SKIP LOCKED) AS r
-    WHERE r.state = 'running' AND r.attempt = k.attempt AND r.owner = k.owner AND r.due_at = k.due_at
-      AND r.errors = k.errors AND r.crashes = k.crashes AND NOT r.releasing AND NOT r.cancel_requested
-      AND r.lease_clock = 'server' AND r.lease_expires > extract(epoch FROM pg_catalog.clock_timestamp())::float8
-      AND NOT EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id AND m.kind = 'question')
+    WHERE {may_start} AND r.attempt = k.attempt AND r.owner = k.owner AND r.due_at = k.due_at
+      AND r.errors = k.errors AND r.crashes = k.crashes
       AND (k.unsettled IS NULL OR k.unsettled = (
           SELECT pg_catalog.count(*) FROM {schema}.effects AS e WHERE e.run_id = r.id AND e.state = 'started'))
       AND NOT EXISTS (SELECT 1 FROM {schema}.limits AS l WHERE l.name = ANY($10::text[]) AND NOT {lets_go})
@@ -585,6 +591,43 @@ SELECT 1 / CASE WHEN NOT {all_known} THEN 2
 -- name: commit_effects_counted
 {of_known_runs}, {counted}
 {whether_counted};
+
+-- include: its_run
+-- Locks the run $3 if it is in attempt $4. A batch of one record needs no arrays, which the server unpacks slowly.
+SELECT {flushed_commit}
+FROM (SELECT * FROM {schema}.runs WHERE id = $3::text OFFSET 0 FOR UPDATE SKIP LOCKED) AS r
+WHERE r.attempt = $4::bigint
+
+-- include: whether_saved
+-- Returns 1 if the record was written, or 0 if nothing was. Rolls back if the writer's counter has advanced.
+mark AS (
+    UPDATE {schema}.writers SET batch = $2::bigint
+    WHERE id = $1::bigint AND batch = $2::bigint - 1 AND EXISTS (SELECT 1 FROM saved) RETURNING 1
+)
+SELECT CASE WHEN EXISTS (SELECT 1 FROM saved) THEN 1 / (SELECT pg_catalog.count(*) FROM mark) ELSE 0 END
+
+-- name: commit_start
+WITH saved AS (
+    INSERT INTO {schema}.effects (run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
+        generation, requests, open_requests, executing, attempt, first_wall, first_boot, first_boot_id,
+        started_at, destination)
+    SELECT $5::text, $6::text, $7::text, $8::text, $9::text, $10::text, $11::text, $12::bigint, $13::bigint,
+        $14::bigint, $15::bigint, $16::text, $17::bigint, $18::float8, $19::float8, $20::text, $21::float8, $22::text
+    WHERE ({its_run} AND {may_start}) IS NOT NULL
+    ON CONFLICT DO NOTHING RETURNING 1
+), {whether_saved};
+
+-- name: commit_completion
+-- The request has been made, so neither the lease nor a cancellation can refuse its result.
+WITH saved AS (
+    UPDATE {schema}.effects SET
+        state = 'completed', version = $5::bigint, open_requests = 0, executing = $6::text,
+        finished_at = $7::float8, result = $8::bytea, result_error = $9::text,
+        error_type = NULL, error_message = NULL, error_traceback = NULL
+    WHERE run_id = $10::text AND effect_key = $11::text AND version = $5::bigint - 1
+      AND ({its_run} AND r.state = 'running') IS NOT NULL
+    RETURNING 1
+), {whether_saved};
 
 -- include: their_ends
 {of_known_runs}, ended AS (
