@@ -65,6 +65,8 @@ class Unanswered(Struct):
     """A call of an effect that must not be duplicated, whose caller has not received a result."""
 
     name: str
+    caller: object
+    """The asyncio task or the thread that made the call. Another task may be awaiting it."""
     error: BaseException | None = None
     """What the call raised."""
     cancelled: bool = False

@@ -12,7 +12,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from effectlog.attempt.attempt import StopReason, stopped_by
-from effectlog.attempt.calls import Unanswered, running_loop
+from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import cancelled_after_return, take_cancellation
 from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
@@ -28,7 +28,7 @@ from effectlog.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
-from effectlog.effects.fallbacks import warn_of_fallback
+from effectlog.effects.fallbacks import warn_of_fallback, watch_for_fallback
 from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
 from effectlog.effects.recorded import Recorded, confirm
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
@@ -62,6 +62,8 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
         return waits.make(attempt, call)
     if attempt.unanswered:
         warn_of_fallback(attempt, call)
+    if call.spec.policy is not Policy.RESEND:
+        watch_for_fallback(attempt, call)
     steps = Call(attempt, call, in_time=attempt.stop_reason is None).run
     if not call.spec.is_async:
         began, credit = time.monotonic(), attempt.pause_credit
@@ -341,8 +343,6 @@ class Call(CallState):
         attempt.resting.close(key)
         scope = self.request_scope(effect)
         attempt.begin_request(key, spec.timeout)
-        if self.binds:
-            attempt.unanswered[key] = Unanswered(spec.name)
         try:
             invoke = Invoke(
                 attempt,

@@ -6,10 +6,13 @@ A task that chose ``hold`` or a look-up wants no duplicate. Paying a second prov
 from __future__ import annotations
 
 import ast
+import asyncio
 import linecache
 import sys
+import threading
 from typing import TYPE_CHECKING
 
+from effectlog.attempt.calls import Unanswered, running_loop
 from effectlog.model import EffectState
 from effectlog.user_warnings import warn
 
@@ -17,8 +20,13 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from effectlog.attempt.attempt import Attempt
-    from effectlog.attempt.calls import Unanswered
     from effectlog.decorators.spec import EffectCall
+
+
+def watch_for_fallback(attempt: Attempt, call: EffectCall) -> None:
+    """Note a call that must not be duplicated. ``Call.run`` notes how it ends."""
+    if not _is_replay(attempt, call):
+        attempt.unanswered[call.key] = Unanswered(call.spec.name, _caller())
 
 
 def warn_of_fallback(attempt: Attempt, call: EffectCall) -> None:
@@ -29,8 +37,7 @@ def warn_of_fallback(attempt: Attempt, call: EffectCall) -> None:
             if other.cancelled:  # The task has moved on, so a later timeout is about something else.
                 unanswered.pop(key, None)
         return
-    own = attempt.journal.get(call.key)
-    if call.spec.after_doubt or (own is not None and own.settled_for_good):
+    if call.spec.after_doubt or _is_replay(attempt, call):
         return
     errors = list(_chain(handled))
     for key, other in list(unanswered.items()):
@@ -48,6 +55,14 @@ def warn_of_fallback(attempt: Attempt, call: EffectCall) -> None:
         return
 
 
+def _is_replay(attempt: Attempt, call: EffectCall) -> bool:
+    return (effect := attempt.journal.get(call.key)) is not None and effect.settled_for_good
+
+
+def _caller() -> object:
+    return threading.get_ident() if running_loop() is None else asyncio.current_task()
+
+
 def _is_handled(attempt: Attempt, key: str, call: Unanswered, errors: list[BaseException]) -> bool:
     """Whether the errors come from this call or from giving up on it, and its request may be applied."""
     effect = attempt.journal.get(key)
@@ -55,9 +70,9 @@ def _is_handled(attempt: Attempt, key: str, call: Unanswered, errors: list[BaseE
         return False
     if call.error is not None and not call.cancelled:
         return effect.unsettled and any(error is call.error for error in errors)
-    # Nothing links a timeout to the call that it ended. Beside the body, a call in flight may be unrelated.
+    # Nothing links a timeout to the call that it ended, and a sibling's call in flight is unrelated.
     timed_out = any(isinstance(error, TimeoutError) for error in errors)
-    return timed_out and (call.cancelled or attempt.waits.in_way_of_body)
+    return timed_out and (call.cancelled or call.caller == _caller() or attempt.waits.in_way_of_body)
 
 
 def _chain(error: BaseException) -> Iterator[BaseException]:

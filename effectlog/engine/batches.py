@@ -49,7 +49,7 @@ STUCK = 0.25
 
 
 Resolve: TypeAlias = "Callable[[Any, BaseException | None], Iterable[asyncio.Future[Any]] | None]"
-"""Receives a result or an error. It may return futures to wake, which saves a wake-up of the loop for each."""
+"""Receives a result or an error. It may return futures to wake, so that their loop wakes only once."""
 
 
 class Recipient(Struct, eq=False, kw_only=True):

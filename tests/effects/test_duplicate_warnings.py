@@ -224,7 +224,7 @@ NO_DOUBTS = {"not applied": lambda: wire("refused"), "final": lambda: wire("no")
 @durable_task(retry=ONCE)
 async def falls_back(first: str) -> None:
     try:
-        await (DOUBTS | NO_DOUBTS)[first]()
+        await (DOUBTS | NO_DOUBTS).get(first, lambda: timed_out(answered[-1].wait))()
     except Exception:
         await alert()
         await card(1)
@@ -246,6 +246,26 @@ async def test_a_fallback_for_an_effect_in_doubt_is_sent_and_warns_once(
     assert sent.count("card") == 2
     assert [line_of(warning) for warning in caught] == ["await card(1)"] * (first in DOUBTS)
     assert all("after_doubt=True" in str(warning.message) for warning in caught)
+
+
+@durable_task(retry=ONCE)
+async def falls_back_in_a_tool(*, related: bool) -> None:
+    async def tool() -> None:
+        await falls_back("a timeout of shield" if related else "a timeout of its own")
+
+    async def waits() -> None:
+        await wire("hangs")
+
+    await asyncio.gather(tool(), *([] if related else [waits()]))
+
+
+@pytest.mark.parametrize("related", [True, False])
+async def test_beside_the_body_only_the_callers_own_timeout_counts(
+    log: EffectLog, caught: list[warnings.WarningMessage], related: bool
+) -> None:
+    answered.append(asyncio.Event())
+    await log.run(falls_back_in_a_tool, related=related)
+    assert (sent.count("card"), len(caught)) == (2, related)
 
 
 async def test_that_warning_does_not_raise_into_the_body(

@@ -593,7 +593,7 @@ SELECT 1 / CASE WHEN NOT {all_known} THEN 2
 {whether_counted};
 
 -- include: its_run
--- Locks the run $3 if it is in attempt $4. A batch of one record needs no arrays, which the server unpacks slowly.
+-- Locks the run $3 if it is in attempt $4. A lone record needs no arrays, which are slow to unpack.
 SELECT {flushed_commit}
 FROM (SELECT * FROM {schema}.runs WHERE id = $3::text OFFSET 0 FOR UPDATE SKIP LOCKED) AS r
 WHERE r.attempt = $4::bigint
@@ -607,6 +607,7 @@ mark AS (
 SELECT CASE WHEN EXISTS (SELECT 1 FROM saved) THEN 1 / (SELECT pg_catalog.count(*) FROM mark) ELSE 0 END
 
 -- name: commit_start
+-- The run is read by a scalar subquery, because EXISTS would skip the setting in its select list.
 WITH saved AS (
     INSERT INTO {schema}.effects (run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
         generation, requests, open_requests, executing, attempt, first_wall, first_boot, first_boot_id,
