@@ -21,6 +21,7 @@ from effectlog.model import EffectState
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import EndedByItselfError, is_stale
 from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions
+from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
@@ -67,7 +68,7 @@ class InvokeWithin(UserCode):
             command, result = self._completed(opened, value)
             effect = _stored(store.apply_within_sync(opened.connection, [command]))
             opened.commit()
-            self.state.attempt.committed(command, effect)
+            self._committed(opened, command, effect)
         return result
 
     def _interrupted_at_timeout(self, opened: Any) -> AbstractContextManager[None]:
@@ -111,9 +112,20 @@ class InvokeWithin(UserCode):
             except asyncio.CancelledError as error:
                 cancelled = error
         committing.result()
-        self.state.attempt.committed(command, effect)
+        self._committed(opened, command, effect)
         if cancelled is not None:
             raise cancelled
+
+    def _committed(self, opened: Any, command: c.FinishEffect, effect: EffectRow) -> None:
+        attempt, name = self.state.attempt, self.state.spec.name
+        attempt.committed(command, effect)
+        if getattr(opened, "restarted", False) and attempt.runtime.is_first("restarted", name):
+            warn(
+                f"transactional effect {name} ended its transaction and began another (run {attempt.run_id}), "
+                "so a crash in between would repeat its first writes. Remove its COMMIT, ROLLBACK and BEGIN",
+                self.invoke.function,
+                **attempt.extra,
+            )
 
     def _completed(self, opened: Any, value: Any) -> tuple[c.FinishEffect, Any]:
         state = self.state

@@ -12,6 +12,7 @@ from effectlog.effects import doubt as doubt_module
 from effectlog.effects import doubt_policy as policy_module
 from effectlog.effects import journal as journal_module
 from effectlog.effects import parking as parking_module
+from effectlog.effects import recorded as recorded_module
 from effectlog.effects import waits as waits_module
 from effectlog.features.approvals import ask as ask_module
 from effectlog.features.approvals import rules as approval_rules
@@ -115,6 +116,9 @@ MUTABLE: list[Any] = [
     call_module.Call._handle_doubt,
     call_module.Call._start,
     call_module.Call._take_back,
+    call_module.Call._request,
+    recorded_module.Recorded.is_pending,
+    journal_module.CallState.finish,
     call_module.Call._check_still_allowed,
     call_module.Call._not_called,
     doubt_module.rest,

@@ -448,6 +448,8 @@ class OwnerState(NamedTuple):
     """... has left its call by that, and may take another way."""
     inquires: bool
     """It waits for what is brought to its end though its caller is cancelled."""
+    has_outcome: bool
+    """Its body has got the effect's result or permanent failure."""
 
 
 class Moment(NamedTuple):
@@ -555,7 +557,7 @@ class _Driven:
         self.attempt.interrupt = self._interrupt
         self.attempt.waits.body = threading.get_ident()
         self.beside = Beside(self.attempt) if owners.case.beside else None
-        self.left = self.left_behind = self.free = self.cancelled = False
+        self.left = self.left_behind = self.free = self.cancelled = self.has_outcome = False
         self.program = self._body(owners)
         self.op: Any = None
         self.over = False
@@ -617,6 +619,10 @@ class _Driven:
                     call = self._with_arguments(call, (await Arguments()) if chooses else AS_BEFORE)
                 try:
                     value = await Call(self.attempt, call, in_time=True).run()
+                    self.has_outcome = not self.left_behind
+                except FinalError:
+                    self.has_outcome = not self.left_behind
+                    raise
                 finally:
                     self.cancelled = False
                 continue
@@ -772,6 +778,7 @@ class _Driven:
             waits.parked,
             self.said,
             self.recalls,
+            self.has_outcome,
             self.cents[0],
             waits.slowed,
             (self.left, self.left_behind, self.free, self.cancelled),
@@ -798,6 +805,7 @@ class _Driven:
             self.left,
             self.free,
             op is not None and op.shielded,
+            self.has_outcome,
         )
 
 

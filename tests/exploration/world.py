@@ -198,9 +198,22 @@ class Game:
         actor = world.actors[number - 1]
         owner, emitted = self.owners.step(actor.owner, (*event, self.moment(world)))
         was, now = self.owner_states[actor.owner], self.owner_states[owner]
-        if broken := self.left_early(world, was, now) or self.takes_another_way(world, number, was, now):
+        if broken := (
+            self.left_early(world, was, now)
+            or self.takes_another_way(world, number, was, now)
+            or self.got_too_soon(world, was, now)
+        ):
             world = world._replace(said=broken)
         return self.went_on(world, number, actor, owner, emitted)
+
+    def got_too_soon(self, world: World, was: Any, now: Any) -> str:
+        """The promise that is broken by a body which gets what a crash could lose; empty without one."""
+        facts = self.fact(world.rows)
+        if facts.run is None:
+            return ""
+        if now.has_outcome and not was.has_outcome and (facts.frozen is None or facts.unsettled):
+            return TOO_SOON
+        return TOO_SOON if now.recalls != was.recalls and now.recalls != facts.fact else ""
 
     def left_early(self, world: World, was: Any, now: Any) -> str:
         """The promise that is broken by a call which does not rest, or no more; empty without one."""
@@ -877,7 +890,8 @@ CONTRADICTION = "a wait has told two attempts different things"
 LEFT = "a call that needs a person goes on without an answer"
 CLOSED = "an attempt ends for a call that waits, though others of it get on"
 OTHER_WAY = "a body may take another way, though a person is asked about this one"
-BROKEN = (CONTRADICTION, LEFT, CLOSED, OTHER_WAY)
+TOO_SOON = "a body gets a result, a permanent failure or a fact that is not stored"
+BROKEN = (CONTRADICTION, LEFT, CLOSED, OTHER_WAY, TOO_SOON)
 PAUSED = "a paused owner sends after 'not applied' was decided"
 FORGOTTEN = "a paused owner sends after the destination forgot the key"
 REFUSED = "a permanent failure follows a request without an outcome"

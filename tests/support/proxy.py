@@ -12,7 +12,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
 
-_COMMITS_BY_ITSELF = re.compile(rb"(__asyncpg_stmt_\w+__|effectlog_\d+_)\0[^\0]*\n(?:WITH (?:known|saved) AS|COMMIT\0)")
+_COMMITS_BY_ITSELF = re.compile(
+    rb"(__asyncpg_stmt_\w+__|effectlog_\d+_)\0[^\0]*\n(?:WITH (?:known|saved) AS|COMMIT\0)"
+)
 """A statement of ours that commits, as it is prepared."""
 
 

@@ -89,6 +89,16 @@ async def test_a_function_that_has_committed_is_held_and_not_called_again(either
     assert await orders(either_url) == ["a"]
 
 
+@pytest.mark.parametrize("restarts", [True, False])
+async def test_a_function_that_commits_and_begins_again_causes_a_warning(
+    either_url: str, caplog: pytest.LogCaptureFixture, restarts: bool
+) -> None:
+    async with EffectLog(either_url) as log:
+        await log.run(PLAIN[is_awaited(either_url)], INSERT, *(["COMMIT", "BEGIN"] if restarts else []))
+    assert ("ended its transaction and began another" in caplog.text) == restarts
+    assert await orders(either_url) == ["a"]
+
+
 async def test_a_function_that_has_rolled_back_is_not_recorded_as_completed(either_url: str) -> None:
     async with EffectLog(either_url) as log:
         with pytest.raises(RunHeld, match="by itself"):

@@ -81,7 +81,7 @@ class _Psycopg:
             return await waiting.fetchall() if waiting.description else []
 
 
-async def _borrow(transaction: Any) -> Borrowed:
+async def borrow(transaction: Any) -> Borrowed:
     """Wrap the caller's connection. Detect its driver by duck typing, to avoid importing drivers."""
     is_driver = hasattr(transaction, "is_in_transaction") or _is_psycopg(transaction)
     connection = transaction if is_driver else await driver_connection(transaction)
@@ -110,7 +110,7 @@ async def apply(
     ``database`` is the last known identity of the store's database, and ``refresh`` refreshes it.
     """
     try:
-        connection = await _borrow(transaction)
+        connection = await borrow(transaction)
         check_commands(commands)
         if not _finishes_effects(commands):  # Effects use our pool.
             await _check_database(connection, sql, url, database, refresh)
@@ -139,7 +139,7 @@ async def check_lent(
 ) -> None:
     """Raise StoreError if psycopg has connected to another database than asyncpg, though with its URL."""
     try:
-        await _check_database(await _borrow(transaction), sql, url, database, refresh)
+        await _check_database(await borrow(transaction), sql, url, database, refresh)
     except ConfigurationError as error:
         raise StoreError(
             f"{url.name}: psycopg reaches another database than asyncpg, so a transactional effect was not "

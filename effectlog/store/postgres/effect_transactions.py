@@ -14,6 +14,7 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.caller_transactions import EndedByItselfError, without_waiting
+from effectlog.store.postgres.caller_transactions import borrow
 from effectlog.store.postgres.commits import noticed
 from effectlog.store.postgres.connection import abandon, is_lost, time_limit, translated
 
@@ -72,8 +73,11 @@ class BlockingLoan(Loan, Protocol):
 class OpenTransaction:
     """A transaction for an effect's own writes, rolled back unless ``commit`` is called."""
 
-    def __init__(self, loan: Loan, url: PostgresUrl, limit: float) -> None:
+    def __init__(self, loan: Loan, url: PostgresUrl, limit: float, is_same: str) -> None:
         self.loan = loan
+        self.restarted = False
+        """Whether ``commit`` found that the effect had ended the transaction and begun another."""
+        self._is_same = is_same
         self.connection = loan.connection
         self._url = url
         self._limit = limit
@@ -92,6 +96,8 @@ class OpenTransaction:
         self._committing = True
         try:
             with self.loan.time_limit(self._limit):
+                ((same,),) = await (await borrow(self.connection)).fetch(self._is_same)
+                self.restarted = not same
                 await self.loan.commit()
         except Exception as error:
             if not is_lost(error):
@@ -136,6 +142,10 @@ class BlockingTransaction:
         self._loan.refuse_unfinished()
         return self._opened.is_open
 
+    @property
+    def restarted(self) -> bool:
+        return self._opened.restarted
+
     def commit(self) -> None:
         without_waiting(self._opened.commit())
 
@@ -163,7 +173,7 @@ class EffectTransactions:
 
     def __init__(self, url: PostgresUrl, sql: Mapping[str, str], limit: float) -> None:
         self._url = url
-        self._settings = sql["effect_settings"]
+        self._sql = sql
         self._limit = limit
 
     @contextlib.asynccontextmanager
@@ -199,10 +209,10 @@ class EffectTransactions:
         try:
             loan = await stack.enter_async_context(lending)
             with loan.time_limit(self._limit):
-                await loan.begin(self._settings)
+                await loan.begin(self._sql["effect_settings"])
         except Exception as error:
             raise translated(error, self._url) from error
-        return OpenTransaction(loan, self._url, self._limit)
+        return OpenTransaction(loan, self._url, self._limit, self._sql["is_effect_transaction"])
 
 
 # --- asyncpg's connections ----------------------------------------------------------------------------------

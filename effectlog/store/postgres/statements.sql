@@ -224,7 +224,12 @@ SELECT pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names')
 SELECT pg_catalog.set_config('synchronous_commit',
            CASE WHEN pg_catalog.current_setting('synchronous_commit') OPERATOR(pg_catalog.=) 'remote_apply'
                 THEN 'remote_apply' ELSE 'on' END, true),
-       pg_catalog.set_config('idle_in_transaction_session_timeout', '60s', true);
+       pg_catalog.set_config('idle_in_transaction_session_timeout', '60s', true),
+       pg_catalog.set_config('effectlog.effect', 'on', true);
+
+-- name: is_effect_transaction
+-- False if the effect has ended the transaction of effect_settings, and has begun another.
+SELECT pg_catalog.current_setting('effectlog.effect', true) OPERATOR(pg_catalog.=) 'on';
 
 -- name: end_backend
 SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
