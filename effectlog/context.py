@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 from msgspec import Struct
 
 from effectlog.clock import utc
-from effectlog.errors import ConfigurationError, EffectConflict, NotInAttempt
+from effectlog.errors import ConfigurationError, EffectConflict, EffectHeld, NotInAttempt
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
@@ -93,8 +93,8 @@ class Request(Struct):
     destination: Destination | None = None
     first_request: RequestClock | None = None
     _operation_id: str | None = None
-    operation_id_read: bool = False
-    """Whether the operation id was read, and so may have been sent with the request."""
+    keyed: bool = False
+    """Whether the operation id was read, and so may have been sent, or a client sent a caller's own key."""
     transaction: Any = None
     """The connection that holds the open transaction while a transactional effect runs."""
     spec: Any = None
@@ -107,10 +107,14 @@ class Request(Struct):
     """Identifies the email that was given this operation's ``Message-ID``."""
     status: int | None = None
     """The status of the destination's latest response, if a client recorded it."""
-    refused: EffectConflict | None = None
-    """The error with which a client refused a second request with this operation id."""
+    refused: EffectConflict | EffectHeld | None = None
+    """The error with which a client refused a request that could not be deduplicated correctly."""
     derived: set[str] | None = None
     """The keys that ``derived_key`` has given out during this request."""
+    follows_unkeyed: bool = False
+    """Whether a request in doubt may have been sent under a key that Stripe's SDK invented."""
+    unanswered: dict[int, list[str]] = {}
+    """The derived keys of Stripe requests that got no definite response, by the hash of the request."""
 
     @property
     def first_request_at(self) -> datetime | None:
@@ -120,7 +124,7 @@ class Request(Struct):
     @property
     def operation_id(self) -> str:
         """The operation id. Inside an attempt it is stable; outside, each call gets one new UUID."""
-        self.operation_id_read = True
+        self.keyed = True
         if self._operation_id is None:
             self._operation_id = str(uuid.uuid4())
         return self._operation_id

@@ -87,6 +87,12 @@ class _FirstRequest(Struct):
         return self.may_be_login and not self.lost and later.token not in (None, self.token)
 
 
+class InventedKey(str):
+    """A random idempotency key that an SDK made up for one request. It deduplicates no resend."""
+
+    __slots__ = ()
+
+
 class Sending:
     """A context manager that wraps the sending of one HTTP request.
 
@@ -96,13 +102,16 @@ class Sending:
 
     def __init__(self, method: str, url: str, headers: Mapping[str, Any], key: object, body: Any) -> None:
         here = current_request()
+        seen = key or headers.get("Idempotency-Key")
+        if here is not None and seen and not isinstance(seen, InventedKey):
+            here.keyed = True
         checked = here is not None and here.sends_once and here.is_own_key(key)
         self._here = here if checked and method.upper() not in _READ_ONLY else None
         self._request = _FirstRequest(method.upper(), url)
         self._headers = headers
         self._sites: dict[str, _FirstRequest] = {}
         self._first: _FirstRequest | None = None
-        self._responded = False
+        self.status: int | None = None
         # Check an empty body up front, because sending the headers already completes the request.
         self._body = b"" if str(headers.get("Content-Length")) == "0" else _in_memory(body)
 
@@ -142,15 +151,15 @@ class Sending:
     ) -> None:
         if isinstance(error, NOT_SENT):
             self.did_nothing()
-        elif error is not None and self._first is not None and not self._responded:
+        elif error is not None and self._first is not None and self.status is None:
             self._first.lost = True
 
     def responded(self, status: int, location: str | None) -> None:
         """Record the response. A redirect's target may reuse the key, as may a new request after a 401."""
+        self.status = status
         if self._here is None:
             return
         self._here.status = status
-        self._responded = True
         if self._first is not None:
             self._first.lost = status >= _SERVER_ERROR
         if status in _UNAUTHORIZED:

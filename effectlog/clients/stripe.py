@@ -1,27 +1,17 @@
 """Pass the current effect's operation id to Stripe's Python client as a per-call option.
 
-The ``stripe`` package is optional. If it is imported, its HTTP clients are patched to raise EffectConflict
-for a second, different request with the same operation id. Only those clients see the actual requests.
+Under a Stripe contract this is optional, because the client then gets keys that are derived from the id. A
+second, different request with the bare operation id raises EffectConflict.
 
 Invariant: options and requests are unchanged outside an effect, or if the caller passes an idempotency key.
 """
 
 from __future__ import annotations
 
-import sys
-import threading
-from functools import wraps
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any
 
-from effectlog.clients.one_request import Sending
+from effectlog.clients.stripe_sdk import patch_sdk
 from effectlog.context import current_request
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-_HEADER: Final = "Idempotency-Key"
-_lock: Final = threading.Lock()
-_patched: Final[set[type]] = set()
 
 
 def request_options(**options: Any) -> dict[str, Any]:
@@ -37,44 +27,5 @@ def request_options(**options: Any) -> dict[str, Any]:
     request = current_request()
     if request is None:
         return options
-    _patch_client()
+    patch_sdk()
     return {"idempotency_key": request.operation_id} | options
-
-
-def _patch_client() -> None:
-    """Patch the methods of Stripe's base HTTP client that send one request, including its retries."""
-    client: Any = getattr(sys.modules.get("stripe"), "HTTPClient", None)
-    with _lock:
-        if client is None or client in _patched:
-            return
-        for name in ("request_with_retries", "request_stream_with_retries"):
-            for own, checked in ((name, _checked), (f"{name}_async", _checked_async)):
-                if own in vars(client):  # Older stripe releases lack some of these methods.
-                    setattr(client, own, checked(vars(client)[own]))
-        _patched.add(client)
-
-
-def _checked(send: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(send)
-    def checked(
-        client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
-    ) -> Any:
-        with Sending(method, url, headers, headers.get(_HEADER), post_data) as sending:
-            response = send(client, method, url, headers, post_data, *more, **options)
-            sending.responded(response[1], None)
-            return response
-
-    return checked
-
-
-def _checked_async(send: Callable[..., Any]) -> Callable[..., Any]:
-    @wraps(send)
-    async def checked(
-        client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
-    ) -> Any:
-        with Sending(method, url, headers, headers.get(_HEADER), post_data) as sending:
-            response = await send(client, method, url, headers, post_data, *more, **options)
-            sending.responded(response[1], None)
-            return response
-
-    return checked

@@ -17,7 +17,7 @@ from effectlog.effects import doubt_policy
 from effectlog.effects.doubt import park_for
 from effectlog.effects.sync_or_async import Sleep
 from effectlog.error_info import declared_failure, describe
-from effectlog.errors import DecodingError, EffectLogControl
+from effectlog.errors import DecodingError, EffectHeld, EffectLogControl
 from effectlog.features.limits.slots import note_slow_down
 from effectlog.keys import shown
 from effectlog.model import Policy
@@ -34,14 +34,16 @@ IN_FLIGHT_BUDGET = 120.0
 
 _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
+_AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
+"""What a function may raise because a client has refused its request."""
 
 
 async def after_error(
     state: CallState, error: BaseException, request: Request | None = None
 ) -> tuple[bool, Any]:
     """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
-    if request is not None and request.refused is not None and isinstance(error, Exception):
-        # The first request was sent and a second was refused. A retry would fail the same way.
+    if request is not None and request.refused is not None and isinstance(error, _AFTER_REFUSAL):
+        # An earlier request may have been applied, and a client refused the next. A retry would end alike.
         state.finish(c.RequestOutcome.UNKNOWN, request.refused, hold=True)
         state.hold(str(request.refused))
     verdict = _judge(state, error)

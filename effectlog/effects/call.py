@@ -16,7 +16,7 @@ from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import cancelled_after_return, take_cancellation
 from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
-from effectlog.effects import doubt_policy, waits
+from effectlog.effects import doubt_policy, sent_keys, waits
 from effectlog.effects.after_error import after_error
 from effectlog.effects.doubt import (
     leave,
@@ -224,12 +224,12 @@ class Call(CallState):
 
     def _log_resend(self, effect: EffectRow) -> None:
         logger.warning(
-            "effectlog: effect %r of run %s is in doubt and is sent again with operation id %s",
+            "effectlog: effect %r of run %s is in doubt and is sent again",
             self.call.key,
             self.attempt.run_id,
-            effect.operation_id,
             extra=self.extra,
         )
+        sent_keys.check_resend(self)
         self.attempt.observer.resent(effect)
 
     # --- a request -----------------------------------------------------------------------------
@@ -300,6 +300,7 @@ class Call(CallState):
         attempt, spec, key = self.attempt, self.spec, self.call.key
         generation = effect.generation if effect else 0
         clock = attempt.engine.store.clock
+        noted = sent_keys.noted_contract(self, effect)
         return c.StartEffect(
             attempt.fence,
             key,
@@ -310,7 +311,8 @@ class Call(CallState):
             fingerprints=attempt.runtime.seals.seal(self.call.fingerprints, attempt.run_id),
             policy=spec.policy,
             clock=RequestClock(clock.wall(), clock.boot(), clock.identity),
-            destination=spec.destination_json,
+            destination=noted or spec.destination_json,
+            renews_note=noted is not None,
             question=self.question,
             limit=None if spec.destination is None else limit_of(self, spec.destination),
             undo=None if spec.undo is None else self._undoable(spec.undo),
@@ -363,6 +365,7 @@ class Call(CallState):
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
         else:
+            sent_keys.check_return(self, keyed=scope.keyed, resent=effect.open_requests > 1)
             return True, value if spec.transactional else self.complete(value)
         finally:
             if self.receipt is not None and attempt.is_left_behind(key):

@@ -240,6 +240,8 @@ class CallState:
     """How many rate limit slots this call was granted but could not use in time."""
     receipt: Receipt | None = None
     """The record of the call's result or permanent failure, once it is submitted."""
+    follows_unkeyed = False
+    """Whether a request in doubt lacks the note that Stripe's SDK was given keys."""
 
     def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
         self.attempt = attempt
@@ -284,6 +286,7 @@ class CallState:
             effect.first_request,
             effect.operation_id,
             spec=self.spec,
+            follows_unkeyed=self.follows_unkeyed,
         )
 
     def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:

@@ -212,6 +212,8 @@ class StartEffect(Struct, frozen=True):
     limit: Limit | None = None
     """The rate limit that the request counts against."""
     undo: Undoable | None = None
+    renews_note: bool = False
+    """Whether ``destination`` is the open requests' stored contract with a new note, and replaces it."""
 
 
 class Ask(Struct, frozen=True):

@@ -75,7 +75,7 @@ name                         type    on
 ``effectlog.replays``        int     ``attempt``: how many effects were replayed from the journal
 ``effectlog.effect``         string  ``effect``, ``resolve``, ``approve``, ``reject``; events about an effect
 ``effectlog.effect.key``     string  the same, unless ``configure(effect_keys=False)``: a key may hold personal data
-``effectlog.operation_id``   string  the same: the idempotency key sent to the destination
+``effectlog.operation_id``   string  the same: the id that the function can send as its idempotency key
 ``effectlog.request``        int     ``effect``: ordinal of this request of the effect
 ``effectlog.replayed``       bool    ``effect``: false; event ``replayed``: true
 ``effectlog.in_doubt``       bool    ``effect``: an earlier request had no outcome when this one was sent

@@ -123,7 +123,7 @@ class Calls:
     accepted: Counter[str] = field(default_factory=Counter)
     """Calls that returned or were cancelled; a destination without deduplication would apply each of them."""
     keyed: set[str] = field(default_factory=set)
-    """Effects whose function read the operation id, and so could send it as an idempotency key."""
+    """Effects whose function read the operation id, or was seen or declared to send a key of its own."""
     specs: dict[str, EffectSpec] = field(default_factory=dict)
     outside: set[str] = field(default_factory=set)
     """Network and subprocess calls that the task body made outside any effect."""
@@ -150,7 +150,7 @@ class Calls:
             self.accepted[effect] += request.transaction is None  # The request may have arrived.
             raise
         finally:
-            if request.operation_id_read:
+            if request.keyed or request.spec.own_key:
                 self.keyed.add(effect)
         self.accepted[effect] += 1
         if self._injects(effect, LOST_ANSWER):
@@ -291,7 +291,7 @@ def _accepted(returned: int, spec: EffectSpec | None, keyed: bool) -> int:
     if spec is not None and spec.transactional:
         return min(returned, 1)  # The effect's writes commit or roll back together with its record.
     destination = spec.destination if spec else None
-    deduplicates = destination.deduplicates if destination else keyed
+    deduplicates = keyed and (destination is None or destination.deduplicates)
     return min(returned, 1) if deduplicates else returned
 
 
@@ -308,6 +308,10 @@ def _sent_twice(effect: str, count: EffectCount, spec: EffectSpec | None) -> lis
         "send operation_id() as the destination's key, name a destination= that deduplicates, "
         "or declare in_doubt="
     )
+    if spec.destination is not None and spec.destination.deduplicates:
+        advice = (
+            f"no key was seen, so send operation_id() to {spec.destination.name}, or declare own_key=True"
+        )
     return [f"{effect} would happen {count.accepted} times: {advice}"]
 
 

@@ -91,6 +91,7 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     if effect.open_requests == 0:
         # No earlier request of this operation can have been applied, so the send horizon starts now.
         effect.first_request = command.clock
+    if effect.open_requests == 0 or command.renews_note:
         effect.destination = command.destination
     effect.state = EffectState.STARTED
     effect.policy = command.policy
