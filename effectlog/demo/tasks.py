@@ -10,7 +10,7 @@ from effectlog import current_attempt, durable_task, effect, operation_id
 from effectlog.demo import report
 
 
-@effect(key="charge:{order}")
+@effect(key="charge:{order}", in_doubt="resend")
 def charge(destination: str, order: str, cents: int) -> str:
     """Charge without an idempotency key, so the destination treats a resend as a second order."""
     return _post(destination, order, cents, key=None)

@@ -1,0 +1,61 @@
+"""A local server that keeps idempotency keys as Stripe documents it."""
+
+from __future__ import annotations
+
+import json
+import threading
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+class StripeServer(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.keys: list[str] = []
+        """The key of each write that arrived."""
+        self.applied: dict[str, tuple[str, bytes]] = {}
+        """The path and body of each write that took effect, by key."""
+        self.loses = 0
+        """How many of the next responses are lost."""
+        self.lock = threading.Lock()
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: StripeServer
+
+    def do_POST(self) -> None:
+        server, key = self.server, self.headers["Idempotency-Key"]
+        request = (self.path, self.rfile.read(int(self.headers["Content-Length"] or 0)))
+        with server.lock:
+            server.keys.append(key)
+            first = server.applied.setdefault(key, request)
+            number = list(server.applied).index(key) + 1
+            if server.loses:
+                server.loses -= 1
+                return
+        misused = {"error": {"type": "idempotency_error", "message": "other parameters"}}
+        self.send_response(200 if first == request else 400)
+        self.end_headers()
+        self.wfile.write(json.dumps({"id": f"re_{number}"} if first == request else misused).encode())
+
+    do_DELETE = do_POST
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@contextmanager
+def stripe_server() -> Iterator[StripeServer]:
+    with StripeServer() as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
+            thread.join()
