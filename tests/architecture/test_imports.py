@@ -72,7 +72,7 @@ ONLY_IN = {
     "asyncpg": "effectlog.store.postgres",
     "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.features.schedules",
-    "wrapt": "effectlog.decorators",
+    "wrapt": ("effectlog.decorators", "effectlog.clients.stripe_sdk"),
     "opentelemetry": "effectlog.telemetry",
 }
 STRANGERS = (("store.sqlite", "store.postgres"),)

@@ -37,7 +37,7 @@ def warned() -> Iterator[list[warnings.WarningMessage]]:
 
 
 def task_of(send: Callable[[], object] = str, **options: Any) -> Any:
-    """Return a task whose effect calls ``send``, and then loses the response in its first ``lost`` attempts."""
+    """Return a task whose effect calls ``send``, and loses its first ``lost`` responses."""
     name, calls = uuid.uuid4().hex, []
 
     @effect(key="pay", name=name, ignore="lost", **options)

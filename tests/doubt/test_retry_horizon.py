@@ -63,12 +63,12 @@ def test_what_can_not_outlast_is_not_told(options: dict[str, Any]) -> None:
         effect(key="send", name="keeps", **options)(lambda: None)
 
 
-@effect(key="send:{name}", name="outlasted", destination=FIVE_MINUTES)
+@effect(key="send:{name}", name="outlasted", destination=FIVE_MINUTES, own_key=True)
 def send(name: str) -> str:
     return name
 
 
-@effect(key="look:{name}", name="looked-up", destination=FIVE_MINUTES, in_doubt="hold")
+@effect(key="look:{name}", name="looked-up", destination=FIVE_MINUTES, in_doubt="hold", own_key=True)
 def send_held(name: str) -> str:
     return name
 

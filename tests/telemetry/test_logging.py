@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 here: dict[str, Any] = {}
 
 
-@effect(key="post")
+@effect(key="post", in_doubt="resend")
 def post() -> None:
     if here.pop("breaks", False):
         raise ConnectionError("no answer")
