@@ -18,12 +18,12 @@ _PLAIN = Destination("plain")
 _LIMITED = Destination("limited", rate=Rate(1_000_000, 1, burst=1_000_000))
 
 
-@effect(key="plain:{number}", destination=_PLAIN)
+@effect(key="plain:{number}", destination=_PLAIN, own_key=True)
 async def plain(number: int) -> int:
     return number
 
 
-@effect(key="limited:{number}", destination=_LIMITED)
+@effect(key="limited:{number}", destination=_LIMITED, own_key=True)
 async def limited(number: int) -> int:
     return number
 

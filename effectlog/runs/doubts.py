@@ -12,11 +12,13 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, field
 
+from effectlog.clients.stripe_sdk import is_stripe
 from effectlog.clock import utc
 from effectlog.codec.convert import as_floats, has_digits, numbers_like
 from effectlog.contract import Destination
 from effectlog.decorators.registry import declared_effect, effect_names, effects_named
 from effectlog.effects.doubt_policy import past_horizon, stored_contract
+from effectlog.effects.sent_keys import keys_were_supplied
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.model import Applied, DoubtChoice, DoubtRecord, EffectState, Policy, RunState
 from effectlog.runs.find import moment_of
@@ -167,7 +169,7 @@ def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> 
     if doubt.run.state.ended:
         means = "it did not happen: that is recorded; the run stays as it is until 'effectlog retry'"
     else:
-        means = "it did not happen: it is sent again under the same operation id"
+        means = "it did not happen: it is sent again, and keeps its operation id"
     danger = _danger(doubt.effect, contract, clock)
     until = None if danger else _end_of_horizon(doubt.effect, contract)
     because = danger or "the destination deduplicates by that id"
@@ -192,6 +194,8 @@ def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> st
         return "the destination may have forgotten the id"
     if contract.after_5xx == "unknown" and effect.policy is Policy.HOLD:
         return "the destination forgets an id after responding with a 5xx"
+    if effect.policy is Policy.HOLD and is_stripe(contract) and not keys_were_supplied(effect):
+        return "an earlier request may have carried a random key of Stripe's SDK"
     return ""
 
 

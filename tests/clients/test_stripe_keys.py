@@ -312,6 +312,9 @@ def test_a_doubt_of_an_earlier_build_is_held(steps: str, store: str, server: Str
     assert said.startswith("held:")
     assert "random key" in said
     assert len(server.keys) == 1
+    with EffectLog(store) as log:
+        (doubt,) = log.sync.doubts()
+    assert [choice.safe for choice in doubt.choices if choice.answer == "not_applied"] == [False]
 
 
 @pytest.mark.slow
