@@ -313,7 +313,7 @@ def test_a_doubt_of_an_earlier_build_is_held(steps: str, store: str, server: Str
     assert "random key" in said
     assert len(server.keys) == 1
     with EffectLog(store) as log:
-        (doubt,) = log.sync.doubts()
+        (doubt,) = log.sync.list_doubts()
     assert [choice.safe for choice in doubt.choices if choice.answer == "not_applied"] == [False]
 
 
