@@ -24,6 +24,7 @@ from msgspec.structs import replace
 
 from effectlog import user_warnings
 from effectlog.attempt.calls import InFlight, Resting, Unanswered, Waits, retrieve_exception
+from effectlog.attempt.changed_keys import EarlierRecords
 from effectlog.attempt.lease import PauseAwareTimer, why_lost
 from effectlog.clock import utc
 from effectlog.context import CurrentAttempt
@@ -138,6 +139,8 @@ class Attempt:
     run_id: str = field(init=False)
     fence: c.Fence = field(init=False)
     journal: dict[str, EffectRow] = field(init=False)
+    earlier: EarlierRecords | None = None
+    """Finds the records of changed keys. None if no earlier attempt has recorded an effect."""
     waits: Waits = field(init=False)
     view: CurrentAttempt = field(init=False)
     chain: c.Chain = field(default_factory=c.Chain)
@@ -200,6 +203,8 @@ class Attempt:
         self.began = time.monotonic()
         self.fence = c.Fence(run.row.id, run.row.attempt)
         self.journal = {effect.key: effect for effect in run.effects}
+        if run.effects:
+            self.earlier = EarlierRecords(run.effects, self.runtime.seals, self.extra)
         self.waits = Waits(run.marks)
         deadline = (
             None
@@ -594,8 +599,9 @@ class Attempt:
                 call.key,
                 f"effect key {call.key!r} ({call.spec.name}) was used again in attempt {self.fence.attempt} "
                 f"of run {self.run_id}: the recorded result is returned and nothing is sent. If these are "
-                "two operations, give them different keys, but only for new runs: this run would send the "
-                "recorded call again",
+                "two operations, add a parameter to the function and its key, with the first call's value as "
+                "its default. Unfinished runs then find that call's record, if the effect is a module-level "
+                "function whose key is a template over plain arguments, without ignore=",
             )
         self._answered.add(call.key)
 
@@ -617,6 +623,7 @@ class Attempt:
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
         self.unanswered.clear()  # The errors refer to the body's frames.
+        self.earlier = None  # It refers to this attempt too.
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())

@@ -44,7 +44,7 @@ from effectlog.user_warnings import users_level, warn_caller
 from effectlog.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping
 
     from effectlog.clock import Duration
     from effectlog.contract import Destination
@@ -207,12 +207,13 @@ class _Caller:
         self.spec = spec
         self.definition = Definition(function)
         self.function = function
-        self._binder = _binder_of(function)
-        self.is_method = self._binder.first is not None
-        self._binder.require(spec.ignore, "ignore=", spec.name)
+        self.binder = _binder_of(function)
+        self.is_method = self.binder.first is not None
+        self.binder.require(spec.ignore, "ignore=", spec.name)
         names = list(signature_of(function).parameters)
         self._template = KeyTemplate(key, function, names, what=f"effect {spec.name}")
         self._key = key
+        self._declared_in_attempt = place.get() is not None or context.running_attempts > 0
         self._defaults: dict[str, str] | None = None
         self._warned = False
 
@@ -236,6 +237,9 @@ class _Caller:
                 check_nested(self.spec, here.spec, here.attempt)
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         call = self._bind(wrapped, instance, args, kwargs)
+        attempt: Any = here  # A higher layer defines its class.
+        if (earlier := attempt.earlier) is not None:
+            call = earlier.as_recorded(call, attempt.journal)
         if (keys := watched_keys.get()) is not None:
             keys.add(call.key)
         return here.call_effect(call)
@@ -243,18 +247,27 @@ class _Caller:
     def _bind(
         self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any, key: str | None = None
     ) -> EffectCall:
-        owner = self._binder.first
+        owner = self.binder.first
         if owner is not None and instance is None and args and getattr(wrapped, "__self__", None) is None:
             # Python 3.13's classmethod passes the class as an ordinary first argument.
             instance, args = args[0], args[1:]
             wrapped = partial(wrapped, instance)
-        arguments = self._binder.named(*args, **kwargs)
+        arguments = self.binder.named(*args, **kwargs)
         given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
         named = arguments if owner is None else {owner: instance, **arguments}
         key = key or self._template.render(named, args, kwargs)
         return EffectCall(
             self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
+
+    def why_unmatched(self, arguments: Mapping[str, Any]) -> str:
+        """Return why calls with equal fingerprints may be two operations, or "" if they are one."""
+        # An object, a closure or a template that is built at run time can tell equal calls apart.
+        if not isinstance(self.function, FunctionType) or not self.function.__qualname__.isidentifier():
+            return "it isn't a module-level function"
+        if self._declared_in_attempt:
+            return "it was declared while a task was running"
+        return "it has ignore=" if self.spec.ignore else self._template.why_not_determined(arguments)
 
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall:
         """Return a call of this effect without making it. ``key`` replaces the declared key."""

@@ -1,8 +1,8 @@
 """Registers the tasks and effects that this process declares.
 
 A worker finds a run's task by its stored name, so task names must be unique. The journal finds effects by
-key, so several effects may share a name. Effects are looked up by name only to resolve a doubt, and
-to find an undo.
+key, so several effects may share a name. Effects are looked up by name only to resolve a doubt, to find an
+undo, and to compare changed code with its records.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from effectlog.contract import Destination
     from effectlog.decorators.spec import EffectCall, EffectSpec, TaskSpec
+    from effectlog.keys import Binder
 
 
 class DeclaredEffect(Protocol):
@@ -36,9 +37,11 @@ class DeclaredEffect(Protocol):
     spec: EffectSpec
     definition: Definition
     function: Callable[..., Any]
+    binder: Binder
     is_method: bool
 
     def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall: ...
+    def why_unmatched(self, arguments: Mapping[str, Any]) -> str: ...
 
 
 class _Tasks:

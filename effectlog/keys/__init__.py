@@ -8,6 +8,7 @@ operation id are the same in every process and for every hash seed.
 from __future__ import annotations
 
 from effectlog.keys.identity import (
+    SEALED_BY,
     Binder,
     OtherSecretError,
     Seals,
@@ -25,6 +26,7 @@ from effectlog.validation import check_name
 
 __all__ = [
     "MAX_KEY_LENGTH",
+    "SEALED_BY",
     "Binder",
     "KeyTemplate",
     "OtherSecretError",

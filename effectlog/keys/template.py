@@ -20,6 +20,7 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from effectlog.codec import classes
 from effectlog.error_info import text_of, with_second_type
 from effectlog.errors import KeyTemplateError
 from effectlog.printable import shown
@@ -145,6 +146,15 @@ class KeyTemplate(Template):
             texts.append(part if isinstance(part, str) else self._field(part, arguments))  # noqa: PERF401
         return self._check("".join(texts))
 
+    def why_not_determined(self, arguments: Mapping[str, Any]) -> str:
+        """Return why another call with equal fingerprints might get another key, or "" if it can't."""
+        if self._callable is not None:
+            return "its key is a function"
+        if not _is_whole(dict(arguments)):
+            return "an argument holds a database row, a registered class or attributes that aren't fields"
+        unstored = (p for p in self._parts if isinstance(p, Field) and not _is_stored(p, arguments[p.root]))
+        return next((f"{{{field.name}}} in its key isn't a plain, stored value" for field in unstored), "")
+
     def _call(self, make: Callable[..., object], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
         try:
             key = make(*args, **kwargs)
@@ -199,6 +209,39 @@ def _getter(step: re.Match[str]) -> Callable[[Any], Any]:
     if (index := step["index"]) is None:
         return attrgetter(step["attribute"])
     return itemgetter(int(index) if index.isdecimal() else index)
+
+
+def _is_whole(value: Any) -> bool:
+    """Whether the value's fingerprint covers all of its state. A database row's doesn't."""
+    cls = type(value)
+    if cls in _STABLE:
+        return True
+    if cls in classes._registered.values():  # noqa: SLF001 - the codec has no other use for this question
+        return False
+    if classes.is_record(cls):
+        state = classes.state_of(value)
+        return state.others.keys() <= {"__pydantic_fields_set__"} and _is_whole(state.fields)
+    if isinstance(value, dict | list | tuple | set | frozenset):
+        return all(map(_is_whole, value.items() if isinstance(value, dict) else value))
+    return isinstance(value, Enum)
+
+
+def _is_stored(field: Field, value: Any) -> bool:
+    """Whether the field reads only what is fingerprinted. A property or ``__str__`` may read anything."""
+    for step, follow in zip(_ACCESS.finditer(field.name, len(field.root)), field.access, strict=True):
+        cls: Any = type(value)
+        names = classes.field_names(cls) if classes.is_record(cls) else getattr(cls, "_fields", ())
+        names = ("name", "value") if isinstance(value, Enum) else names
+        if cls not in _REORDERED if step["attribute"] is None else step["attribute"] not in names:
+            return False
+        value = follow(value)
+    return _is_plain(value)
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) in _REORDERED:
+        return all(map(_is_plain, _parts(value)))
+    return type(value) in _STABLE or isinstance(value, Enum)
 
 
 def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = False) -> str | None:

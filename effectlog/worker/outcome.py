@@ -492,19 +492,18 @@ def report_unclaimed(attempt: Attempt) -> None:
     for effect in left[:_MOST_NAMED]:
         part = f"{effect.key!r} ({effect.name})"
         for other in new:
-            # Different arguments mean a different operation, not a changed key template.
-            if (other.name, other.fingerprints) == (effect.name, effect.fingerprints):
-                part += (
-                    f", while the same effect was requested as {other.key!r}: a changed key template makes a "
-                    f"second operation"
-                )
+            # Different arguments mean a different operation, not a changed key.
+            same = (other.name, other.fingerprints) == (effect.name, effect.fingerprints)
+            if same and effect.state is not EffectState.FAILED:
+                part += f", while the same call was sent as {other.key!r}, which may be a duplicate"
                 break
         parts.append(part)
     if len(left) > _MOST_NAMED:
         parts.append(f"and {len(left) - _MOST_NAMED:,} more")
     warn(
         f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not call "
-        f"effects that an earlier attempt recorded: {'; '.join(parts)}",
+        f"effects that an earlier attempt recorded: {'; '.join(parts)}. If their keys were changed, check "
+        "the destination for duplicates, and restore the keys for the runs that exist",
         attempt.task.function,
         **attempt.extra,
     )

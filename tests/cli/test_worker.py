@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import signal
 import time
@@ -96,7 +97,7 @@ EDITS = {
     "an effect between": Edit('"), send("b")', '"), send("new"), send("b")', "anewbcd", "abnewcd"),
     "an effect less": Edit(', send("b")', "", "acd", "abcd", ("send:b",)),
     "another order": Edit('send("a"), send("b")', 'send("b"), send("a")', "bacd", "abcd"),
-    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "ababcd", ("send:a", "send:b", "post:a")),
+    "another key": Edit('"send:{what}"', '"post:{what}"', "abcd", "abcd", ("send:a",)),
 }
 
 
@@ -134,6 +135,6 @@ async def test_what_was_sent_is_replayed_by_its_key_and_the_rest_follows_the_edi
     assert "".join(result) == edit.result
     assert (terminal.folder / "sent").read_text(encoding="utf-8") == edit.sent
     assert [attempt.outcome for attempt in record.attempts] == ["expired", "succeeded"]
-    assert told.count("WARNING effectlog: run") == bool(edit.told), told
+    assert len(re.findall("WARNING effectlog: (?:run|effect) ", told)) == bool(edit.told), told
     assert all(f"'{key}'" in told for key in edit.told), told
-    assert ("a changed key template" in told) == ("post:a" in edit.told), told
+    assert ("under a new key" in told) == ("post:" in edit.after), told

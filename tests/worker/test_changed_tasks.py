@@ -181,7 +181,7 @@ async def test_effects_that_the_new_body_no_longer_calls_are_told(log: EffectLog
     assert [record.key for record in (await run.record()).effects] == ["e:one", "e:two"]
 
 
-async def test_a_changed_key_template_is_told_because_it_sends_again(log: EffectLog, deploy: Any) -> None:
+async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: EffectLog, deploy: Any) -> None:
     async def before() -> None:
         send_before("x")
         raise RuntimeError("stop here")
@@ -189,8 +189,12 @@ async def test_a_changed_key_template_is_told_because_it_sends_again(log: Effect
     async def after() -> None:
         send_after("x")
 
-    with pytest.warns(EffectLogWarning, match=r"changed:x.*template:x"):
+    with pytest.warns(EffectLogWarning) as seen:
         await _redeployed(log, deploy, before, after)
+    at_call, at_end = (str(one.message) for one in seen)
+    assert "another effect has its name" in at_call
+    assert "'changed:x'" in at_end
+    assert "sent as 'template:x', which may be a duplicate" in at_end
 
 
 class DeploysWhileClaiming:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
+from effectlog.attempt.changed_keys import EarlierRecords
 from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import declared_effects
 from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
@@ -129,8 +130,9 @@ async def _undo_all() -> dict[str, list[str]]:
         if not left:
             break
         unspent = {effect.key: effect for effect in run.effects if fates.get(effect.key) != _SPENT}
+        earlier = EarlierRecords(run.effects, attempt.runtime.seals, attempt.extra)
         for effect in left:
-            call, by_body = _call_for(attempt, effect, stored.get(effect.key), unspent)
+            call, by_body = _call_for(attempt, effect, stored.get(effect.key), unspent, earlier)
             if by_body is not None:
                 del unspent[by_body.key]
                 fates |= {effect.key: "undone", by_body.key: _SPENT}
@@ -255,7 +257,11 @@ def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
 
 
 def _call_for(
-    attempt: Attempt, effect: EffectRow, stored: Undoable | None, journal: Mapping[str, EffectRow]
+    attempt: Attempt,
+    effect: EffectRow,
+    stored: Undoable | None,
+    journal: Mapping[str, EffectRow],
+    earlier: EarlierRecords,
 ) -> tuple[EffectCall | None, EffectRow | None]:
     """Return the call that undoes the effect, or the record in ``journal`` that has undone it already."""
     if _is_completed(attempt, PREFIX + effect.key):
@@ -287,7 +293,7 @@ def _call_for(
     result = None if undo.result is None else recorded_result(attempt, spec, effect)
     call = undo.call(result, arguments, PREFIX + effect.key)
     try:
-        own_call = journal.get(undo.call(result, arguments).key)
+        own_call = journal.get(earlier.as_recorded(undo.call(result, arguments), journal).key)
     except Exception:  # The body can't have made a call that has no key.
         own_call = None
     if own_call is None or not _may_have_undone(own_call, effect, call):
