@@ -183,6 +183,8 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     schedule: Schedule | None = None
     undoes: bool = False
     """Whether a run that fails is undone."""
+    named_by_module: bool = False
+    """Whether the task has no ``name=``, so that its stored name changes if it is moved."""
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -192,6 +192,7 @@ def _declare(
         on_dead=_task_name(on_dead, stored),
         schedule=ticks,
         undoes=_undoes(on_failure, on_dead, stored),
+        named_by_module=name is None,
     )
     for text in (spec.name, *spec.aliases):
         check_name(f"task {stored}: a name", text)

@@ -28,6 +28,7 @@ from effectlog.decorators.task import (
 from effectlog.errors import ConfigurationError, IdempotencyConflict, KeyTemplateError, NoSubscriber
 from effectlog.keys import KeyTemplate, check_name, fingerprints, new_run_id
 from effectlog.printable import shown
+from effectlog.runs.moved_tasks import MovedTasks
 from effectlog.runs.run import Run
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
@@ -59,6 +60,12 @@ class Enqueuer:
         self.service = service
         self._runtime = runtime
         self._by_engine = _ByEngine(runtime.engine)
+        self.moved = MovedTasks(runtime.engine)
+
+    async def check_moved(self, spec: TaskSpec, command: c.CreateRuns, into: Target | None = None) -> None:
+        """Warn if this is the first keyed run of a task that seems to have moved."""
+        if self.moved.is_due(spec, command.idempotency_key):
+            await (into or self._by_engine).read(self.moved.check(spec))
 
     async def enqueue(
         self, task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], into: Target | None = None
@@ -73,6 +80,7 @@ class Enqueuer:
         spec, attempt = spec_of(task), attempt_or_none()
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
             command = self.command(task, args, kwargs, attempt, producer.trace)
+            await self.check_moved(spec, command, into)
             (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
             run = self.handle(spec, command, outcome, attempt)
             producer.made([run.id], created=run.created)
@@ -95,6 +103,7 @@ class Enqueuer:
                     self.command(_keyed_task(task, key), args, {}, attempt, producer.trace)
                     for args, key in chunk
                 ]
+                await self.check_moved(spec, commands[0])
                 outcomes = await self._by_engine.apply(*commands, attempt=attempt)
                 runs += self._chunk_handles(spec, commands, outcomes, attempt, before=runs)
             producer.made([run.id for run in runs], created=any(run.created for run in runs))

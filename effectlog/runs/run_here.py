@@ -81,6 +81,7 @@ class RunHere:
         """
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
+            await self._enqueuer.check_moved(self._spec, create)
             (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
             run = self._enqueuer.handle(self._spec, create, created, None)
             producer.made([run.id], created=run.created)

@@ -150,7 +150,7 @@ class Within:
         await self._engine.commit(command, until=attempt.lease_until, chain=attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Read from the store on behalf of ``emit``."""
+        """Read from the store on behalf of ``enqueue`` and ``emit``."""
         return await self._engine.read(coroutine)
 
 

@@ -164,6 +164,8 @@ class OnceCall(_ExecutingWait):
         with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
             command = self._enqueuer.command(*self._call, attempt, producer.trace)
             self.work((command.runs[0].id,))
+            if self._enqueuer.moved.is_due(spec, command.idempotency_key):
+                await _CheckMoved(attempt, self._enqueuer, spec)
             (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,))
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
@@ -193,6 +195,14 @@ class _ClaimableIn(Read[float]):
     async def read(self, store: Store) -> float:
         run = await store.summary(self.run_id)
         return math.inf if run is None else await claimable_in(self.service, run.row, self.task)
+
+
+class _CheckMoved(Read[None]):
+    enqueuer: Enqueuer
+    task: TaskSpec
+
+    async def read(self, store: Store) -> None:  # noqa: ARG002 - the enqueuer reads it
+        await self.enqueuer.moved.check(self.task)
 
 
 class _FindUndo(Read["str | None"]):
