@@ -27,12 +27,15 @@ from effectlog.log import EffectLog
 from effectlog.printable import shell_word
 from effectlog.runs.records import dumps
 from effectlog.store.from_url import resolve_store, sqlite_path
+from effectlog.store.pending_migrations import lacks_migrations
 from effectlog.store.postgres_url import parse_url
 from effectlog.store.protocol import OpensForReading
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
+
+    from effectlog.store.sql.reads import SqlReads
 
 T = TypeVar("T")
 
@@ -60,6 +63,27 @@ class Invocation:
     def read(self, work: Callable[[EffectLog], Awaitable[T]]) -> T:
         """Open the log read-only, await ``work``, close the log, and return the result."""
         return _run(lambda: _read_only_log(self.store), work)
+
+    def read_as_it_is(self, work: Callable[[SqlReads], Awaitable[T]]) -> T:
+        """Like ``read``, but without a log, which would migrate and store the subscriptions of its tasks."""
+        check_store_file(self.store, create=False)
+        store = resolve_store(self.store)
+
+        async def with_store() -> T:
+            if await lacks_migrations(self.store, store.name):
+                raise StoreRefused(
+                    f"{store.name} is empty or has an earlier schema, and this check changes nothing; run "
+                    "'effectlog migrate' first, or check a migrated copy"
+                )
+            if isinstance(store, OpensForReading):
+                store.for_reading()
+            await store.open()
+            try:
+                return await work(store)
+            finally:
+                await store.close()
+
+        return asyncio.run(with_store())
 
     def write(self, work: Callable[[EffectLog], Awaitable[T]], *, create: bool = False) -> T:
         """Like ``read``, for a command that changes the store."""

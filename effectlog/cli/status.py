@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.command import Invocation, command
-from effectlog.cli.options import usage_of
+from effectlog.cli.command import Invocation, command, load
+from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
 from effectlog.doctor.examination import examine
+from effectlog.doctor.new_code import compare
 from effectlog.inputs import read_moment
 from effectlog.model import RunState
 from effectlog.printable import ago, counted, moment, one_line, pace, size
@@ -48,8 +49,17 @@ _WORKERS = (
     metavar="D",
     help="Ignore dead letters older than this: 12h, 7d, 4w, or a timestamp.",
 )
-def doctor(cli: Invocation, since: str) -> None:
+@module_option("Instead, check that this code can resume the stored runs. Changes nothing; repeatable.")
+@click.option(
+    "--retired", multiple=True, metavar="NAME", help="With --module: a task or effect that may be gone."
+)
+def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple[str, ...]) -> None:
     """Report the health of the store, workers and runs. Exits with status 1 if an operator must act."""
+    if modules:
+        _compare_code(cli, modules, retired)
+        return
+    if retired:
+        raise click.UsageError("--retired needs --module, which names the new code")
     now = datetime.now(UTC)
     with usage_of("--since"):
         recent = max(now - read_moment(since, now)[0], timedelta(0))
@@ -58,12 +68,25 @@ def doctor(cli: Invocation, since: str) -> None:
         named = cli.pasteable_store()
         found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]
     echo(dumps(found) if cli.as_json else _report(found))
-    if found.problems:
-        count = f"{counted(len(found.problems), 'problem')} found"
+    _fail_for(cli, found.problems)
+
+
+def _compare_code(cli: Invocation, modules: tuple[str, ...], retired: tuple[str, ...]) -> None:
+    for module in modules:
+        load(module)
+    found = cli.read_as_it_is(lambda store: compare(store, retired))
+    lines = [f"compared {counted(found.compared, 'unfinished or failed run')} with the code"]
+    lines += [f"left out: {runs}" for runs in found.left_out]
+    lines += [f"! {problem}" for problem in found.problems] or ["no problem found"]
+    cli.report(found, "\n".join(map(one_line, lines)))
+    _fail_for(cli, found.problems)
+
+
+def _fail_for(cli: Invocation, problems: list[str]) -> None:
+    if problems:
+        count = f"{counted(len(problems), 'problem')} found"
         # Repeat the problems on standard error, because a scheduled job may capture only that stream.
-        raise Failure(
-            count if stderr_is_stdout() and not cli.as_json else f"{count}: {'; '.join(found.problems)}"
-        )
+        raise Failure(count if stderr_is_stdout() and not cli.as_json else f"{count}: {'; '.join(problems)}")
 
 
 def _report(found: Health) -> str:

@@ -77,6 +77,8 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     assert not await store.dead_letters(store.clock.wall() + 1)  # As doctor does.
     assert not await store.failures(1)  # As the page does.
     assert not await store.keys_like("R-1", " ")  # As --key does.
+    assert not await store.has_keys("gone")  # As doctor --module does.
+    assert await store.oldest_resumable("gone", 1) == ([], 0)
     await store.close()
     let_time_pass(str(tmp_path / "strict.db"), 1.0)  # As crash_matrix does.
     unseen = {

@@ -766,6 +766,17 @@ WITH RECURSIVE names AS (
 )
 SELECT task FROM names WHERE task IS NOT NULL;
 
+-- name: subscribed_tasks
+SELECT DISTINCT task FROM {schema}.subscriptions;
+
+-- name: any_key
+SELECT 1 FROM {schema}.idempotency_keys WHERE scope = $1::text LIMIT 1;
+
+-- name: oldest_resumable
+SELECT id, pg_catalog.count(*) OVER () FROM {schema}.runs
+WHERE task = $1::text AND state IN ('pending', 'running', 'waiting', 'held', 'failed')
+ORDER BY created_at, seq LIMIT $2::bigint;
+
 -- name: load_summaries
 -- Large values are stored out of line (TOAST), so this query doesn't read them.
 SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,

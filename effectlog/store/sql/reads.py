@@ -132,6 +132,17 @@ class SqlReads:
     async def task_names(self) -> list[str]:
         return [row[0] for row in await self._rows("task_names")]
 
+    async def subscribed_tasks(self) -> list[str]:
+        return [row[0] for row in await self._rows("subscribed_tasks")]
+
+    async def has_keys(self, task: str) -> bool:
+        return bool(await self._rows("any_key", f"task:{task}"))
+
+    async def oldest_resumable(self, task: str, limit: int) -> tuple[list[str], int]:
+        """Return the ids of the task's oldest unfinished or failed runs, and the number of all such runs."""
+        rows = await self._rows("oldest_resumable", task, limit)
+        return [row[0] for row in rows], rows[0][1] if rows else 0
+
     async def states(self, run_ids: Sequence[str]) -> dict[str, RunState]:
         return {row[0]: RunState(row[1]) for row in await self._rows("read_states", list(run_ids))}
 

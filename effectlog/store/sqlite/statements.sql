@@ -313,6 +313,19 @@ WITH RECURSIVE names(task) AS (
 )
 SELECT task FROM names WHERE task IS NOT NULL;
 
+-- name: applied_migrations
+SELECT name, number FROM effectlog_migrations;
+
+-- name: subscribed_tasks
+SELECT DISTINCT task FROM effectlog_subscriptions;
+
+-- name: any_key
+SELECT 1 FROM effectlog_idempotency_keys WHERE scope = ? LIMIT 1;
+
+-- name: oldest_resumable
+SELECT id, count(*) OVER () FROM effectlog_runs INDEXED BY effectlog_runs_by_task_and_state
+WHERE task = ? AND state IN ('pending', 'running', 'waiting', 'held', 'failed') ORDER BY created_at, seq LIMIT ?;
+
 -- name: load_summaries
 -- Arguments and results are not read: they come last in the row, and SQLite stops at the last column needed.
 WITH wanted AS MATERIALIZED (SELECT value AS run_id FROM json_each(?))
