@@ -58,11 +58,6 @@ def timeout_seconds(given: Duration | None, what: str) -> float | None:
     return seconds(max(number, 0) if isinstance(number, int | float) else number, what)
 
 
-def checked_size(data: bytes, most: int, what: str, *, path: str, value: Any) -> bytes:
-    """Return ``data``, or raise EncodingError (prefixed with ``what``) if it exceeds ``most`` bytes."""
-    return encoded_within(lambda _: data, most, what, path=path, value=value)
-
-
 def encoded_within(encode: Callable[[int], bytes], most: int, what: str, *, path: str, value: Any) -> bytes:
     """Return ``encode(most)``, or raise EncodingError (prefixed with ``what``) if it exceeds ``most``."""
     try:

@@ -508,14 +508,14 @@ def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> d
         raise TypeError(f"{name}() {error}{hint}") from None
 
 
-def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec) -> bytes:
+def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec, most: int) -> bytes:
     """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
     try:
-        return encode_as(codec, dict(arguments), "arguments")
+        return encode_as(codec, dict(arguments), "arguments", most)
     except EncodingError:
         for name, value in arguments.items():
             try:
-                encode_as(codec, value, name)
+                encode_as(codec, value, name, most)
             except EncodingError as error:
                 raise EncodingError(
                     f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier "

@@ -8,6 +8,7 @@ import json
 from collections import OrderedDict
 from collections.abc import Sized
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from effectlog import telemetry
@@ -32,7 +33,7 @@ from effectlog.runs.moved_tasks import MovedTasks
 from effectlog.runs.run import Run
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
-from effectlog.validation import checked_size
+from effectlog.validation import encoded_within
 from effectlog.worker.outcome import MAX_DEPTH
 
 if TYPE_CHECKING:
@@ -176,8 +177,8 @@ class Enqueuer:
         attempt: RunningAttempt | None,
         trace: str | None,
     ) -> c.CreateRuns:
-        prints = {} if options.idempotency_key is None else argument_fingerprints(spec, arguments)
         run = _inherit(self._new_run(spec, arguments, options, trace), attempt)
+        prints = {} if options.idempotency_key is None else argument_fingerprints(spec, arguments)
         return c.CreateRuns(
             (run,),
             scope=f"task:{spec.name}",
@@ -191,8 +192,8 @@ class Enqueuer:
     def _new_run(
         self, spec: TaskSpec, arguments: dict[str, Any], options: CallOptions, trace: str | None
     ) -> NewRun:
-        data = checked_size(
-            encoded(spec, arguments, self._runtime.codec),
+        data = encoded_within(
+            partial(encoded, spec, arguments, self._runtime.codec),
             self._runtime.max_value_bytes,
             f"the arguments of task {spec.name} take",
             path="args",
@@ -234,9 +235,8 @@ class Enqueuer:
     ) -> NewRun:
         arguments = {subscription.parameter: payload}
         what, most = f"the payload of {subscription.event!r} takes", self._runtime.max_value_bytes
-        args = checked_size(
-            encode_as(self._runtime.codec, arguments, "arguments"), most, what, path="payload", value=payload
-        )
+        encode = partial(encode_as, self._runtime.codec, arguments, "arguments")
+        args = encoded_within(encode, most, what, path="payload", value=payload)
         return NewRun(
             id=new_run_id(),
             task=subscription.task,

@@ -174,7 +174,7 @@ async def passes_on(value: Any = None) -> None:
 
 async def test_repeated_parts_are_refused_as_an_argument_and_as_a_signal() -> None:
     async with EffectLog(":memory:") as log:
-        with pytest.raises(EncodingError):
+        with pytest.raises(EncodingError, match=r"arguments of task .* take at least"):
             await log.enqueue(passes_on, doubled())
         run = await log.enqueue(passes_on)
         with pytest.raises(EncodingError, match="repeated parts"):
