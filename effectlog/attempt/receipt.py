@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
+from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from effectlog.user_warnings import About
+
+POLL = 0.05
+"""Seconds between a waiting call's checks of the lease and of SQLite's write lock, if a commit is slow."""
 
 
 class Receipt:
@@ -36,25 +41,43 @@ class Receipt:
                 waiter.release()
         return futures
 
-    def block(self, seconds: float) -> None:
-        """Block this thread until the receipt is closed, for at most this long."""
+    def block(self) -> None:
+        """Block this thread until the receipt is closed, for at most ``POLL`` seconds."""
         waiter = threading.Lock()
         waiter.acquire()
         self._waiters.append(waiter)
         if not self.over:
-            waiter.acquire(timeout=seconds)
+            waiter.acquire(timeout=POLL)
 
-    async def wait(self, waiter: asyncio.Future[None], seconds: float) -> None:
-        """Like ``block``, but await ``waiter``."""
+    def wake(self, waiter: asyncio.Future[None]) -> asyncio.Future[None]:
+        """Return the future, which completes when ``block`` would return."""
         self._waiters.append(waiter)
-        if not self.over:
-            timer = waiter.get_loop().call_later(seconds, _wake, waiter)
-            try:
-                await waiter
-            finally:
-                timer.cancel()
+        if self.over:
+            waiter.set_result(None)
+        else:
+            _alarm.add(waiter)
+        return waiter
 
 
-def _wake(waiter: asyncio.Future[None]) -> None:
-    if not waiter.done():
-        waiter.set_result(None)
+class _Alarm(threading.local):
+    """Wakes futures after about ``POLL`` seconds. They share timers; one each would be costly."""
+
+    def __init__(self) -> None:
+        self._waiters: list[asyncio.Future[None]] = []
+        self._until = 0.0
+
+    def add(self, waiter: asyncio.Future[None]) -> None:
+        loop, now = waiter.get_loop(), time.monotonic()
+        if now >= self._until or not self._waiters or self._waiters[0].get_loop() is not loop:
+            self._waiters, self._until = [], now + POLL / 2
+            loop.call_later(POLL, _wake_all, self._waiters, context=Context())  # Keeps no attempt alive.
+        self._waiters.append(waiter)
+
+
+def _wake_all(waiters: list[asyncio.Future[None]]) -> None:
+    while waiters:
+        if not (waiter := waiters.pop()).done():
+            waiter.set_result(None)
+
+
+_alarm = _Alarm()

@@ -18,9 +18,6 @@ if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
     from effectlog.attempt.receipt import Receipt
 
-POLL = 0.05
-"""Seconds between checks of the lease and of SQLite's write lock, while a commit takes longer than usual."""
-
 
 class Recorded(Operation[None]):
     """Wait until a submitted record is durable. Raises a control signal if the attempt can't record it."""
@@ -33,13 +30,13 @@ class Recorded(Operation[None]):
 
     def block(self) -> None:
         while self.is_pending():
-            self.receipt.block(POLL)
+            self.receipt.block()
 
     async def wait(self) -> None:
         waiter = None
         try:
             while self.is_pending():
-                await self.receipt.wait(waiter := Waiter(), POLL)
+                await self.receipt.wake(waiter := Waiter())
         except asyncio.CancelledError as cancelled:
             if waiter is not None and waiter.by_sibling:
                 await self._despite_cancellation()
@@ -50,7 +47,7 @@ class Recorded(Operation[None]):
         with shielded_from_anyio():
             while not self.attempt.interrupted and self.is_pending():
                 with contextlib.suppress(asyncio.CancelledError):  # The task is cancelled again afterwards.
-                    await self.receipt.wait(Waiter(), POLL)
+                    await self.receipt.wake(Waiter())
 
     def is_pending(self) -> bool:
         """Whether the caller must keep waiting. Raises a control signal if it must not get the result."""
