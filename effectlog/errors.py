@@ -161,8 +161,9 @@ class IdempotencyConflict(EffectLogError):
 class EffectConflict(EffectLogError):
     """An effect key was reused with different arguments or by a different function.
 
-    The journal finds calls only by key, so retrying a run after changing the key sends the recorded call
-    again. Change keys only for new runs, and cancel the affected run or finish it by hand.
+    Add the missing value to the key, and retry the run. The recorded call keeps its record if the effect is a
+    module-level function without ``ignore=``, whose key is a template over plain arguments. Otherwise change
+    the key only for new runs, and cancel the affected run or finish it by hand.
 
     Fields: ``run_id``, ``effect_key``, ``parameters`` (the names that differ).
     """

@@ -516,7 +516,7 @@ class Attempt:
     def _take_over(self, effect: EffectRow) -> None:
         """Adopt a row. If an earlier owner's request has returned, assume that it was only just sent."""
         known, self.journal[effect.key] = self.journal.get(effect.key), effect
-        if known is None or not known.executing:
+        if known is None or known.executing in ((), (self.fence.attempt,)):
             return
         if {*known.executing} - {*effect.executing, self.fence.attempt}:
             self._returned_at[effect.key] = time.monotonic()
@@ -530,15 +530,23 @@ class Attempt:
                 self._take_over(effect)
 
     def record(self, command: c.FinishEffect, receipt: Receipt | None = None) -> None:
-        """Submit an outcome to the engine, and predict the row that the store will hold."""
+        """Submit an outcome to the engine. A caller with a ``receipt`` waits for the row, or foresees it."""
+        if receipt is None:
+            self.foresee(command)
         with self._lock:
-            _foresight.apply(self.run.row, self.journal[command.key], command)
-            self._in_flight[command.key].due_at = None  # The effect's ``timeout=`` ends with its request.
+            call = self._in_flight[command.key]
+            call.due_at = None  # The effect's ``timeout=`` ends with its request.
+            call.returned = receipt is not None
             self._returned_at[command.key] = time.monotonic()
-            if command.outcome is c.RequestOutcome.COMPLETED and not self.is_left_behind(command.key):
+            if command.outcome is c.RequestOutcome.COMPLETED and not call.left_behind:
                 self._answered.add(command.key)
         self.post(command, partial(self._recorded, receipt))
         self.observer.outcome(command)
+
+    def foresee(self, command: c.FinishEffect) -> None:
+        """Predict the row that the store will hold. Does nothing if the store has returned that row."""
+        with self._lock:
+            _foresight.apply(self.run.row, self.journal[command.key], command)
 
     def committed(self, command: c.FinishEffect, effect: EffectRow) -> None:
         """Adopt an outcome that a transactional effect committed with its writes, bypassing the engine."""

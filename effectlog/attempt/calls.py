@@ -37,6 +37,8 @@ class InFlight(Struct, eq=False):
     """The request's deadline, in monotonic time minus the attempt's ``pause_credit``."""
     left_behind: bool = False
     """Whether the caller was cancelled, in which case the request is not retried."""
+    returned: bool = False
+    """Whether the call has its result or permanent failure, whose record may still be pending."""
     _done: bool = False
     _over: Future[None] | None = None
 

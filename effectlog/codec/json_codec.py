@@ -141,6 +141,11 @@ def encode_as(codec: Codec, value: object, root: str, most: float = inf) -> byte
 
 def _encode(value: object, root: str, most: float) -> bytes:
     try:
+        # Most results are None, a number or an id, which ``Tagger`` would return unchanged.
+        if value is None or (type(value) is int and _SMALLEST <= value <= _LARGEST):
+            return _write(value)
+        if type(value) is str and len(value) <= most and value.isascii():
+            return _write(value)
         tagged = Tagger(canonical=False, most=most).whole(value)
         data = _write(tagged)
         return data if data.isascii() else _to_ascii(tagged).encode("ascii")

@@ -134,7 +134,7 @@ def _is_declared_at_run_time(effect: EffectRow) -> bool:
 
 def _misfit(effect: EffectRow, now: DeclaredEffect) -> str:
     """Return why the record doesn't fit the declaration, or "" if it does."""
-    stored = dict.fromkeys(shown(effect.fingerprints), "")
+    stored = {name: "" for name in shown(effect.fingerprints) if name not in now.spec.ignore}
     given = {name: "" for name in now.binder.parameters if name not in now.spec.ignore}
     if names := differing(stored, given, {name: "" for name in given if name in now.binder.defaults}):
         return (

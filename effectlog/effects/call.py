@@ -45,6 +45,7 @@ from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from effectlog.attempt.attempt import Attempt
+    from effectlog.attempt.receipt import Receipt
     from effectlog.decorators.spec import Undo, WaitCall
     from effectlog.store.rows import EffectRow
 
@@ -96,7 +97,8 @@ class Call(CallState):
             try:
                 await Join(other, key)
             except asyncio.CancelledError as cancelled:
-                self._release_if_returned(cancelled)
+                if other.returned:
+                    raise cancelled_after_return(attempt, cancelled) or cancelled from None
                 if attempt.interrupted or not attempt.resting.binds(key):
                     raise
                 attempt.leave_resting(f"a caller of effect {key!r} was cancelled")  # No fallback, as below.
@@ -130,11 +132,6 @@ class Call(CallState):
             else:
                 attempt.resting.leave(key)
             attempt.leave(key)
-
-    def _release_if_returned(self, error: BaseException) -> None:
-        """Release the run if ``error`` is a cancellation that would hide the effect's result."""
-        if isinstance(error, asyncio.CancelledError) and self.effect and self.effect.settled_for_good:
-            raise cancelled_after_return(self.attempt, error) or error from None
 
     async def _rest_in_doubt(self, reason: str) -> None:
         attempt, key, seen = self.attempt, self.call.key, self.effect
@@ -361,17 +358,27 @@ class Call(CallState):
                 raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
             if spec.transactional:
-                self._release_if_returned(error)
+                if isinstance(error, asyncio.CancelledError) and attempt.journal[key].settled_for_good:
+                    raise cancelled_after_return(attempt, error) or error from None  # It has committed.
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
         else:
             sent_keys.check_return(self, keyed=scope.keyed, resent=effect.open_requests > 1)
             return True, value if spec.transactional else self.complete(value)
         finally:
-            if self.receipt is not None and attempt.is_left_behind(key):
-                attempt.waits.unconfirmed = self.receipt  # The caller's loop may be about to close.
-            elif self.receipt is not None:
-                await Recorded(attempt, self.receipt)
+            if self.submitted is not None:
+                await self._until_recorded(*self.submitted)
+
+    async def _until_recorded(self, command: c.FinishEffect, receipt: Receipt) -> None:
+        attempt = self.attempt
+        try:
+            if attempt.is_left_behind(command.key):
+                attempt.waits.unconfirmed = receipt  # The caller's loop may be about to close.
+            else:
+                await Recorded(attempt, receipt)
+        finally:
+            if not receipt.stored:
+                attempt.foresee(command)
 
     def _check_still_allowed(self, effect: EffectRow) -> None:
         """Recheck just before sending: the process may have been suspended since the *started* record."""

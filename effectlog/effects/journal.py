@@ -76,8 +76,8 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
         raise EffectConflict(
             f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
             f"{call.spec.name}, which was not called. Give {call.spec.name} a key of its own and leave the other's "
-            f"as it is: this run would send {effect.name} again under a new one. After a rename give the old name "
-            "as name=",
+            f"as it is: this run would send {effect.name} again under a new one, unless the call finds its "
+            "record by its arguments. After a rename give the old name as name=",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=[],
@@ -87,7 +87,7 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
     if stored == given:
         return
     defaults = seals.like(stored, call.default_fingerprints(), effect.run_id)
-    names = differing(stored, given, defaults)
+    names = [name for name in differing(stored, given, defaults) if name not in call.spec.ignore]
     if names:
         was = {name: stored.get(name, "absent") for name in names}
         now = {name: given.get(name, "absent") for name in names}
@@ -95,8 +95,9 @@ def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
             f"effect {call.spec.name} of run {effect.run_id} was recorded under key {call.key!r} with "
             f"another {', '.join(names)} (fingerprints {was}, now {now}), so it was not called again. If "
             "both calls are one operation, list the arguments that may differ in ignore=, and retry the "
-            "run. If not, add the differing values to the key, for new runs alone: this run has its record "
-            "under the old key, and would send the recorded call again under a new one",
+            "run. If not, add the differing values to the key and retry the run. The recorded call keeps its "
+            "record if the effect is a module-level function whose key is a template over plain arguments, "
+            "without ignore=; otherwise change the key for new runs alone",
             run_id=effect.run_id,
             effect_key=call.key,
             parameters=names,
@@ -238,8 +239,8 @@ class CallState:
     """The lane of the rate limit's queue in which this call waited for its slot."""
     stale = 0
     """How many rate limit slots this call was granted but could not use in time."""
-    receipt: Receipt | None = None
-    """The record of the call's result or permanent failure, once it is submitted."""
+    submitted: tuple[c.FinishEffect, Receipt] | None = None
+    """The record of the call's result or permanent failure, which the caller must wait for."""
     follows_unkeyed = False
     """Whether a request in doubt lacks the note that Stripe's SDK was given keys."""
 
@@ -300,10 +301,10 @@ class CallState:
     def _record_for_good(self, command: c.FinishEffect) -> None:
         receipt = Receipt(f"effect {self.spec.name}", self.call.function)
         self.attempt.record(command, receipt)
-        self.receipt = receipt
+        self.submitted = command, receipt
 
     def complete(self, value: Any) -> Any:
-        """Submit the *completed* record, which ``receipt`` tracks. Return the result as a replay would."""
+        """Submit the *completed* record. Return the result as a replay would."""
         if inspect.isawaitable(value):
             refusal = awaitable_error(self.spec.name, value)
             # The coroutine never ran, but the function that made it did.

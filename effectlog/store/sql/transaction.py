@@ -41,8 +41,8 @@ class SqlBatch(ABC):
         await self.load(needs(commands))
         outcomes = []
         for command in commands:
-            outcome = await self._perform(command)
-            outcomes.append(outcome)
+            is_record = type(command) in (c.StartEffect, c.FinishEffect)  # Most are, and need no statement.
+            outcomes.append(execute(self.working_set, command) if is_record else await self._perform(command))
         await self.flush()
         return outcomes
 

@@ -40,6 +40,8 @@ demo:
   --json: [flag, optional, EFFECTLOG_DEMO_JSON]
 doctor:
   --json: [flag, optional, EFFECTLOG_DOCTOR_JSON]
+  --module: [text, optional, repeatable, EFFECTLOG_DOCTOR_MODULE]
+  --retired: [text, optional, repeatable, EFFECTLOG_DOCTOR_RETIRED]
   --since: [text, optional, default 7d, EFFECTLOG_DOCTOR_SINCE]
   --store: [text, EFFECTLOG_STORE]
 doubts:

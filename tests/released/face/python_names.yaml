@@ -425,7 +425,7 @@ effectlog.durable_task: (function=None, /, *, name=None, aliases=(), on=None, re
   concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None, overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
   not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None,
-  undo=None)
+  undo=None, own_key=False, after_doubt=False)
 effectlog.fact: (key, function)
 effectlog.join: async (runs)
 effectlog.log.SyncLog:
