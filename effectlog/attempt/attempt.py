@@ -186,6 +186,8 @@ class Attempt:
     resting: Resting = field(default_factory=Resting)
     unawaited: dict[int, tuple[str, Any]] = field(default_factory=dict)
     unanswered: dict[str, Unanswered] = field(default_factory=dict)
+    given_up: set[str] = field(default_factory=set)
+    """The keys of the calls whose callers were cancelled since the task last moved on."""
     _in_flight: dict[str, InFlight] = field(default_factory=dict)
     _left_behind: set[asyncio.Task[Any]] = field(default_factory=set)
     """The asyncio tasks that finish effect calls whose callers were cancelled."""
@@ -328,6 +330,7 @@ class Attempt:
             self._unrenewed = self.owner.store_trouble()
             self.lost_to_store = bool(self._unrenewed) and self.engine.outage.count_lost_run(self._unrenewed)
         self.stop_reason = stop_reason
+        self.unanswered.clear()  # Its errors keep the body's frames alive, and so perhaps a connection.
         self.reason = reason or str(stop_reason)
         self.back_in = back_in
         if self._stop_signal is not None:
@@ -483,11 +486,15 @@ class Attempt:
     def leave_behind(self, key: str) -> None:
         """Note that the caller was cancelled, so the call's current request will not be retried."""
         self._in_flight[key].left_behind = True
-        if (call := self.unanswered.get(key)) is not None:
-            call.cancelled = True
+        self.given_up.add(key)
 
     def is_left_behind(self, key: str) -> bool:
         return self._in_flight[key].left_behind
+
+    def has_returned(self, key: str) -> bool:
+        """Whether the effect has a result or a permanent failure, whose record may still be pending."""
+        call, effect = self._in_flight.get(key), self.journal.get(key)
+        return (call is not None and call.returned) or (effect is not None and effect.settled_for_good)
 
     def finish_in_background(self, call: Coroutine[Any, Any, Any]) -> None:
         """Finish an effect call in the background after its caller was cancelled."""
@@ -630,7 +637,6 @@ class Attempt:
         That context keeps the attempt alive for as long as the connection exists.
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
-        self.unanswered.clear()  # The errors refer to the body's frames.
         self.earlier = None  # It refers to this attempt too.
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])

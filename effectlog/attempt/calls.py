@@ -64,14 +64,17 @@ class InFlight(Struct, eq=False):
 
 
 class Unanswered(Struct):
-    """A call of an effect that must not be duplicated, whose caller has not received a result."""
+    """An effect call whose caller has not received a result, and so might run a fallback."""
 
     name: str
     caller: object
     """The asyncio task or the thread that made the call. Another task may be awaiting it."""
+    binds: bool
+    """Whether the effect has ``hold`` or a look-up, and so must not be duplicated."""
     error: BaseException | None = None
     """What the call raised."""
-    cancelled: bool = False
+    replaced: bool = False
+    """Whether a fallback has started. A replay would then make the task take both ways."""
 
 
 def retrieve_exception(task: asyncio.Task[Any]) -> None:
@@ -217,6 +220,8 @@ class Waits:
     """The error of the last look-up, if the run is parked for an effect in doubt."""
     body: asyncio.Future[Any] | int | None = None
     """The asyncio task that runs the body, or the ident of the body's thread."""
+    loop_thread = 0
+    """The ident of the thread that runs an async body."""
     recorded = False
     """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
     unfit: Exception | None = None
@@ -296,7 +301,7 @@ class Waits:
 
         The task records itself because an eager task starts running before ``create_task`` returns.
         """
-        self.body = asyncio.current_task()
+        self.body, self.loop_thread = asyncio.current_task(), threading.get_ident()
         return await contained(body, "task")
 
     def note_caller(self) -> asyncio.Task[Any] | None:

@@ -222,7 +222,8 @@ async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, An
         if attempt.interrupted:
             request.cancel()
         elif request.done() and not request.cancelled() and request.exception() is None:
-            if (instead := cancelled_after_return(attempt, cancelled, over)) is None:
+            if (instead := instead_of(attempt, cancelled, over)) is None:
+                defer(cancelled)
                 return request.result()
             attempt.leave_behind(key)
             raise CallerLeft(request, instead) from None
@@ -255,9 +256,11 @@ class _OutlivesMain(asyncio.Task[Any]):
 
 
 class Waiter(asyncio.Future[None]):
-    """The future that an effect's caller awaits. It records whether a timeout or a sibling cancelled it."""
+    """The future that an effect's caller awaits. It records what cancelled it."""
 
-    in_time_limit = by_sibling = False
+    in_time_limit = False
+    passed_on_by: asyncio.Task[Any] | None = None
+    """The task that cancelled the caller while it was handling a cancellation of its own."""
 
     def request_done(self, request: asyncio.Task[Any]) -> None:
         retrieve_exception(request)  # The caller may have been cancelled.
@@ -266,14 +269,13 @@ class Waiter(asyncio.Future[None]):
 
     def cancel(self, msg: Any | None = None) -> bool:
         self.in_time_limit |= _called_by(_TIME_LIMITS)
-        self.by_sibling |= _called_by(_SIBLING_FAILED)
+        if isinstance(sys.exception(), asyncio.CancelledError):
+            self.passed_on_by = asyncio.current_task(self.get_loop())
         return super().cancel(msg)
 
 
 _TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
 """The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
-_SIBLING_FAILED = frozenset({"_on_task_done", "task_done", "_cancel_again"})
-"""The functions in asyncio and anyio that cancel a task group because one of its tasks failed."""
 _ENDS_LOOP = frozenset({"_cancel_all_tasks"})
 """The function that cancels the remaining tasks when ``asyncio.run`` ends."""
 
@@ -311,33 +313,44 @@ def shielded_from_anyio() -> AbstractContextManager[object]:
 
 
 # --- Cancellations after a call has returned ----------------------------------------------------------------
-# The caller must not conclude that the call failed: it could pay in another way. Handing it the result is not
-# enough, because a timeout around ``gather`` or a task group would still raise. So the run is released, and
-# the next attempt replays the call. A sibling's error must reach the body, though. Then the caller gets its
-# result, and is cancelled again at its next effect or ``await``.
+# After a timeout, the caller must not conclude that the call failed: it could pay in another way. Handing it
+# the result is not enough, because a timeout around ``gather`` or a task group would still raise. So the run
+# is released, and the next attempt replays the call. Any other cancellation must not repeat the body, which
+# may have an error to report or have picked the winner of a race. That caller gets its result, and is
+# cancelled again at its next effect or ``await``.
 
 _deferred: ContextVar[tuple[asyncio.Task[Any], int] | None] = ContextVar("effectlog_cancelled", default=None)
 """A cancelled task and its count of cancellations. Threads and tasks that it still starts inherit this."""
 
 
-def cancelled_after_return(
-    attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter | None = None
-) -> BaseException | None:
-    """Return what to raise instead of the cancellation, or None if the caller gets its result first."""
+def instead_of(attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter) -> BaseException | None:
+    """Return what to raise in a caller whose call has returned, or None if it gets its result first."""
     if attempt.interrupted or attempt.body_is_over:
         return cancelled  # No effect starts any more.
-    if waiter is None or not waiter.by_sibling or (task := asyncio.current_task()) is None:
-        logger.info(
-            "effectlog: a caller in run %s was cancelled just after its effect returned, so the run is "
-            "released, and its next attempt gets the recorded result",
-            attempt.run_id,
-            extra=attempt.extra,
-        )
-        attempt.refuse("")  # Without a reason, the run is due again at once.
-        return attempt.signal()
+    # A timeout around a task group cancels the body, which passes that on.
+    by_body = waiter.passed_on_by is not None and waiter.passed_on_by is attempt.waits.body_here
+    timed_out = by_body or (waiter.in_time_limit and waiter.passed_on_by is None)
+    return release_for_replay(attempt) if timed_out else None
+
+
+def release_for_replay(attempt: Attempt) -> EffectLogControl:
+    """Release the run without using up an attempt. Return the control signal to raise."""
+    logger.info(
+        "effectlog: a caller in run %s timed out just after its effect returned, so the run is released, and "
+        "its next attempt gets the recorded result",
+        attempt.run_id,
+        extra=attempt.extra,
+    )
+    attempt.refuse("")  # Without a reason, the run is due again at once.
+    return attempt.signal()
+
+
+def defer(cancelled: asyncio.CancelledError) -> None:
+    """Cancel the running task again at its next effect or ``await``."""
+    task = asyncio.current_task()
+    assert task is not None  # noqa: S101 - it was cancelled
     _deferred.set((task, task.cancelling()))
     task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=_context_of(task))
-    return None
 
 
 def _cancel_again(task: asyncio.Task[Any], message: object = None) -> None:

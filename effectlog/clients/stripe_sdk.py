@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from wrapt import register_post_import_hook
 
 from effectlog.clients.one_request import InventedKey, Sending
-from effectlog.context import current_request, derived_key
+from effectlog.context import current_request, derived_key, place
 from effectlog.errors import EffectHeld
 
 if TYPE_CHECKING:
@@ -35,6 +35,8 @@ _UNDECIDED: Final = frozenset({None, 409, 429, *range(500, 600)})
 _lock: Final = threading.Lock()
 _patched: Final[dict[object, bool]] = {}
 """Whether the SDK has the methods that derived keys need, by its module."""
+unbound_writer: Final[list[threading.Thread]] = []
+"""The last thread that sent a random key outside any effect and attempt, if one has."""
 
 
 def is_stripe(contract: Destination | None) -> bool:
@@ -76,10 +78,12 @@ def _marking(build: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(build)
     def marking(*args: Any, **kwargs: Any) -> Any:
         headers = build(*args, **kwargs)
-        if _HEADER in headers and current_request() is not None:
-            own = [one.get("idempotency_key") for one in (*args, *kwargs.values()) if isinstance(one, dict)]
-            if headers[_HEADER] not in own:
+        own = [one.get("idempotency_key") for one in (*args, *kwargs.values()) if isinstance(one, dict)]
+        if _HEADER in headers and headers[_HEADER] not in own:
+            if current_request() is not None:
                 headers[_HEADER] = InventedKey(headers[_HEADER])
+            elif place.get() is None:
+                unbound_writer[:] = [threading.current_thread()]
         return headers
 
     return marking

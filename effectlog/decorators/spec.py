@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import warnings
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
@@ -327,7 +328,9 @@ def check_retry_decorators(effect: EffectSpec, function: Any) -> None:
         return
     # ``functools.wraps`` overwrites a wrapper's ``__module__``, but not its globals.
     found = inspect.unwrap(function, stop=_retry_library)
-    if library := _retry_library(found):
+    if isinstance(found, partial):
+        check_retry_decorators(effect, found.func)
+    elif library := _retry_library(found):
         warn(
             f"effect {effect.name} wraps a retry decorator of {library}, which repeats the request after a lost "
             f"answer, before the policy {effect.policy.value!r} can prevent a duplicate. Remove that "

@@ -75,8 +75,8 @@ def fact(key: str, function: Callable[[], T]) -> T:
 
     Use a fact for a value that must not change between attempts, such as the time, a random value, a new id
     or a flag. Use an effect for anything that touches an external system. Call ``fact`` without ``await``, in
-    both sync and async tasks. The value is durable on return. On an event loop, which ``fact`` never blocks,
-    it is durable before the next effect or wait.
+    both sync and async tasks. The value is durable on return. In an async task, whose loop ``fact`` never
+    blocks, it is durable before the next effect or wait.
 
     Raises ConfigurationError if the key is empty or already used in the attempt, if called inside an effect,
     or if ``function`` returns an awaitable. Raises EncodingError if the value can't be stored.

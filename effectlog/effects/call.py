@@ -12,8 +12,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from effectlog.attempt.attempt import StopReason, stopped_by
-from effectlog.attempt.calls import running_loop
-from effectlog.attempt.concurrent_work import cancelled_after_return, take_cancellation
+from effectlog.attempt.calls import Unanswered, running_loop
+from effectlog.attempt.concurrent_work import release_for_replay, take_cancellation
 from effectlog.attempt.lease import trusted_until
 from effectlog.decorators.spec import EffectCall, check_task
 from effectlog.effects import doubt_policy, sent_keys, waits
@@ -28,7 +28,7 @@ from effectlog.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
-from effectlog.effects.fallbacks import warn_of_fallback, watch_for_fallback
+from effectlog.effects.fallbacks import caller, check_fallback
 from effectlog.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
 from effectlog.effects.recorded import Recorded, confirm
 from effectlog.effects.sync_or_async import Commit, Invoke, Join, Sleep, returned, run_async, run_blocking
@@ -61,11 +61,10 @@ def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
     """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
     if not isinstance(call, EffectCall):
         return waits.make(attempt, call)
+    state = Call(attempt, call, in_time=attempt.stop_reason is None)
+    state.caller, steps = caller(), state.run
     if attempt.unanswered:
-        warn_of_fallback(attempt, call)
-    if call.spec.policy is not Policy.RESEND:
-        watch_for_fallback(attempt, call)
-    steps = Call(attempt, call, in_time=attempt.stop_reason is None).run
+        check_fallback(attempt, call, state.caller)
     if not call.spec.is_async:
         began, credit = time.monotonic(), attempt.pause_credit
         try:
@@ -96,42 +95,47 @@ class Call(CallState):
         while other := attempt.enter(key, task if self.spec.is_async else None):
             try:
                 await Join(other, key)
-            except asyncio.CancelledError as cancelled:
-                if other.returned:
-                    raise cancelled_after_return(attempt, cancelled) or cancelled from None
+            except asyncio.CancelledError:
                 if attempt.interrupted or not attempt.resting.binds(key):
                     raise
                 attempt.leave_resting(f"a caller of effect {key!r} was cancelled")  # No fallback, as below.
                 raise attempt.signal() from None
-        reason = ""
+        reason, unanswered = "", self._watch()
         try:
             while True:
                 try:
                     if reason:
                         await self._rest_in_doubt(reason)
-                    value = await self._result()
+                    return await self._result()
                 except NeedsDecision as needed:
                     reason = str(needed)
                 except asyncio.CancelledError:
+                    attempt.given_up.add(key)
                     # A caller that catches a timeout could run a fallback and, for example, pay twice.
                     if attempt.interrupted or not attempt.resting.binds(key):
                         raise
                     leave(self)
-                else:
-                    if attempt.unanswered and not attempt.is_left_behind(key):
-                        attempt.unanswered.pop(key, None)
-                    return value
-        except (Exception, asyncio.CancelledError) as error:
-            if (unanswered := attempt.unanswered.get(key)) is not None:
+        except Exception as error:
+            if unanswered is not None and self.binds and key not in attempt.given_up:
                 unanswered.error = error
-                unanswered.cancelled |= isinstance(error, asyncio.CancelledError)
             raise
         finally:
+            if unanswered is not None and unanswered.error is None and key not in attempt.given_up:
+                attempt.unanswered.pop(key, None)
             if attempt.stop_reason is None:
                 attempt.resting.close(key)
             else:
                 attempt.resting.leave(key)
             attempt.leave(key)
+
+    def _watch(self) -> Unanswered | None:
+        """Note the call, if its caller could run a fallback that ``check_fallback`` must notice."""
+        attempt, key = self.attempt, self.call.key
+        attempt.given_up.discard(key)
+        if not (self.binds or attempt.waits.side_by_side):
+            return None
+        attempt.unanswered[key] = unanswered = Unanswered(self.spec.name, self.caller, self.binds)
+        return unanswered
 
     async def _rest_in_doubt(self, reason: str) -> None:
         attempt, key, seen = self.attempt, self.call.key, self.effect
@@ -358,8 +362,7 @@ class Call(CallState):
                 raise scope.refused  # The function swallowed the error that refused its second request.
         except BaseException as error:
             if spec.transactional:
-                if isinstance(error, asyncio.CancelledError) and attempt.journal[key].settled_for_good:
-                    raise cancelled_after_return(attempt, error) or error from None  # It has committed.
+                self._check_not_committed(error)
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
         else:
@@ -369,13 +372,19 @@ class Call(CallState):
             if self.submitted is not None:
                 await self._until_recorded(*self.submitted)
 
+    def _check_not_committed(self, error: BaseException) -> None:
+        """Release the run if the caller of a transactional effect was cancelled during the commit."""
+        attempt = self.attempt
+        if isinstance(error, asyncio.CancelledError) and attempt.has_returned(self.call.key):
+            raise error if attempt.interrupted or attempt.body_is_over else release_for_replay(attempt)
+
     async def _until_recorded(self, command: c.FinishEffect, receipt: Receipt) -> None:
         attempt = self.attempt
         try:
             if attempt.is_left_behind(command.key):
                 attempt.waits.unconfirmed = receipt  # The caller's loop may be about to close.
-            else:
-                await Recorded(attempt, receipt)
+            elif await Recorded(attempt, receipt):
+                attempt.given_up.add(command.key)
         finally:
             if not receipt.stored:
                 attempt.foresee(command)

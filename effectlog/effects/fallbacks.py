@@ -1,90 +1,121 @@
-"""Warns of an effect that starts in the error handler of another effect, which may have been applied.
+"""Notices an effect that starts in the error handler of another effect, which may have been applied.
 
-A task that chose ``hold`` or a look-up wants no duplicate. Paying a second provider in the handler makes one.
+If the handler is for a timeout and the other call has returned, the run is released, and its next attempt
+replays that call. If the other effect has ``hold`` or a look-up and is in doubt, the fallback warns.
 """
 
 from __future__ import annotations
 
 import ast
 import asyncio
+import gc
 import linecache
 import sys
 import threading
-from typing import TYPE_CHECKING
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
 
-from effectlog.attempt.calls import Unanswered, running_loop
+from effectlog.attempt.calls import running_loop
+from effectlog.attempt.concurrent_work import release_for_replay
 from effectlog.model import EffectState
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from effectlog.attempt.attempt import Attempt
+    from effectlog.attempt.calls import Unanswered
     from effectlog.decorators.spec import EffectCall
 
 
-def watch_for_fallback(attempt: Attempt, call: EffectCall) -> None:
-    """Note a call that must not be duplicated. ``Call.run`` notes how it ends."""
-    if not _is_replay(attempt, call):
-        attempt.unanswered[call.key] = Unanswered(call.spec.name, _caller())
+def caller() -> object:
+    """Return the running asyncio task, or the ident of a thread that runs no event loop."""
+    loop = running_loop()
+    return threading.get_ident() if loop is None else asyncio.current_task(loop)
 
 
-def warn_of_fallback(attempt: Attempt, call: EffectCall) -> None:
-    """Check a call on its caller's stack, where Python knows which exception is being handled."""
-    handled, unanswered = sys.exception(), attempt.unanswered
+def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
+    """Check a call on the stack of its caller ``me``, where Python knows which exception is being handled."""
+    handled, of_body = sys.exception(), me == attempt.waits.body
+    if handled is None and not of_body:
+        handled, of_body = _handled_by_body(attempt), True  # A handler may use a thread or another task.
     if handled is None:
-        for key, other in list(unanswered.items()):
-            if other.cancelled:  # The task has moved on, so a later timeout is about something else.
-                unanswered.pop(key, None)
+        _move_on(attempt, me)
         return
-    if call.spec.after_doubt or _is_replay(attempt, call):
+    if (own := attempt.journal.get(call.key)) is not None and own.settled_for_good:
         return
-    errors = list(_chain(handled))
-    for key, other in list(unanswered.items()):
-        if key == call.key or not _is_handled(attempt, key, other, errors) or not _in_except_block(handled):
-            continue
-        if attempt.runtime.is_first("fallback", call.spec.name, other.name):
-            warn(
-                f"effect {call.spec.name} starts in the 'except' block that handles an error or a timeout of "
-                f"effect {key!r} ({other.name}) of run {attempt.run_id}, which may have been applied. If it is "
-                "a fallback, both may happen: catch only errors that prove a failure, and declare them in "
-                "not_applied= or final=. If it does no harm, as an alert, declare it with after_doubt=True, "
-                "or call it after the block",
-                **attempt.extra,
-            )
-        return
-
-
-def _is_replay(attempt: Attempt, call: EffectCall) -> bool:
-    return (effect := attempt.journal.get(call.key)) is not None and effect.settled_for_good
-
-
-def _caller() -> object:
-    return threading.get_ident() if running_loop() is None else asyncio.current_task()
-
-
-def _is_handled(attempt: Attempt, key: str, call: Unanswered, errors: list[BaseException]) -> bool:
-    """Whether the errors come from this call or from giving up on it, and its request may be applied."""
-    effect = attempt.journal.get(key)
-    if effect is None or effect.state is EffectState.FAILED:
-        return False
-    if call.error is not None and not call.cancelled:
-        return effect.unsettled and any(error is call.error for error in errors)
-    # Nothing links a timeout to the call that it ended, and a sibling's call in flight is unrelated.
+    errors = _chain(handled)
     timed_out = any(isinstance(error, TimeoutError) for error in errors)
-    return timed_out and (call.cancelled or call.caller == _caller() or attempt.waits.in_way_of_body)
+    for key, other in list(attempt.unanswered.items()):
+        # Nothing links a timeout to the call that it ended, but a sibling's call in flight is unrelated.
+        given_up = (
+            timed_out and other.error is None and (key in attempt.given_up or of_body or other.caller == me)
+        )
+        if key == call.key or not (given_up or any(error is other.error for error in errors)):
+            continue
+        if not _in_except_block(handled):
+            return
+        if given_up and not other.replaced and attempt.has_returned(key):
+            release_for_replay(attempt)
+            return
+        other.replaced = True
+        if other.binds and not call.spec.after_doubt and _is_in_doubt(attempt, key):
+            _warn(attempt, call, key, other)
 
 
-def _chain(error: BaseException) -> Iterator[BaseException]:
-    """Yield the error, and all errors that it wraps or follows."""
-    seen: set[int] = set()
+def _move_on(attempt: Attempt, me: object) -> None:
+    """Forget the calls that this caller has given up, because its next timeout is about something else."""
+    for key in attempt.given_up.copy():
+        other = attempt.unanswered.get(key)
+        if other is None or me in (other.caller, attempt.waits.body):
+            attempt.given_up.discard(key)
+            attempt.unanswered.pop(key, None)
+
+
+def _is_in_doubt(attempt: Attempt, key: str) -> bool:
+    return (effect := attempt.journal.get(key)) is not None and effect.state is EffectState.STARTED
+
+
+def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> None:
+    if attempt.runtime.is_first("fallback", call.spec.name):
+        beside = sys.exception() is None  # Then the stack may have no line of the user's.
+        warn(
+            f"effect {call.spec.name} starts in the 'except' block that handles an error or a timeout of "
+            f"effect {key!r} ({other.name}) of run {attempt.run_id}, which may have been applied. If it is a "
+            "fallback, both may happen: catch only errors that prove a failure, and declare them in "
+            "not_applied= or final=. If it does no harm, as an alert, declare it with after_doubt=True, or "
+            "call it after the block",
+            call.function if beside else None,
+            **attempt.extra,
+        )
+
+
+# --- What Python is handling --------------------------------------------------------------------------------
+
+
+def _handled_by_body(attempt: Attempt) -> BaseException | None:
+    """Return the exception that the task's body is handling, on another thread or while it awaits."""
+    body = attempt.waits.body
+    if isinstance(body, asyncio.Task) and asyncio.current_task(body.get_loop()) is not body:
+        handled, coroutine = None, body.get_coro()
+        while hasattr(coroutine, "cr_await"):
+            last = gc.get_referents(coroutine)[-1]  # A coroutine that handles an exception lists it last.
+            handled = last if issubclass(type(last), BaseException) else handled
+            coroutine = coroutine.cr_await
+        return handled
+    thread = body if isinstance(body, int) else attempt.waits.loop_thread
+    found: Any = sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
+    return found[1] if isinstance(found, tuple) else found  # type: ignore[no-any-return]  # a tuple before 3.12
+
+
+def _chain(error: BaseException) -> list[BaseException]:
+    """Return the error, and all errors that it wraps or follows."""
+    seen: dict[int, BaseException] = {}
     left: list[BaseException | None] = [error]
     while left:
         if (one := left.pop()) is not None and id(one) not in seen:
-            seen.add(id(one))
-            yield one
+            seen[id(one)] = one
             left += one.__cause__, one.__context__
             left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+    return list(seen.values())
 
 
 def _in_except_block(handled: BaseException) -> bool:
@@ -92,9 +123,15 @@ def _in_except_block(handled: BaseException) -> bool:
     if handled.__traceback__ is None:
         return True
     frame = handled.__traceback__.tb_frame
+    blocks = _except_blocks("".join(linecache.getlines(frame.f_code.co_filename, frame.f_globals)))
+    return blocks is None or any(frame.f_lineno in block for block in blocks)
+
+
+@lru_cache(maxsize=8)
+def _except_blocks(source: str) -> list[range] | None:
+    """Return the lines of each ``except`` block, or None if the source is missing or has changed."""
     try:
-        source = ast.parse("".join(linecache.getlines(frame.f_code.co_filename, frame.f_globals)))
-    except (SyntaxError, ValueError):  # The file has changed since it was imported.
-        return True
-    handlers = (node for node in ast.walk(source) if isinstance(node, ast.ExceptHandler))
-    return not source.body or any(one.lineno <= frame.f_lineno <= (one.end_lineno or 0) for one in handlers)
+        handlers = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ExceptHandler)]
+    except (SyntaxError, ValueError):
+        return None
+    return [range(one.lineno, (one.end_lineno or 0) + 1) for one in handlers] if source else None

@@ -32,6 +32,8 @@ from effectlog.store import commands as c
 from effectlog.store.rules.late_outcomes import is_late_outcome
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from effectlog.attempt.attempt import Attempt
     from effectlog.decorators.spec import EffectCall, EffectSpec
     from effectlog.errors import EffectLogControl
@@ -239,6 +241,10 @@ class CallState:
     """The lane of the rate limit's queue in which this call waited for its slot."""
     stale = 0
     """How many rate limit slots this call was granted but could not use in time."""
+    older_threads: Sequence[object] | None = None
+    """Under a Stripe contract, the threads that the function can't have started."""
+    caller: object = None
+    """The asyncio task or the thread that made the call."""
     submitted: tuple[c.FinishEffect, Receipt] | None = None
     """The record of the call's result or permanent failure, which the caller must wait for."""
     follows_unkeyed = False

@@ -6,11 +6,10 @@ Otherwise a crash on the caller's next line would leave the effect in doubt, or 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from typing import TYPE_CHECKING
 
-from effectlog.attempt.concurrent_work import Waiter, cancelled_after_return, shielded_from_anyio
+from effectlog.attempt.concurrent_work import Waiter, defer, instead_of, shielded_from_anyio
 from effectlog.effects.sync_or_async import Operation
 from effectlog.user_warnings import warn
 
@@ -19,8 +18,11 @@ if TYPE_CHECKING:
     from effectlog.attempt.receipt import Receipt
 
 
-class Recorded(Operation[None]):
-    """Wait until a submitted record is durable. Raises a control signal if the attempt can't record it."""
+class Recorded(Operation[bool]):
+    """Wait until a submitted record is durable. Returns whether the caller was cancelled meanwhile.
+
+    Raises a control signal if the attempt can't record it, or if a timeout ends meanwhile.
+    """
 
     attempt: Attempt
     receipt: Receipt
@@ -28,26 +30,23 @@ class Recorded(Operation[None]):
     transaction: object = None
     """The transaction of this process that had the write lock at the last check."""
 
-    def block(self) -> None:
+    def block(self) -> bool:
         while self.is_pending():
             self.receipt.block()
+        return False
 
-    async def wait(self) -> None:
-        waiter = None
-        try:
-            while self.is_pending():
+    async def wait(self) -> bool:
+        while self.is_pending():
+            try:
                 await self.receipt.wake(waiter := Waiter())
-        except asyncio.CancelledError as cancelled:
-            if waiter is not None and waiter.by_sibling:
-                await self._despite_cancellation()
-            if (instead := cancelled_after_return(self.attempt, cancelled, waiter)) is not None:
-                raise instead from None
-
-    async def _despite_cancellation(self) -> None:
-        with shielded_from_anyio():
-            while not self.attempt.interrupted and self.is_pending():
-                with contextlib.suppress(asyncio.CancelledError):  # The task is cancelled again afterwards.
-                    await self.receipt.wake(Waiter())
+            except asyncio.CancelledError as cancelled:
+                if (instead := instead_of(self.attempt, cancelled, waiter)) is not None:
+                    raise instead from None
+                with shielded_from_anyio():
+                    if not await self.wait():  # It has deferred a later cancellation, if there was one.
+                        defer(cancelled)
+                return True
+        return False
 
     def is_pending(self) -> bool:
         """Whether the caller must keep waiting. Raises a control signal if it must not get the result."""
@@ -67,13 +66,18 @@ class Recorded(Operation[None]):
         keep its own open isn't delayed again: it blocks all other writers meanwhile.
         """
         attempt, receipt, transactions = self.attempt, self.receipt, self.attempt.engine.own_transactions
-        known = (receipt.what,) in attempt.runtime.warned
+        known = receipt.what in transactions.keepers
         self.polls += 1
-        if self.polls == 1 and not known:
+        if self.polls == 1 and not known and transactions.reported is None:
             return False  # Nearly every commit ends within the first poll.
         before, self.transaction = self.transaction, transactions.open_now()
-        if self.transaction is None or not (known or self.transaction in (before, transactions.reported)):
+        if self.transaction is None:
+            transactions.keepers.discard(receipt.what)  # So that transaction wasn't this code's.
+            transactions.reported = None
             return False
+        if not (known or self.transaction in (before, transactions.reported)):
+            return False
+        transactions.keepers.add(receipt.what)
         if attempt.runtime.is_first(receipt.what) and self.transaction != transactions.reported:
             warn(
                 f"{receipt.what} returned before its record was durable, because an open transaction in this "

@@ -6,10 +6,11 @@ A contract deduplicates only requests that carry the same key. The warnings neve
 from __future__ import annotations
 
 import json
+import threading
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from effectlog.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk
+from effectlog.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
     if not supplies or not is_stripe(state.spec.destination):
         return None
     patch_on_import()  # The function itself may be the first to import the SDK.
+    state.older_threads = [*threading.enumerate(), *unbound_writer]
     earlier = effect if effect is not None and effect.open_requests else None
     state.follows_unkeyed = earlier is not None and not keys_were_supplied(earlier)
     if state.follows_unkeyed:
@@ -56,6 +58,12 @@ def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
     name, contract = state.spec.name, state.spec.destination
     _ever_keyed[name] = keyed or _ever_keyed.get(name, False)
     if keyed:
+        if state.older_threads is not None and any(one not in state.older_threads for one in unbound_writer):
+            _warn_once(
+                state,
+                "ran while a new thread sent a Stripe request under a random key. If the function started that "
+                "thread, a resend would apply the request twice: submit current_attempt().bind(function)",
+            )
         return
     if contract is not None and contract.deduplicates:
         cure = "Send operation_id() as the idempotency key"

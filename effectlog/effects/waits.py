@@ -89,10 +89,10 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
         file, number = line = users_line()
         receipt = Receipt(f"the fact at {file}:{number}", line)
         post_mark(attempt, new, receipt)
-        if running_loop() is None:
+        if isinstance(attempt.waits.body, int) or running_loop() is None:
             await Recorded(attempt, receipt)
         else:
-            attempt.waits.unconfirmed = receipt  # Waiting here would block the loop.
+            attempt.waits.unconfirmed = receipt  # Waiting here would block the worker's loop.
     else:
         data = mark.value or b""
     return attempt.runtime.codec.decode(data)

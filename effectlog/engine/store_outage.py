@@ -144,6 +144,8 @@ class OwnTransactions:
         self._store = store
         self._seen: object = None
         self._since = self._looked = 0.0
+        self.keepers: set[str] = set()
+        """The effects and facts that seem to return inside a transaction of their own."""
         self.reported: object = None
         """The last transaction that made a call return before its record was durable."""
         self.tried: float | None = None

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import linecache
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 import anyio
@@ -15,7 +16,7 @@ import pytest
 import stamina
 import tenacity
 
-from effectlog import EffectLogWarning, Retry, RunHeld, Unknown, durable_task, effect
+from effectlog import EffectLogWarning, Retry, RunHeld, Unknown, current_attempt, durable_task, effect
 from effectlog.destinations import SMTP, STRIPE
 
 if TYPE_CHECKING:
@@ -133,7 +134,8 @@ def test_it_is_found_beneath_other_decorators_and_raises_nothing(caplog: pytest.
     effect(key="pay", name="only logged", in_doubt="hold")(logged(plain))
     assert not caplog.text
     effect(key="pay", name="logged and retried", in_doubt="hold")(logged(RETRIES["tenacity"](plain)))
-    assert "retry decorator of tenacity" in caplog.text
+    effect(key="pay", name="partial", in_doubt="hold")(functools.partial(RETRIES["tenacity"](plain)))
+    assert caplog.text.count("retry decorator of tenacity") == 2
 
 
 # --- a fallback in the handler of a doubt -------------------------------------------------------------------
@@ -246,6 +248,40 @@ async def test_a_fallback_for_an_effect_in_doubt_is_sent_and_warns_once(
     assert sent.count("card") == 2
     assert [line_of(warning) for warning in caught] == ["await card(1)"] * (first in DOUBTS)
     assert all("after_doubt=True" in str(warning.message) for warning in caught)
+
+
+@effect(key="cheque")
+def cheque() -> None:
+    sent.append("cheque")
+
+
+@durable_task(retry=ONCE)
+async def falls_back_elsewhere(where: str) -> None:
+    async def helper() -> None:
+        cheque()
+
+    try:
+        await wire("lost")
+    except OSError:
+        await (asyncio.to_thread(cheque) if where == "thread" else asyncio.gather(helper()))
+
+
+@durable_task(retry=ONCE)
+def falls_back_in_a_pool(_: str) -> None:
+    try:
+        asyncio.run(wire("lost"))
+    except OSError:
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(current_attempt().bind(cheque)).result()
+
+
+@pytest.mark.parametrize("where", ["thread", "task", "pool"])
+async def test_a_fallback_on_another_thread_or_task_warns_too(
+    log: EffectLog, caught: list[warnings.WarningMessage], where: str
+) -> None:
+    await execute(log, falls_back_in_a_pool if where == "pool" else falls_back_elsewhere, where)
+    assert sent == ["lost", "cheque"]
+    assert [line_of(warning) for warning in caught] == ['@effect(key="cheque")']
 
 
 @durable_task(retry=ONCE)

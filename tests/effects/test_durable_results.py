@@ -29,6 +29,7 @@ from effectlog import (
 from effectlog.effects import recorded
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite import file_guard
+from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import crash_matrix
 
 if TYPE_CHECKING:
@@ -237,9 +238,8 @@ async def expiring(call: Callable[[], Awaitable[object]]) -> object:
             timer = asyncio.ensure_future(expire()) if first else None
             return await call()
     finally:
-        gate.opened.set()
-        if timer is not None:
-            await timer
+        asyncio.get_running_loop().call_soon(gate.opened.set)  # After the handler has begun.
+        assert timer is None or timer.done()
 
 
 async def in_group() -> None:
@@ -280,6 +280,8 @@ LIMITS: dict[str, Callable[[], Awaitable[object]]] = {
     "task group": lambda: expiring(in_group),
     "anyio": by_anyio,
     "by hand": by_hand,
+    "shield": lambda: expiring(lambda: asyncio.shield(pay("bank"))),
+    "a thread": lambda: expiring(lambda: asyncio.to_thread(pay_sync, "bank")),
 }
 
 
@@ -297,6 +299,53 @@ async def test_a_timeout_during_the_commit_runs_no_fallback(log: EffectLog, limi
     (record,) = await log.list_runs()
     assert sent == ["bank"]
     assert [attempt.outcome for attempt in record.attempts] == ["released", "succeeded"]
+
+
+@durable_task(retry=ONCE)
+async def falls_back_in_time() -> None:
+    answer = asyncio.Event()
+
+    @effect(key="slow", name="answers after the fallback")
+    async def slow() -> None:
+        limit.reschedule(0)
+        await answer.wait()
+
+    try:
+        async with asyncio.timeout(None) as limit:
+            await asyncio.shield(first := asyncio.ensure_future(slow()))
+    except TimeoutError:
+        await pay("another provider")
+        answer.set()
+        await first
+        await pay("receipt")
+
+
+async def test_a_task_that_has_begun_its_fallback_goes_on_with_it(log: EffectLog) -> None:
+    gate.opened.set()
+    await log.run(falls_back_in_time)
+    (record,) = await log.list_runs()
+    assert (sent, len(record.attempts)) == (["another provider", "receipt"], 1)
+
+
+@durable_task(retry=ONCE)
+async def cancels_the_loser() -> None:
+    async def loses() -> None:
+        seen.append(await pay("bank"))
+        await pay("next")
+
+    loser = asyncio.ensure_future(loses())
+    await gate.until_reached()
+    loser.cancel()
+    await asyncio.sleep(0)
+    gate.opened.set()
+    await asyncio.wait([loser])
+    seen.append(loser.cancelled())
+
+
+async def test_a_race_that_cancels_its_loser_is_not_run_again(log: EffectLog) -> None:
+    await log.run(cancels_the_loser)
+    (record,) = await log.list_runs()
+    assert (seen, sent, len(record.attempts)) == (["bank", True], ["bank"], 1)
 
 
 @durable_task(retry=ONCE)
@@ -459,6 +508,20 @@ async def test_the_callers_own_transaction_gets_the_result_and_one_warning(
     (warning,) = caught
     assert "returned before its record was durable" in str(warning.message)
     assert warning.filename == __file__
+
+
+@pytest.mark.parametrize("whose", ["its own", "another log's"])
+async def test_a_logs_slow_commit_is_no_open_transaction(tmp_path: Path, whose: str) -> None:
+    """While COMMIT waits for the disk, the connection has the lock and reports no transaction."""
+    path = str(tmp_path / "shop.db")
+    store, other = SqliteStore(path), SqliteStore(path)
+    async with EffectLog(store, check_store=False), EffectLog(other, check_store=False):
+        begin(path)  # Stands for the lock of that connection.
+        with (store if whose == "its own" else other)._guard.own_write():
+            during = store.open_in_this_process()
+        after = store.open_in_this_process()
+        commit()
+    assert (during, after is not None) == (None, True)
 
 
 async def test_that_warning_does_not_raise_into_the_body(

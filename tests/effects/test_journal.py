@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from effectlog import EffectConflict, effect
 from effectlog.decorators.registry import declared_effect
@@ -84,3 +85,9 @@ def test_other_arguments_are_another_operation(
 def test_another_effect_function_is_another_operation(state: EffectState) -> None:
     with pytest.raises(EffectConflict, match="leave the other's as it is: this run would send a refund"):
         next_step(row(state, name="a refund"), call({"order": "o", "cents": "c"}))
+
+
+def test_an_argument_that_is_ignored_now_is_not_compared_with_its_record() -> None:
+    """As the conflict's message advises."""
+    ignoring = replace(call({"order": "o"}).spec, ignore=frozenset({"cents"}))
+    assert next_step(row(COMPLETED), replace(call({"order": "o"}), spec=ignoring)) is NextStep.REPLAY

@@ -16,6 +16,7 @@ import time
 from datetime import timedelta
 from functools import cache, partial
 from itertools import count
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from exploration.beside import Beside
@@ -729,7 +730,8 @@ class _Driven:
             self.cancelled = False
             error: Any = asyncio.CancelledError()
             if isinstance(self.op, Recorded):
-                error = concurrent_work_module.cancelled_after_return(self.attempt, error)
+                timeout: Any = SimpleNamespace(in_time_limit=True, passed_on_by=None)
+                error = concurrent_work_module.instead_of(self.attempt, error, timeout)
             self._go(lambda: self.program.throw(error))
 
     def _read_run(self) -> None:

@@ -73,6 +73,8 @@ class _HeldFile:
         self.descriptor = descriptor
         self.users = 0
         self.locked = False
+        self.own_writes: set[object] = set()
+        """The transactions that this process's logs have begun on the file. They end by themselves."""
 
     def try_lock(self, kind: int, start: int, length: int) -> bool:
         """Acquire or release a lock without blocking. Return False if a conflicting lock exists."""
@@ -254,13 +256,25 @@ class FileGuard:
             raise self._gone(f"{self._path}-wal")
 
     def written_here(self) -> bytes | None:
-        """Return the WAL index header if a connection in this process holds the write lock, else None."""
-        if self._index is None:
+        """Return the WAL index header if application code in this process holds the write lock, else None."""
+        if self._index is None or self._database.own_writes:
             return None
         with contextlib.suppress(OSError):  # The store is being closed.
             here = self._index.locked_by(*_WRITING) == os.getpid() if HAS_OFD_LOCKS else _any_transaction()
-            return self._index.first_bytes(_INDEX_HEADER) if here else None
+            if here and not self._database.own_writes:
+                return self._index.first_bytes(_INDEX_HEADER)
         return None
+
+    @contextlib.contextmanager
+    def own_write(self) -> Iterator[None]:
+        """Guard a log's transaction, from its BEGIN until its COMMIT has returned."""
+        # ``in_transaction`` can't tell: it is false already while COMMIT waits for the disk.
+        self._database.own_writes.add(token := object())
+        try:
+            with self.blocking_checkpoints():
+                yield
+        finally:
+            self._database.own_writes.discard(token)
 
     def blocking_checkpoints(self) -> contextlib.AbstractContextManager[None]:
         """Prevent new checkpoints while the transaction that just began might restart the WAL.

@@ -85,8 +85,6 @@ class SqliteStore(SqlReads):
         self._watcher: ChangeWatch | None = None
         self.migrated: tuple[str, ...] = ()
         """The names of the migrations that ``open`` applied."""
-        self._lent = 0
-        """The number of transactions that effects currently have open."""
         self._pid = os.getpid()
 
     @property
@@ -293,16 +291,11 @@ class SqliteStore(SqlReads):
             try:
                 opened = stack.enter_context(transactions.transaction(self._connection))
                 if self._guard is not None:
-                    stack.enter_context(self._guard.blocking_checkpoints())
+                    stack.enter_context(self._guard.own_write())
             except sqlite3.Error as error:
                 raise translated(error, self.name) from error
-            self._lent += 1
-            stack.callback(self._give_back)
             with transactions.explained(self.name):
                 yield opened
-
-    def _give_back(self) -> None:
-        self._lent -= 1
 
     def open_in_this_process(self) -> object:
         """Return a token that identifies the write transaction that application code has open on the file.
@@ -310,7 +303,7 @@ class SqliteStore(SqlReads):
         Return None if this process has no such transaction, or if the operating system can't report it.
         """
         guard, writer = self._guard, self._writer
-        if guard is None or writer is None or self._lent or writer.in_transaction:
+        if guard is None or writer is None or writer.in_transaction:
             return None
         return guard.written_here()
 

@@ -63,7 +63,7 @@ def apply_batch(
     """Apply the commands atomically, in one durable transaction."""
     connection.execute("BEGIN IMMEDIATE")
     try:
-        with guard.blocking_checkpoints() if guard else contextlib.nullcontext():
+        with guard.own_write() if guard else contextlib.nullcontext():
             outcomes = without_waiting(Batch(connection, clock, live).apply(commands))
             connection.execute("COMMIT")
     except BaseException:
