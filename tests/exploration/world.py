@@ -213,7 +213,7 @@ class Game:
             return ""
         if now.has_outcome and not was.has_outcome and (facts.frozen is None or facts.unsettled):
             return TOO_SOON
-        return TOO_SOON if now.recalls not in (was.recalls, facts.fact) else ""
+        return TOO_SOON if now.recalls not in (None, facts.fact) else ""
 
     def left_early(self, world: World, was: Any, now: Any) -> str:
         """The promise that is broken by a call which does not rest, or no more; empty without one."""
