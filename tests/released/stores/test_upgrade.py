@@ -113,9 +113,9 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    # Commands are slow on PostgreSQL, and this store has no other tables than the one before it.
+    # Commands are slow on PostgreSQL, and these stores have no other tables than the one before them.
     "sample",
-    [sample for sample in SAMPLES if name_of(sample) != "9405030 postgres"],
+    [sample for sample in SAMPLES if name_of(sample) not in ("9405030 postgres", "19ea5af postgres")],
     ids=name_of,
 )
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
