@@ -29,7 +29,7 @@ fetched, a sequence inside its task, and a replay from an attempt's failure unti
 up. A latency is that of a run of {EFFECTS} effects with an idle worker. CPU time excludes servers.
 
 The limit is a bare loop on one blocking connection. It commits two records an effect in groups of {GROUP}; in
-sequence, one record a commit; for a latency, {BESIDE_EFFECTS + EFFECTS} single records (enqueue, claim, effects, end).
+sequence, each by itself; for a latency, {BESIDE_EFFECTS + 2 * EFFECTS} single records (enqueue, claim, effects, end).
 """
 
 

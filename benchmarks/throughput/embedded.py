@@ -92,7 +92,7 @@ async def measure_sequence(place: Place, repetitions: int, effects: int) -> list
         pair.ours.append(await in_sequence(await place.url(), effects))
     each = median(rate.commits or 0 for rate in pair.ours) / effects
     name = f"{place.name}: {effects:,} effects in sequence, {each:.3f} durable commits each"
-    return [pair.figure(name, "effects/s", f"{60 if place.server else 70} % of one record a commit")]
+    return [pair.figure(name, "effects/s", f"{60 if place.server else 70} % of two bare commits")]
 
 
 async def measure_replay(place: Place, repetitions: int, effects: int) -> Figure:
