@@ -55,8 +55,19 @@ async def test_a_replay_does_little_bookkeeping(log: EffectLog) -> None:
     assert calls.total() <= 10, calls
 
 
+@effect(key="refused", not_applied=OSError)
+async def refused() -> None:
+    raise OSError
+
+
+@durable_task
+async def foresees() -> None:
+    with contextlib.suppress(OSError):
+        await refused()
+
+
 async def test_the_shared_working_set_keeps_nothing_of_an_attempt(log: EffectLog) -> None:
-    await log.run(replays)
+    await log.run(foresees)
     rows = attempt._foresight._rows
     assert rows.now > 0
     assert rows == WorkingSet(now=rows.now, lease_now=0.0, lease_clock="")

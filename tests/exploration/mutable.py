@@ -117,6 +117,7 @@ MUTABLE: list[Any] = [
     call_module.Call._start,
     call_module.Call._take_back,
     call_module.Call._request,
+    call_module.Call._until_recorded,
     recorded_module.Recorded.is_pending,
     journal_module.CallState.finish,
     call_module.Call._check_still_allowed,

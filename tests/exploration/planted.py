@@ -14,7 +14,7 @@ PLANTED = {
     "approvals.ask: skip if 1": "an approval",
     "approvals.ask: skip if 2": "an approval",
     "attempt.Attempt.settle_left: skip if": "look-up",
-    "call.Call._request: skip if 4": "hold",
+    "call.Call._request: skip if 3": "hold",
     "concurrent_work.others_progressing: drop not 1": "a question beside an effect",
     "concurrent_work.others_progressing: turn comparison 1": "a question beside an effect",
     "doubt._is_answered_in_place: skip if 2": "a question beside an effect",
