@@ -156,7 +156,7 @@ def test_a_moved_module_gets_its_aliases_and_the_store_stays_as_it_is(tmp_path: 
         out = terminal("doctor", "--module", *arguments).out
         assert out.startswith("compared "), out  # No body has printed.
         # A PostgreSQL database starts with the subscriptions of other tests' tasks.
-        return re.findall(r"^! .*(?:shop|sales)\.(?:sell|greet|tidy|keyed).*", out, re.MULTILINE)
+        return re.findall(r"^! .*(?:task|of) (?:shop|sales)\.(?:sell|greet|tidy|keyed).*", out, re.MULTILINE)
 
     found = problems("sales")
     assert len(found) == 4

@@ -44,7 +44,7 @@ async def test_one_poisonous_run_among_ninety_nine_is_the_only_dead_letter(
     assert dead.error is not None
     assert "worker lost" in dead.error.message
     requests = Counter(field.whats())
-    assert requests.pop("poison") == 3
+    assert requests.pop("poison") == 1  # It had returned before each death.
     assert max(requests.values()) <= 3, "only those that were beside it were asked again"
 
 

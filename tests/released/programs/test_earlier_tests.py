@@ -29,6 +29,8 @@ DIFFERENT = {
     "test_a_script_that_was_interrupted_in_a_sync_effect_goes_on_at_once": "the first Ctrl-C awaits a request",
     "test_an_inline_run_is_resumed_by_the_next_call_with_its_key": "a request that its caller leaves goes on",
     "test_a_store_that_does_not_answer_keeps_nobody_waiting_for_long": "it sets a constant of the inside",
+    "test_concurrent_effects_share_commits": "it sets a constant of the inside",
+    "test_effects_in_sequence_cost_one_durable_commit_each": "a result is durable before it is returned",
     "test_every_shown_command_works_as_it_is_pasted": "an example of the answer stands where JSON stood",
     "test_it_is_refused_where_it_is_written": "@daily is taken",
     "test_the_next_process_goes_on_in_the_trace_of_the_killed_one": "the killed attempt has a span",
