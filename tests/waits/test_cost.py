@@ -19,6 +19,7 @@ from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.rows import NewRun
+from effectlog.worker.claim_loop import ClaimLoop
 
 if TYPE_CHECKING:
     from effectlog.store.protocol import Store
@@ -79,14 +80,36 @@ async def test_a_worker_does_not_wait_for_those_that_wait(log: EffectLog) -> Non
         assert time.monotonic() - began < 1.0
 
 
-@pytest.mark.timed
-async def test_a_sleeper_wakes_within_50_ms_of_its_time(log: EffectLog) -> None:
+@pytest.fixture
+def no_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An idle worker doesn't look for work by itself, so only a timer or a notification wakes a run."""
+    monkeypatch.setattr("effectlog.worker.claim_loop.IDLE_INTERVAL", 600.0)
+
+
+@pytest.mark.paced
+@pytest.mark.usefixtures("no_polls")
+async def test_a_worker_sets_its_timer_for_a_sleepers_time(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A busy machine makes any timer late, so this test reads what the timer is set for."""
+    claim, timers = ClaimLoop._claim, {}
+
+    async def noted(*args: Any) -> float:
+        began = time.time()
+        pause = await claim(*args)
+        timers[began] = began + pause
+        return pause
+
+    monkeypatch.setattr(ClaimLoop, "_claim", noted)
     async with log.worker():
         run = await log.enqueue(wakes)
         await run.result(20)
     record = await run.record()
     (timer,) = record.marks
-    assert (record.attempts[1].started_at - timer.value).total_seconds() < 0.05
+    assert record.attempts[1].started_at >= timer.value
+    due = timer.value.timestamp()
+    last_look = max(began for began in timers if began < due)
+    assert timers[last_look] < due + 0.02  # A claim is followed by a look after 0.01 s.
 
 
 def answer(store: str, run_id: str) -> None:
@@ -94,17 +117,13 @@ def answer(store: str, run_id: str) -> None:
         log.sync.send(run_id, told_to_go.key(0), 7, by="another process")
 
 
-@pytest.mark.timed
-async def test_an_answer_of_another_process_wakes_at_once(log: EffectLog, store: str) -> None:
+@pytest.mark.usefixtures("no_polls")
+async def test_an_answer_of_another_process_wakes_without_a_poll(log: EffectLog, store: str) -> None:
     async with log.worker():
         run: Run[int] = await log.enqueue(waits, 0)
         await parked(log, 1)
         assert await asyncio.to_thread(outcome, answer, store, run.id) == (0, None)
-        await run.result(20)
-    record = await run.record()
-    (sent,) = [mark for mark in record.marks if mark.kind is MarkKind.SIGNAL]
-    took = (record.attempts[1].started_at - sent.at).total_seconds()
-    assert took < (0.1 if "://" in store else 0.05)
+        assert await run.result(20) == 7
 
 
 # --- a hundred thousand ---------------------------------------------------------------------------
