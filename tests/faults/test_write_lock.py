@@ -17,6 +17,7 @@ import pytest
 from support.fault_processes import Crew, judge, left, whole, write_locked
 
 from effectlog import EffectLog, Retry, StoreError, durable_task, effect
+from effectlog.store.sqlite import store as sqlite
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
@@ -177,3 +178,28 @@ async def test_peers_go_on_and_whoever_wakes_up_adds_nothing(
     extra = judge(records, destination)
     print(f"{stops} stops, {len(extra)} requests beyond the first")
     assert whole(crew.db)
+
+
+async def test_the_writer_waits_for_a_lock_outside_of_sqlite(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In SQLite 3.54, asking a connection that waits inside stops the whole process, heartbeat included."""
+    refusals, apply = asyncio.Queue[None](), sqlite.apply_batch
+    loop = asyncio.get_running_loop()
+
+    def noted(*how):
+        try:
+            return apply(*how)
+        except sqlite3.OperationalError:
+            loop.call_soon_threadsafe(refusals.put_nowait, None)
+            raise
+
+    monkeypatch.setattr(sqlite, "apply_batch", noted)
+    store = SqliteStore(tmp_path / "runs.db", busy_timeout=60)
+    async with EffectLog(store) as log:
+        with locked(tmp_path / "runs.db"):
+            enqueued = asyncio.ensure_future(log.enqueue(talk, "patient"))
+            for _ in range(3):
+                await asyncio.wait_for(refusals.get(), 20)
+                assert store.open_in_this_process() is not None
+        assert (await enqueued).created

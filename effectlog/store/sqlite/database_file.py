@@ -10,12 +10,17 @@ import re
 import sqlite3
 import time
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.errors import ConfigurationError, StoreRefused
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, HEADER, FileGuard
 from effectlog.store.sqlite.liveness import has_live_owner
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
 
 # --- Network file systems -----------------------------------------------------------------------------------
 
@@ -213,14 +218,20 @@ def _wait_for(connection: sqlite3.Connection, statement: str) -> list[Any]:
     SQLite doesn't apply its busy timeout when it switches to WAL mode.
     """
     (wait_ms,) = connection.execute("PRAGMA busy_timeout").fetchone()
-    deadline = time.monotonic() + max(wait_ms / 1000, 30.0)
+    return when_unlocked(max(wait_ms / 1000, 30.0), connection.execute, statement).fetchall()
+
+
+def when_unlocked(seconds: float, function: Callable[..., T], *args: Any) -> T:
+    """Call the function, and call it again for up to ``seconds`` while it finds the file locked."""
+    deadline, pause = time.monotonic() + seconds, 0.002
     while True:
         try:
-            return connection.execute(statement).fetchall()
+            return function(*args)
         except sqlite3.OperationalError as error:
-            if "locked" not in str(error) or time.monotonic() > deadline:
+            if "locked" not in str(error) or (left := deadline - time.monotonic()) <= 0:
                 raise
-            time.sleep(0.01)
+        time.sleep(min(pause, left))
+        pause = min(2 * pause, 0.1)
 
 
 def _applied(connection: sqlite3.Connection) -> dict[int, str]:

@@ -30,6 +30,7 @@ from effectlog.store.sql.transaction import check_commands
 from effectlog.store.sqlite import database_file
 from effectlog.store.sqlite import transaction as transactions
 from effectlog.store.sqlite.connection import ChangeWatch, ConnectionThread, at_work, translated
+from effectlog.store.sqlite.database_file import when_unlocked
 from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
 from effectlog.store.sqlite.transaction import SQL, Batch, RunningRuns, apply_batch, fetch_rows, read_on
@@ -48,6 +49,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _SOON = 1.0
+_SHORT_WAITS = "PRAGMA busy_timeout = 10"
+"""The writer waits for a lock in ``when_unlocked``. While it waits inside SQLite 3.54, a thread that reads
+its ``in_transaction`` waits too, and holds the interpreter lock meanwhile."""
 """Seconds after which ``changed`` returns for a store in memory."""
 _PROGRESS = frozenset({c.StartEffect, c.FinishEffect, c.Claim, c.Renew, c.NoteTrace, c.ReportWorker})
 """Commands that other processes rarely wait for. A commit with any other command is announced to them."""
@@ -122,6 +126,7 @@ class SqliteStore(SqlReads):
                 await self._call(self._reader, database_file.make_reader)
                 share_folder(self._path)
                 await self._call(self._writer, lambda _, guard: guard.hold(), self._guard)
+                await self._call(self._writer, fetch_rows, _SHORT_WAITS)
                 watching = self._connection(check_same_thread=False)
                 self._watcher = ChangeWatch(watching, self._writer, f"{self._path}-wal")
                 if isinstance(self._clock, TellsOfMoves):
@@ -198,11 +203,16 @@ class SqliteStore(SqlReads):
             guard.check()
         if watcher is not None:
             watcher.writing(self._live.version)
-        outcomes = apply_batch(connection, self._clock, self._live, guard, commands)
+        outcomes = when_unlocked(
+            self._busy_timeout, apply_batch, connection, self._clock, self._live, guard, commands
+        )
         if guard is not None:
             guard.check()  # Don't report success for a write to a file that has been deleted or replaced.
         self._announce(commands)
         return outcomes
+
+    def _write(self, connection: sqlite3.Connection, statement: str, *args: Any) -> None:
+        when_unlocked(self._busy_timeout, fetch_rows, connection, statement, *args)
 
     def _announce(self, commands: Sequence[Command]) -> None:
         if (watcher := self._watcher) is not None and not _PROGRESS.issuperset(map(type, commands)):
@@ -229,7 +239,7 @@ class SqliteStore(SqlReads):
             return self._call(self._writer, function, *args)
 
         try:
-            await call(fetch_rows, "BEGIN IMMEDIATE")
+            await call(self._write, "BEGIN IMMEDIATE")
             return await use(
                 DryRunStore(self._clock, partial(call, perform), partial(call, read_on, load_whole))
             )
@@ -303,7 +313,8 @@ class SqliteStore(SqlReads):
         Return None if this process has no such transaction, or if the operating system can't report it.
         """
         guard, writer = self._guard, self._writer
-        if guard is None or writer is None or writer.in_transaction:
+        # The writer is asked second, because it doesn't answer while its own commit waits for the disk.
+        if guard is None or writer is None or guard.written_here() is None or writer.in_transaction:
             return None
         return guard.written_here()
 
@@ -343,7 +354,7 @@ class SqliteStore(SqlReads):
             ) from error
 
     async def set_mark(self, mark: str) -> None:
-        await self._call(self._writer, fetch_rows, "save_mark", mark)
+        await self._call(self._writer, self._write, "save_mark", mark)
 
     async def _read(self, function: Callable[..., T], *args: Any) -> T:
         return await self._call(self._reader or self._writer, function, *args)
