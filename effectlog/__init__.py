@@ -102,6 +102,7 @@ from effectlog.model import (
     Unknown,
     Waiting,
 )
+from effectlog.version import __version__ as __version__
 
 if TYPE_CHECKING:
     from effectlog.codec import Codec, JsonCodec

@@ -19,6 +19,7 @@ from click.shell_completion import CompletionItem
 from effectlog.cli.output import Failure, discard_output
 from effectlog.errors import EffectLogError
 from effectlog.printable import printable
+from effectlog.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -122,7 +123,7 @@ class _Commands(click.Group):
 
 
 @click.group(cls=_Commands, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(package_name="effectlog", prog_name="effectlog")
+@click.version_option(__version__, prog_name="effectlog")
 def command_line() -> None:
     """Durable tasks and journaled side effects for ordinary Python functions."""
 

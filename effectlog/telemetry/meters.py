@@ -11,7 +11,8 @@ from effectlog.decorators.registry import declared_effects, registered
 from effectlog.model import WAIT_KINDS, AttemptOutcome, RunState
 from effectlog.telemetry import attributes as names
 from effectlog.telemetry.open_stores import watched
-from effectlog.telemetry.settings import NAME, SCHEMA, meter_provider, settings, version
+from effectlog.telemetry.settings import NAME, SCHEMA, meter_provider, settings
+from effectlog.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Iterator
@@ -155,7 +156,7 @@ class _Meters:
     """The instruments of one meter provider."""
 
     def __init__(self, provider: MeterProvider) -> None:
-        meter = provider.get_meter(NAME, version(), SCHEMA)
+        meter = provider.get_meter(NAME, __version__, SCHEMA)
         self._counters: dict[str, Counter] = {
             name: meter.create_counter(name, unit, text) for name, (unit, text) in COUNTERS.items()
         }

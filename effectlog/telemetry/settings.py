@@ -10,7 +10,6 @@ import os
 import re
 import sys
 from dataclasses import dataclass
-from importlib import metadata
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 from effectlog import user_warnings
@@ -92,15 +91,6 @@ def configure(
     settings.decided_by = decided_by
     settings.tracer_provider = tracer_provider
     settings.meter_provider = meter_provider
-
-
-@functools.cache
-def version() -> str | None:
-    """Return the installed version of effectlog, or None if the package is not installed."""
-    try:
-        return metadata.version(NAME)
-    except metadata.PackageNotFoundError:
-        return None
 
 
 def tracer_provider() -> TracerProvider | None:

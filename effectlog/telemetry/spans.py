@@ -42,8 +42,8 @@ from effectlog.telemetry.settings import (
     harmless,
     settings,
     tracer_provider,
-    version,
 )
+from effectlog.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -621,7 +621,7 @@ def _tracer() -> Tracer:
 
 @lru_cache(maxsize=8)
 def _tracer_of(provider: TracerProvider) -> Tracer:
-    return provider.get_tracer(NAME, version(), SCHEMA)
+    return provider.get_tracer(NAME, __version__, SCHEMA)
 
 
 def _nanoseconds(at: float) -> int:

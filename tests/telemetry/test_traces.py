@@ -4,12 +4,12 @@ letters."""
 from __future__ import annotations
 
 import asyncio
-from importlib import metadata
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from support.telemetry_seen import Seen, attributes, events
 
+import effectlog
 from effectlog import (
     Applied,
     EffectLog,
@@ -163,7 +163,7 @@ async def test_attributes_follow_the_semantic_conventions(store: str, seen: Seen
     for span in (made, attempt, request):
         scope = span.instrumentation_scope
         assert scope is not None
-        assert (scope.name, scope.version) == ("effectlog", metadata.version("effectlog"))
+        assert (scope.name, scope.version) == ("effectlog", effectlog.__version__)
         assert str(scope.schema_url).startswith("https://opentelemetry.io/schemas/")
 
 
