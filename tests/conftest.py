@@ -1,14 +1,7 @@
-"""A busy machine fails no test: those that go by the real time get three tries, and those that measure it
-run alone, after all others.
+"""What holds for every test: it gets one try, and waits for no disk.
 
-A time that a test measures is that of the product plus whatever else the machine did meanwhile: noise only
-ever adds. So the best of three tries is the honest estimate, for what is really too late is too late in each
-of them, and beside a test marked ``timed`` this run does nothing else. One marked ``paced`` measures nothing,
-but a machine that stands still for a moment makes it go another way: a short lease ends though its owner is
-alive. It gets three tries as well, beside others. A try that was not the last is shown as a rerun; a hang is
-not tried again.
-
-Nobody waits for a disk: where the machine has a file system in memory with room, stores lie there.
+A test that measures a time runs alone, after all others. Where the machine has a file system in memory with
+room, stores lie there.
 """
 
 from __future__ import annotations
@@ -25,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from support.own_schedules import own_schedules, refuse_schedules_of_all
+from support import lanes, own_tasks
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
 
 if TYPE_CHECKING:
@@ -37,17 +30,18 @@ except ImportError:  # Windows, where nothing keeps the processes of a run apart
     fcntl = None  # type: ignore[assignment]
 
 # One server for the whole run of a process.
-__all__ = ["own_schedules", "postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
+__all__ = ["postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
 
 EXIT_PATIENCE = float(os.environ.get("EXIT_PATIENCE", "60"))
 """Seconds that a process of the run gets to end after its last test."""
-TRIES = 3
-TRIES_IN_CI = 2
-"""Of every other test: a machine that is shared must not throw a submission away. A rerun is shown, and to be
-looked into."""
 MEMORY = Path("/dev/shm")
 ROOM_IN_MEMORY = 4 * 2**30
 """Bytes that have to be free there: a run takes less than one of these gigabytes."""
+
+
+def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
+    for plugin in (lanes, own_tasks):
+        pluginmanager.register(plugin)
 
 
 def pytest_configure() -> None:
@@ -107,17 +101,11 @@ def timed(item: pytest.Item) -> bool:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=timed)  # Each time that one wants to be alone, everybody waits for the slowest.
-    others = TRIES_IN_CI if os.environ.get("CI") else 1
-    for item in items:
-        tries = TRIES if timed(item) or item.get_closest_marker("paced") else others
-        if tries > 1:
-            item.add_marker(pytest.mark.flaky(reruns=tries - 1, rerun_except="from pytest-timeout"))
 
 
 def pytest_collection_finish() -> None:
     """What was imported and collected stays to the end: no garbage collection looks through all of it
     again."""
-    refuse_schedules_of_all()
     gc.collect()
     gc.freeze()
 

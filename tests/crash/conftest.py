@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from support.crash_harness import Child, Zygote
+from support.new_store import new_store
 
 from effectlog.testing.destinations import CountingDestination
 
@@ -18,7 +19,7 @@ def zygote() -> Iterator[Zygote]:
 
 @pytest.fixture
 def store(tmp_path: Path) -> str:
-    return str(tmp_path / "runs.db")
+    return new_store(tmp_path)
 
 
 @pytest.fixture

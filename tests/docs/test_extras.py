@@ -20,7 +20,9 @@ def test_messages_install_what_their_extra_has() -> None:
     source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "effectlog").rglob("*.py"))
     said = re.findall(r"needs? the extra '([\w-]+)': pip install ([\w '\[\]-]+)", source)
     assert {extra: packages(shlex.split(names)) for extra, names in said} == {
-        extra: packages(requirements) for extra, requirements in EXTRAS.items() if extra != "dev"
+        extra: packages(requirements)
+        for extra, requirements in EXTRAS.items()
+        if extra not in ("dev", "test")
     }
 
 

@@ -6,13 +6,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from support.new_store import new_store
 
 from effectlog import EffectLog, Run, RunRecord
 
 
 @pytest.fixture
 def path(tmp_path: Path) -> str:
-    return str(tmp_path / "runs.db")
+    return new_store(tmp_path)
 
 
 @pytest.fixture

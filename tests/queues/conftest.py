@@ -8,7 +8,7 @@ import subprocess
 from typing import TYPE_CHECKING
 
 import pytest
-from support.postgres_server import free_port, missing, quiet
+from support.postgres_server import free_port, quiet
 from support.queue_shop import QueueShop, until
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 @pytest.fixture(scope="session")
 def redis_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     if (program := shutil.which("redis-server")) is None:
-        missing("needs Redis (apt-get install redis-server)")
+        pytest.skip("needs Redis (apt-get install redis-server)")
     port = free_port()
 
     def listens() -> bool:

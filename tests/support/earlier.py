@@ -5,8 +5,6 @@ from __future__ import annotations
 import sqlite3
 from contextlib import closing
 
-import psycopg
-
 _TIMES = {
     "effects": ("first_wall", "first_boot", "started_at", "finished_at"),
     "attempts": ("started_at", "ended_at"),
@@ -17,6 +15,8 @@ _TIMES = {
 def let_pass(store: str, seconds: float) -> None:
     """Move every stored time back. Nobody may be working on the store."""
     if store.startswith("postgresql://"):
+        import psycopg
+
         with psycopg.connect(store) as postgres:
             for table, columns in _TIMES.items():
                 postgres.execute(_moved(f"effectlog.{table}", columns, seconds).encode())

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog
+from support.new_store import new_store
 from support.worker_processes import Field
 
 if TYPE_CHECKING:
@@ -15,6 +16,7 @@ if TYPE_CHECKING:
 @pytest.fixture
 def field(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Field]:
     """A store for several processes, and what they requested."""
+    new_store(tmp_path)
     field = Field(tmp_path)
     monkeypatch.setenv("REQUESTS", str(field.file))
     yield field

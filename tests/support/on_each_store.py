@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from effectlog import EffectLog
+from support.new_store import new_store
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 @pytest.fixture(params=["sqlite", "postgres"])
 def store(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     if request.param == "sqlite":
-        return str(tmp_path / "runs.db")
+        return new_store(tmp_path)
     return str(request.getfixturevalue("postgres_database"))
 
 

@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from effectlog import EffectLog
+from support.new_store import new_store
 
 
 @pytest.fixture
 async def log(tmp_path: Path) -> AsyncIterator[EffectLog]:
-    async with EffectLog(str(tmp_path / "runs.db"), check_store=False) as opened:
+    async with EffectLog(new_store(tmp_path), check_store=False) as opened:
         yield opened

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 AGAIN = Retry(max_attempts=5, delay=0.0, jitter=0.0)
 A_MOMENT = 0.1
 """Seconds in which what must not happen would have happened."""
-SOON = 8.0
+SOON = 30.0
 """Seconds after which a test gives up."""
 
 sent: list[str] = []

@@ -16,7 +16,7 @@ def package() -> dict[str, Any]:
     project = tomllib.loads((source / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     plugin = vars(import_module("effectlog.testing.plugin"))
     return {
-        "extras": sorted(project["optional-dependencies"].keys() - {"dev"}),
+        "extras": sorted(project["optional-dependencies"].keys() - {"dev", "test"}),
         "commands": sorted(project["scripts"]),
         "pythons": [line.rpartition(" ")[2] for line in project["classifiers"] if "Python :: 3." in line],
         "variables": variables(),

@@ -1,0 +1,91 @@
+"""Danger: a run of the tests is green because it left something out, or tried it a second time."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from support import lanes
+
+ROOT = Path(__file__).parents[2]
+PLANTED = {
+    "once/test_planted.py": """
+import pytest
+
+def test_passes(): ...
+
+@pytest.mark.parametrize("store", ["postgres"])
+def test_needs_a_server(store): ...
+
+@pytest.mark.long
+def test_takes_minutes(): ...
+
+def test_skips():
+    pytest.skip("no such tool")
+
+def test_skips_for_a_listed_reason():
+    pytest.skip("this loop takes none")
+""",
+    "web/test_planted.py": "import pytest\npytest.importorskip('no_such_framework')\n",
+    "cli/test_planted.py": """
+import pytest
+tries = []
+
+@pytest.mark.paced
+def test_passes_at_the_second_try():
+    tries.append(1)
+    assert len(tries) == 2
+""",
+}
+
+
+def outcomes(folder: Path, *arguments: str, lane: str = "") -> set[str]:
+    """Run the planted tests with the project's settings, and return what didn't skip."""
+    shutil.copy(ROOT / "pyproject.toml", folder)
+    for file in (
+        "conftest.py",
+        *(f"support/{name}.py" for name in ("lanes", "own_tasks", "postgres_server")),
+    ):
+        (folder / "tests" / file).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / "tests" / file, folder / "tests" / file)
+    for file, text in PLANTED.items():
+        (folder / "tests" / file).parent.mkdir()
+        (folder / "tests" / file).write_text(text)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-n0", "-rpfE", "--continue-on-collection-errors", *arguments],
+        cwd=folder,
+        env=os.environ | {lanes.LANE: lane, "CI": "true"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    told = (
+        line.split() for line in done.stdout.splitlines() if line.startswith(("PASSED", "FAILED", "ERROR"))
+    )
+    return {f"{outcome} {name.rpartition('::')[2]}" for outcome, name, *_ in told}
+
+
+def test_a_bare_run_takes_the_core_and_a_lane_fails_a_skip_that_is_another_lanes(tmp_path: Path) -> None:
+    assert outcomes(tmp_path, lane="readme") == {
+        "PASSED test_passes",
+        "FAILED test_skips",
+        "FAILED test_skips_for_a_listed_reason",
+    }
+
+
+def test_a_run_that_names_its_tests_gets_all_but_the_long_ones_and_one_try_of_each(tmp_path: Path) -> None:
+    assert outcomes(tmp_path, "tests", lane="windows") == {
+        "PASSED test_passes",
+        "PASSED test_needs_a_server[postgres]",
+        "FAILED test_skips",
+        "ERROR tests/web/test_planted.py",
+        "FAILED test_passes_at_the_second_try",
+    }
+
+
+def test_every_place_that_the_lanes_name_exists() -> None:
+    places = " ".join([lanes.CORE, *lanes.NEEDED_IN.values()]).split()
+    assert [place for place in places if not (lanes.TESTS / place).exists()] == []

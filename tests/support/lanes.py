@@ -1,0 +1,139 @@
+"""Marks each test by what it needs, chooses the core for a bare ``pytest``, and refuses skips in CI.
+
+A *lane* is one run of pytest by a script in ``.ci``. Paths here are relative to ``tests``.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from fnmatch import fnmatch
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import pytest
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+TESTS = Path(__file__).parents[1]
+LANE = "EFFECTLOG_TEST_LANE"
+
+CORE = """
+    conformance crash doubt effects once property store undo
+    attempt/test_cancellation_and_timeouts.py exploration/test_invariants.py runs/test_cancel.py
+    waits/test_facts.py waits/test_signals.py
+    worker/test_attempt_outcomes.py worker/test_claim_with_enqueue.py worker/test_concurrency.py
+    worker/test_crash_budget.py worker/test_lease_renewal.py worker/test_release.py worker/test_retries.py
+    worker/test_retry_policy.py worker/test_takeover.py worker/test_timeouts.py
+"""
+"""The core is what needs nothing in these places. It runs with the extra ``test`` alone."""
+
+NEEDED_IN = {
+    "postgres": """
+        postgres doubt/test_listing_cost.py store/test_filter_cost.py effects/beside/test_request_resources.py
+    """,
+    "framework": """
+        agents benchmarks clients codec destinations django docs examples keys queues released telemetry
+        transactions typing ui web approvals/test_changed_calls.py approvals/test_open_questions.py
+        attempt/test_own_event_loop.py attempt/test_swallowed_exceptions.py decorators/test_wrapping.py
+        doubt/test_exceptions.py doubt/test_missing_keys.py doubt/test_redirects.py doubt/test_server_errors.py
+        doubt/test_webhooks.py effects/beside/test_agent_tools.py effects/test_duplicate_warnings.py
+        effects/test_error_messages.py engine/test_gevent.py runs/test_on_dead.py runs/test_search.py
+        worker/test_process_pools.py
+    """,
+    "history": "released/programs released/migrations",
+}
+"""Marker: the folders and files that have it. The core's run doesn't import them."""
+NEEDED_BY_FIXTURE = {"postgres_url": "postgres", "browser": "browser"}
+ON_POSTGRES = re.compile("postgres|asyncpg|psycopg")
+"""In the name of a case. Such a case asks for its server only while it is set up."""
+NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "timed", "paced"}
+
+LISTED_SKIPS = {
+    "eager tasks came with Python 3.12": "*",
+    "tasks begin eagerly since Python 3.12": "*",
+    "a sync agent can't call an async tool": "*",
+    "urllib raises the same error after a lost answer": "*",
+    "this loop takes none": "windows",
+    "before PostgreSQL 16 the plan for any arguments can't be asked for": "oldest-postgres",
+    # A door is installed without the other's framework, and without MCP.
+    "could not import 'langchain": "pydantic-ai:*",
+    "could not import 'pydantic_ai": "langchain:*",
+    "could not import 'effectlog.agents.pydantic_ai'": "langchain:*",
+    "could not import 'mcp": "*:*",
+    "could not import 'pydantic_ai.durable_exec.conformance'": "pydantic-ai:oldest",  # It came later.
+    "MCP needs `": "pydantic-ai:newest",
+}
+"""How the reason of a skip begins: the lanes that allow it. In a lane, any other skip fails."""
+
+
+def lies_in(path: Path, places: str) -> bool:
+    return any(path.is_relative_to(TESTS / place) for place in places.split())
+
+
+def needs_at(path: Path) -> set[str]:
+    return {need for need, places in NEEDED_IN.items() if lies_in(path, places)}
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Without ``-m``, a run that names its tests gets all of them that don't take minutes."""
+    if not config.option.markexpr:
+        named = config.args_source is pytest.Config.ArgsSource.ARGS or config.option.keyword
+        config.option.markexpr = "not long" if named else "core"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if config.option.markexpr != "core" or not collection_path.is_relative_to(TESTS):
+        return None
+    leads_there = any((TESTS / place).is_relative_to(collection_path) for place in CORE.split())
+    wanted = leads_there or (lies_in(collection_path, CORE) and not needs_at(collection_path))
+    return None if wanted else True
+
+
+@pytest.hookimpl(tryfirst=True)  # Before pytest chooses by the markers.
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    places = {path: (needs_at(path), lies_in(path, CORE)) for path in {item.path for item in items}}
+    for item in items:
+        needs, in_core = places[item.path]
+        fixtures = getattr(item, "fixturenames", ())
+        needs = needs | {need for fixture, need in NEEDED_BY_FIXTURE.items() if fixture in fixtures}
+        if ON_POSTGRES.search(item.name):
+            needs.add("postgres")
+        for need in needs:
+            item.add_marker(need)
+        if in_core and NEEDS.isdisjoint(marker.name for marker in item.iter_markers()):
+            item.add_marker("core")
+
+
+def refuse_unlisted_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
+    lane = os.environ.get(LANE)
+    if not lane or not report.skipped or hasattr(report, "wasxfail"):
+        return
+    reason = report.longrepr[2].removeprefix("Skipped: ")
+    if not any(reason.startswith(known) and fnmatch(lane, lanes) for known, lanes in LISTED_SKIPS.items()):
+        report.outcome = "failed"
+        report.longrepr = (
+            f"the lane {lane} would skip this: {reason}\n"
+            "Install what it needs, or add the reason to LISTED_SKIPS in tests/support/lanes.py."
+        )
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    refuse_unlisted_skip(report := (yield))
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    refuse_unlisted_skip(report := (yield))
+    return report
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.option.markexpr == "core":
+        terminalreporter.write_line(
+            "That was the core, on SQLite. .ci/run adds PostgreSQL, frameworks, a browser, earlier builds, the\n"
+            "command line, slow tests and other Pythons: see docs/contributing.md."
+        )
