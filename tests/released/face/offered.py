@@ -113,6 +113,8 @@ def import_paths() -> dict[str, list[str]]:
     for path in ["effectlog", *(m.name for m in pkgutil.walk_packages(package.__path__, "effectlog."))]:
         if "__main__" in path or path.startswith("effectlog.demo."):  # Processes, which begin when imported.
             continue
+        if path.startswith("effectlog.django.") and path not in FOR_PROGRAMS:  # They need a project.
+            continue
         module = import_module(path)
         if here := [n for n in public(module) if (n, id(getattr(module, n, None))) in values]:
             found[path] = here

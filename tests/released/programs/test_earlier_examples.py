@@ -1,16 +1,18 @@
 """Danger: a program that was copied from an earlier build's pages or examples stops, or does something else.
 
 Where a program fails on its own build as well, by a newer release of a library, it is no measure for today's.
+Its test is then skipped, and CI fails until somebody has listed that skip.
 """
 
 from __future__ import annotations
 
 import runpy
 import subprocess
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from support.released_builds import FIRST, ROOT, SECOND, environment_of, failed_tests, laid_out
+from support.released_builds import FIRST, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
 from support.snippets import run_snippet, snippets
 
 from effectlog import EffectLog, durable_task, effect
@@ -18,8 +20,6 @@ from effectlog.testing import MovableClock
 from effectlog.testing.conformance import check_store
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from effectlog.store.protocol import Store
 
 PAGES = [
@@ -31,17 +31,20 @@ PAGES = [
     (SECOND, "docs/store.md"),
     (SECOND, "docs/testing.md"),
     (SECOND, "docs/web_page.md"),
+    (THIRD, "README.md"),
+    (THIRD, "docs"),
 ]
-"""Every page of them that shows a program."""
-PROMISES = {
-    "tests/examples/test_a_webhook_is_answered_wrongly.py": "examples",
-    "tests/examples/test_an_example_does_not_run.py": "examples",
-    "tests/typing/test_decorators_lose_types.py": "tests/typing",
-}
-"""Tests that both have and that import nothing but public names, with the folder of their programs.
+"""Every page of them that shows a program, or the folder of those pages."""
+PROMISES = [
+    "tests/examples/test_a_webhook_is_answered_wrongly.py",
+    "tests/examples/test_an_example_does_not_run.py",
+    "tests/typing/test_decorators_lose_types.py",
+]
+"""Tests that the first two builds have, and that import nothing but public names.
 
 That of the trace is left out on purpose: it wants a killed attempt to be missing, and today it has a span.
 """
+AN_EXAMPLE_RUNS = "tests/examples/test_examples.py::test_it_runs_from_a_clean_folder_and_counts_what_it_says"
 
 
 def programs_of(page: Path) -> dict[str, str]:
@@ -55,16 +58,24 @@ def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> Non
     shown_today = {
         code for path in [ROOT / "README.md", *(ROOT / "docs").glob("*.md")] for code in programs_of(path)
     }
-    failed = {}
-    for code, name in programs_of(laid_out(commit, page) / page).items():
+    failed, outdated = {}, []
+    place = laid_out(commit, page) / page
+    pages = sorted(place.glob("*.md")) if place.is_dir() else [place]
+    programs = {code: name for one in pages for code, name in programs_of(one).items()}
+    assert programs
+    for code, name in programs.items():
         if code in shown_today:
             continue  # Today's tests run it.
         folder = tmp_path / name
         folder.mkdir()
         done = run_snippet(code, folder)
-        if done.returncode and not run_snippet(code, folder, environment_of(commit)).returncode:
+        if done.returncode and run_snippet(code, folder, environment_of(commit)).returncode:
+            outdated.append(name)
+        elif done.returncode:
             failed[name] = done.stderr
     assert failed == {}
+    if outdated:
+        pytest.skip(f"{commit} itself fails {outdated}")
 
 
 def failures(
@@ -76,24 +87,42 @@ def failures(
     return failed_tests(where, [*options, f"--basetemp={folder}", *tests], environment)
 
 
+def check(commit: str, tests: list[str], folder: Path) -> None:
+    if failed := failures(commit, tests, folder / "today"):
+        assert failed <= failures(commit, [*failed], folder / "then", environment_of(commit))
+        pytest.skip(f"{commit} itself fails {sorted(failed)}")
+
+
 @pytest.mark.slow
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("test", PROMISES)
 @pytest.mark.parametrize("commit", [FIRST, SECOND])
 def test_a_program_does_what_its_own_tests_say(commit: str, test: str, tmp_path: Path) -> None:
-    same = ["git", "diff", "--quiet", commit, "--", PROMISES[test], test.partition("::")[0]]
-    if subprocess.run(same, cwd=ROOT, check=False).returncode == 0:
-        return  # Today's tests run it.
-    failed = failures(commit, [test], tmp_path / "today")
-    assert not failed or failed <= failures(commit, [*failed], tmp_path / "then", environment_of(commit))
+    check(commit, [test], tmp_path)
 
 
-def test_a_clone_without_an_earlier_build_says_what_to_fetch(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_a_program_that_has_changed_since_does_what_it_did(tmp_path: Path) -> None:
+    """Most programs of the latest release are still today's, and today's tests run those."""
+    differing = ["git", "diff", "--name-only", "--no-renames", THIRD, "--", "examples", "tests/typing"]
+    then, tests = laid_out(THIRD, "examples", "tests", "pyproject.toml"), set()
+    for name in subprocess.check_output(differing, cwd=ROOT, text=True).split():
+        if not (then / name).exists() or name.startswith("tests/typing/test_"):
+            continue
+        if name.startswith("tests/typing"):
+            tests.add("tests/typing/test_decorators.py")
+        elif name.count("/") == 1 and "web_shop" not in name:
+            tests.add(f"{AN_EXAMPLE_RUNS}[{Path(name).stem}]")
+        else:
+            tests.add("tests/examples")
+    assert tests
+    check(THIRD, sorted(tests), tmp_path)
+
+
+def test_a_clone_without_an_earlier_build_says_what_to_fetch() -> None:
     absent = "0" * 40
-    monkeypatch.setenv("CI", "true")
-    with pytest.raises(pytest.fail.Exception, match=f"git fetch --depth=1 origin {absent}"):
-        laid_out(absent)
-    monkeypatch.delenv("CI")
-    with pytest.raises(pytest.skip.Exception, match="git fetch"):
+    with pytest.raises(pytest.skip.Exception, match=f"git fetch --depth=1 origin {absent}"):
         laid_out(absent)
 
 

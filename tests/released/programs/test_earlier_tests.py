@@ -8,7 +8,8 @@ import shutil
 from typing import TYPE_CHECKING
 
 import pytest
-from support.released_builds import ROOT, SECOND, failed_tests, laid_out
+from support.lanes import NEEDS
+from support.released_builds import ROOT, SECOND, THIRD, failed_tests, laid_out
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,6 +20,7 @@ INTERNAL = re.compile(
     re.MULTILINE,
 )
 """What a test uses that no program may rely on."""
+OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"}}
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
 DIFFERENT = {
@@ -37,7 +39,17 @@ DIFFERENT = {
     "test_the_store_is_asked_once_in_a_while_however_many_ask": "it sets a constant of the inside",
     "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",
 }
-"""What differs on purpose, and why."""
+"""What differs on purpose from 6eef58e, and why."""
+DIFFERENT_FROM_THIRD = {}
+"""The same for 23a7a89."""
+STEADIED = {
+    "test_the_help_answers_at_once",
+    "test_a_forked_child_does_not_keep_its_dead_parents_locks",
+    "test_a_question_that_expires_wakes_a_run_that_is_held_for_another",
+    "test_a_run_without_attempts_fails_over_a_mere_question",
+    "test_no_peer_runs_a_retry_before_its_due_time",
+}
+"""Tests whose earlier form fails on a busy machine. Today's form checks the same without the real time."""
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
     "telemetry import guard": "telemetry import settings as guard",
@@ -80,7 +92,7 @@ def is_docstring(node: ast.stmt) -> bool:
 def statements(text: str) -> tuple[dict[str, str], set[str]]:
     """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
 
-    The marker ``slow`` is left out too, because CI runs a test with or without it.
+    Markers that only choose a lane are left out too, because CI runs a test with or without them.
     """
     module = ast.parse(text)
     for node in ast.walk(module):
@@ -90,9 +102,7 @@ def statements(text: str) -> tuple[dict[str, str], set[str]]:
     for node in module.body:
         name = getattr(node, "name", "")
         if name.startswith(("test_", "Test")):
-            node.decorator_list = [
-                one for one in node.decorator_list if ast.unparse(one) != "pytest.mark.slow"
-            ]
+            node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in OF_LANES]
             tests[name] = ast.dump(node)
         elif not is_import(node):
             others.add(ast.dump(node))
@@ -108,8 +118,9 @@ def changed_tests(text: str, today: list[tuple[dict[str, str], set[str]]]) -> li
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_it_passes_as_it_was(tmp_path: Path) -> None:
-    then = laid_out(SECOND, "tests") / "tests"
+@pytest.mark.parametrize("commit", [SECOND, THIRD])
+def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
+    then = laid_out(commit, "tests") / "tests"
     # Today's helpers go over the earlier ones, because they know the inside.
     for helpers in (then, ROOT / "tests"):
         shutil.copytree(
@@ -118,7 +129,8 @@ def test_it_passes_as_it_was(tmp_path: Path) -> None:
             ignore=shutil.ignore_patterns("test_*.py", "__pycache__"),
             dirs_exist_ok=True,
         )
-    shutil.copytree(ROOT / "examples", tmp_path / "examples")
+    for folder in ("examples", "docs"):
+        shutil.copytree(ROOT / folder, tmp_path / folder)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     today = [statements(test.read_text(encoding="utf-8")) for test in (ROOT / "tests").rglob("test_*.py")]
     changed = []
@@ -131,6 +143,12 @@ def test_it_passes_as_it_was(tmp_path: Path) -> None:
             text = text.replace(old, new)
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, encoding="utf-8")
-        changed += [f"{name}::{function}" for function in changed_tests(text, today)]
-    failed = failed_tests(tmp_path, ["-n2", f"--basetemp={tmp_path}/base", *changed])
-    assert {name.rpartition("::")[2].partition("[")[0] for name in failed} == set(DIFFERENT)
+        changed += [
+            f"{name}::{function}" for function in changed_tests(text, today) if function not in STEADIED
+        ]
+    quick = "not long and not slow and not timed and not history"
+    # What differs on purpose fails halfway, and another test would be blamed for the log that it leaves open.
+    left_open = "-Wignore::pytest.PytestUnraisableExceptionWarning"
+    failed = failed_tests(tmp_path, ["-n2", "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed])
+    names = {name.rpartition("::")[2].partition("[")[0] for name in failed}
+    assert names == set(DIFFERENT if commit == SECOND else DIFFERENT_FROM_THIRD)

@@ -1,4 +1,5 @@
 """Danger: 6eef58e knows neither ``once`` nor ``undo``, and misreads, repeats or purges what they stored.
+Or 23a7a89, which knows both, stores them in another way than today's build.
 
 Each build has one process for the whole story, because starting them takes longer than the story does.
 """
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import psycopg
 import pytest
-from support.released_builds import SECOND, environment_of
+from support.released_builds import SECOND, THIRD, environment_of
 
 from effectlog import EffectLog
 
@@ -73,9 +74,9 @@ class Build:
 class Agency:
     """One store with both builds at it."""
 
-    def __init__(self, store: str, folder: Path, running: ExitStack) -> None:
+    def __init__(self, store: str, commit: str, folder: Path, running: ExitStack) -> None:
         self._store, self._folder = store, folder
-        self.earlier = Build(store, folder, environment_of(SECOND), running)
+        self.earlier = Build(store, folder, environment_of(commit), running)
         self.earlier.command("migrate")  # The store is of its time.
         self.today = Build(store, folder, dict(os.environ), running)
         self.log = running.enter_context(EffectLog(store)).sync
@@ -119,13 +120,14 @@ class Agency:
 
 
 @pytest.fixture
-def agency(not_yet_made: str, tmp_path: Path) -> Iterator[Agency]:
+def agency(not_yet_made: str, commit: str, tmp_path: Path) -> Iterator[Agency]:
     with ExitStack() as running:
-        yield Agency(not_yet_made, tmp_path, running)
+        yield Agency(not_yet_made, commit, tmp_path, running)
 
 
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.parametrize("commit", [SECOND])
 def test_both_builds_share_a_store_with_once_and_undo(agency: Agency) -> None:
     for chapter in (
         share_the_runs_of_once,
@@ -136,6 +138,28 @@ def test_both_builds_share_a_store_with_once_and_undo(agency: Agency) -> None:
     ):
         chapter(agency)
     assert set(Counter(agency.lines("ledger")).values()) == {1}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", [THIRD])
+def test_a_build_that_knows_both_finishes_what_the_other_began(agency: Agency) -> None:
+    for who, first, second in (("ann", agency.earlier, agency.today), ("bob", agency.today, agency.earlier)):
+        order = f"lamp of {who}"
+        with first.working():
+            trip, talk = first.enqueue("trip", who), first.enqueue("talk", f"{who} talks", [order])
+            agency.reach("waiting", trip, talk)
+        agency.go(trip, agency.refund_of(order))
+        with second.working():
+            again = second.enqueue("talk", f"{who} asks again", [order])
+            agency.reach("failed", trip)
+            agency.reach("succeeded", talk, again, agency.undo_of(trip))
+        assert agency.requests(who) == [
+            "book flight",
+            "book hotel",
+            "cancel hotel by HOTEL",
+            "cancel flight by FLIGHT",
+        ]
+        assert agency.requests(order) == ["label", "refund"]
 
 
 def share_the_runs_of_once(agency: Agency) -> None:

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from support import APPS
-from support.released_builds import FIRST, SECOND, environment_of
+from support.released_builds import FIRST, SECOND, THIRD, environment_of
 from support.released_stores import differences
 
 from effectlog import EffectLog
@@ -38,10 +38,10 @@ PAYMENTS = 3
 class Shop:
     """One store, a worker and a desk of each build, and what the bank and the carrier have seen."""
 
-    def __init__(self, store: str, folder: Path, running: ExitStack) -> None:
+    def __init__(self, store: str, commit: str, folder: Path, running: ExitStack) -> None:
         self.bank, self.carrier = (running.enter_context(CountingDestination()) for _ in range(2))
         here = {"BANK": self.bank.url, "CARRIER": self.carrier.url, "TABLE": str(folder / "table")}
-        self._environments = {EARLIER: environment_of(SECOND) | here, TODAY: os.environ | here}
+        self._environments = {EARLIER: environment_of(commit) | here, TODAY: os.environ | here}
         self.store, self._running = store, running
         self._workers: dict[str, subprocess.Popen[str]] = {}
         self._desks: dict[str, subprocess.Popen[str]] = {}
@@ -111,10 +111,10 @@ class Shop:
         return records
 
 
-@pytest.fixture
-def shop(not_yet_made: str, tmp_path: Path) -> Iterator[Shop]:
+@pytest.fixture(params=[SECOND, THIRD])
+def shop(request: pytest.FixtureRequest, not_yet_made: str, tmp_path: Path) -> Iterator[Shop]:
     with ExitStack() as running:
-        yield Shop(not_yet_made, tmp_path, running)
+        yield Shop(not_yet_made, request.param, tmp_path, running)
 
 
 @pytest.mark.slow
