@@ -20,6 +20,8 @@ TABLE = ("==", "``", "|", "name  ")
 def wide_prose(text: str) -> list[tuple[int, str]]:
     """The lines of comments and docstrings that are too wide, apart from tables and addresses."""
     lines = text.splitlines()
+    if all(len(line) <= WIDEST for line in lines):
+        return []  # Most files, and parsing them all takes seconds.
     numbers = set[int]()
     for node in ast.walk(ast.parse(text)):
         if (
@@ -46,11 +48,10 @@ def test_prose_fits_a_window(folder: str) -> None:
     assert found == {}
 
 
-@pytest.mark.parametrize(
-    "path", sorted((ROOT / "effectlog").rglob("*.sql")), ids=lambda path: f"{path.parent.name} {path.name}"
-)
-def test_comments_of_statements_fit_a_window(path: Path) -> None:
-    lines = path.read_text(encoding="utf-8").splitlines()
+def test_comments_of_statements_fit_a_window() -> None:
+    lines = [
+        line for path in (ROOT / "effectlog").rglob("*.sql") for line in path.read_text("utf-8").splitlines()
+    ]
     assert [line for line in lines if line.lstrip().startswith("--") and len(line) > WIDEST] == []
 
 

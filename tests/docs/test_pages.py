@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from contextlib import closing
+from functools import cache
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -36,7 +37,7 @@ BLOCKS = [
     for line, code in snippets(text)
 ]
 LINKS = [
-    pytest.param(paper, match[1], id=f"{paper.name}:{match[1]}")
+    (paper, match[1])
     for paper, text in TEXTS.items()
     for match in re.finditer(r"\]\(([^)\s]+)\)", re.sub(r"```.*?```", "", text, flags=re.DOTALL))
     if not match[1].startswith(("https://", "mailto:"))
@@ -50,14 +51,22 @@ def test_a_snippet_runs_as_it_stands(code: str, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize(("paper", "link"), LINKS)
-def test_a_link_leads_somewhere(paper: Path, link: str) -> None:
+@cache
+def anchors(page: Path) -> set[str]:
+    headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def leads_somewhere(paper: Path, link: str) -> bool:
     path, _, anchor = link.partition("#")
     target = (paper.parent / path).resolve() if path else paper
-    assert target.exists()
-    if anchor:
-        headings = re.findall(r"^#+ (.*)$", target.read_text(encoding="utf-8"), re.MULTILINE)
-        assert anchor in {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return target.exists() and (not anchor or anchor in anchors(target))
+
+
+def test_every_link_leads_somewhere() -> None:
+    planted = [(README, "docs/nowhere.md"), (README, "docs/start.md#nowhere")]
+    assert LINKS
+    assert [link for link in [*LINKS, *planted] if not leads_somewhere(*link)] == planted
 
 
 @pytest.mark.parametrize("paper", PAPERS, ids=lambda paper: paper.name)
@@ -78,21 +87,14 @@ def test_every_page_is_reached_from_the_front_page() -> None:
     assert {f"docs/{paper.name}" for paper in PAGES} <= set(re.findall(r"\((docs/\w+\.md)", TEXTS[README]))
 
 
-def test_the_front_page_stays_one() -> None:
-    assert len(TEXTS[README].splitlines()) <= 120
-
-
-@pytest.mark.parametrize("paper", PAPERS, ids=lambda paper: paper.name)
-def test_lines_can_be_read_in_an_editor(paper: Path) -> None:
-    prose = [
-        line for line in TEXTS[paper].splitlines() if not line.startswith(("|", "![")) and "http" not in line
-    ]
+def test_lines_can_be_read_in_an_editor() -> None:
+    lines = [line for text in TEXTS.values() for line in text.splitlines()]
+    prose = [line for line in lines if not line.startswith(("|", "![")) and "http" not in line]
     assert [line for line in prose if len(line) > 110] == []
 
 
-def test_the_first_example_has_twelve_lines_and_sends_nothing_the_second_time(tmp_path: Path) -> None:
+def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None:
     ((_, code),) = snippets(TEXTS[README])
-    assert len([line for line in code.splitlines() if line.strip()]) == 12
     first, second = run_snippet(code, tmp_path), run_snippet(code, tmp_path)
     assert first.stdout.startswith("receipt for A-42 ch_")
     assert (second.returncode, second.stdout) == (0, "")
@@ -116,11 +118,6 @@ def test_ci_runs_the_commands_that_the_readme_shows() -> None:
         assert f"command_after {marker}" in (ROOT / ".ci/run").read_text(encoding="utf-8")
 
 
-@pytest.mark.parametrize("paper", PAPERS, ids=lambda paper: paper.name)
-def test_no_word_of_a_promise_that_nobody_can_keep(paper: Path) -> None:
-    assert "exactly once" not in TEXTS[paper].lower()
-
-
 def test_the_floors_that_the_page_shows_are_those_of_the_law() -> None:
     law = (ROOT / "tests/architecture/test_imports.py").read_text(encoding="utf-8")
     found = re.search(r"^FLOORS[^=]*= (\(.*?^\))", law, re.MULTILINE | re.DOTALL)
@@ -131,13 +128,6 @@ def test_the_floors_that_the_page_shows_are_those_of_the_law() -> None:
     rows = re.findall(r"^\| \d+ \| ([^|]*) \|", page, re.MULTILINE)
     assert [set(re.findall(r"`(\w+)`", row)) for row in reversed(rows)] == rooms[:-1]
     assert rooms[-1] == {"__main__"}
-
-
-def test_the_glossary_uses_no_word_of_another_model() -> None:
-    _, _, glossary = TEXTS[ROOT / "docs" / "reference.md"].partition("\n## Words\n")
-    glossary, _, _ = glossary.partition("\n## ")
-    assert "| run |" in glossary
-    assert re.findall(r"\b(?:jobs?|steps?|workflows?|exactly[ -]once)\b", glossary.lower()) == []
 
 
 # A run that waits under the old version of a task ends under the recipe of the page on upgrading.

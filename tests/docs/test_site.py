@@ -53,6 +53,7 @@ def broken_links(site: Path) -> list[str]:
     return broken
 
 
+@pytest.mark.browser
 async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Path, address: str) -> None:
     """One test, because the build takes most of the time. The site lies below a path, as on most hosts."""
     done = build(ROOT, tmp_path / "site")
