@@ -10,8 +10,10 @@ from typing import Any
 
 import crash_tasks
 from crash_tasks import pause, say
+from jumping_clock import JumpingClock
 
 from effectlog import EffectLog
+from effectlog.effects.call import Call
 from effectlog.effects.sync_or_async import Invoke
 from effectlog.store import commands as c
 from effectlog.store.sqlite import store as sqlite
@@ -55,6 +57,11 @@ def install_points() -> None:
         pause("before call")  # Blocks the loop, so that nothing comes between the last look and the call.
         return await wait(self)
 
+    async def stopping_request(self: Any) -> Any:
+        pause("before last look")
+        return await request(self)
+
+    request, Call._request = Call._request, stopping_request  # type: ignore[method-assign]
     sqlite.apply_batch = stopping_apply
     Invoke.block, Invoke.wait = stopping_block, stopping_wait  # type: ignore[method-assign]
 
@@ -87,6 +94,7 @@ def main() -> None:
     parser.add_argument("--concurrency", type=int, default=10)
     parser.add_argument("--serve", action="store_true")
     options = parser.parse_args()
+    JumpingClock(options.store).rule_this_process()
     if os.environ.get("PAUSE_AT"):
         install_points()
     if options.serve:

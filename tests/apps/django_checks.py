@@ -152,6 +152,11 @@ class Mail(WithLog):
         assert "X-Effect-Key" not in named.message()
         assert "mail:named" in [effect.key for effect in run.effects]
 
+    def test_recipients_in_another_order_are_the_same_mail(self):
+        self.log.run(more.mail_to_a_set)
+        (run,) = self.log.list_runs()
+        assert (len(run.attempts), len(mail.outbox)) == (2, 1)
+
     def test_an_async_task_records_its_effects_and_its_mail(self):
         more.greet_and_mail.enqueue()
         run_tasks()

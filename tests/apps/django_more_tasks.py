@@ -93,6 +93,15 @@ def mail_then_fail():
 
 
 @durable_task(retry=QUICK)
+def mail_to_a_set():
+    """Each process has its own order for a set of strings."""
+    first = current_attempt().number == 1
+    send_mail("Minutes", "", None, sorted({"ann@example.com", "bob@example.com"}, reverse=first))
+    if first:
+        raise ValueError("once")
+
+
+@durable_task(retry=QUICK)
 def mail_to(address, silently=False):
     return send_mail(
         "Hello", "", "shop@example.com", [address], **{"fail_silently": True} if silently else {}

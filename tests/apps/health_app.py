@@ -37,7 +37,10 @@ async def waits_for(begun: str, go_on: str) -> None:
 @durable_task
 def leaves_a_child(seconds: float) -> int:
     """Forks a process that outlives the worker."""
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(seconds,))
+    context = multiprocessing.get_context("fork")
+    begun = context.Event()
+    child = context.Process(target=lambda: (begun.set(), time.sleep(seconds)))
     child.start()
+    begun.wait()  # Its hooks for a fork have run.
     assert child.pid is not None
     return child.pid

@@ -38,7 +38,7 @@ async def on_a_broken_connection() -> str:
 
 
 async def test_a_librarys_own_cancelled_error_is_an_error_of_the_attempt(log: EffectLog) -> None:
-    """F051: nobody cancelled anything, so it is retried like another failure."""
+    """Nobody cancelled anything, so it is retried like another failure."""
     record = await executed(log, on_a_broken_connection)
     assert outcomes(record) == ["error", "succeeded"]
     assert record.result == "fine"
@@ -113,7 +113,7 @@ def calls_overrun() -> str:
 async def test_what_cannot_be_interrupted_is_reported_and_its_value_kept(
     log: EffectLog, task: Any, what: str
 ) -> None:
-    """F057: even where warnings are errors, the value that came late is not lost for it."""
+    """Even where warnings are errors, the value that came late is not lost for it."""
     record = await executed(log, task)
     assert record.result == "done"
     assert outcomes(record) == ["succeeded"]
@@ -293,7 +293,6 @@ def fails_while_cancelled() -> None:
 
 
 async def test_an_error_before_the_cancel_is_noticed_ends_cancelled(log: EffectLog) -> None:
-    """F049."""
     run = await log.enqueue(fails_while_cancelled)
     after = await log.enqueue(takes_a_late_answer)
     async with log.worker():
@@ -349,7 +348,7 @@ def cancel_race() -> str:
 
 
 async def test_cancel_and_completion_race_to_one_terminal_state(log: EffectLog) -> None:
-    """F054: ``cancel`` says which happened, and nothing changes afterwards."""
+    """``cancel`` says which happened, and nothing changes afterwards."""
     runs = await log.enqueue_many(cancel_race, [() for _ in range(200)])
     async with log.worker(concurrency=20):
         told = await asyncio.gather(*(run.cancel() for run in runs))

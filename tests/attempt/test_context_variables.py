@@ -54,7 +54,6 @@ async def looks_around() -> list[Any]:
 
 
 async def test_a_task_and_its_effects_share_their_context(log: EffectLog) -> None:
-    """F102."""
     record = await executed(log, looks_around)
     here, in_thread, in_async, run_id = record.result
     assert run_id == record.id
@@ -72,7 +71,6 @@ async def ten_at_once() -> list[Any]:
 
 
 async def test_concurrent_effects_never_mix_up_their_ids(log: EffectLog) -> None:
-    """F117."""
     record = await executed(log, ten_at_once)
     ids = {effect.key: effect.operation_id for effect in record.effects}
     assert [seen[2] for seen in record.result] == [ids[f"alook:{n}"] for n in range(10)]
@@ -107,7 +105,6 @@ async def test_a_pool_of_ones_own_journals_with_bind(log: EffectLog) -> None:
 
 
 async def test_a_pool_without_bind_warns_once_and_runs_unjournaled(log: EffectLog) -> None:
-    """F104."""
     with pytest.warns(EffectLogWarning, match=r"lone was called outside any attempt.*bind") as caught:
         record = await executed(log, maps_without_bind)
     assert len([w for w in caught if "lone" in str(w.message)]) == 1

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from types import FrameType
 
+    import pytest
+
 
 @contextlib.contextmanager
 def counted(package: str) -> Iterator[Counter[str]]:
@@ -66,7 +68,10 @@ async def foresees() -> None:
         await refused()
 
 
-async def test_the_shared_working_set_keeps_nothing_of_an_attempt(log: EffectLog) -> None:
+async def test_the_shared_working_set_keeps_nothing_of_an_attempt(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(attempt, "_foresight", attempt._Foresight())  # Planted faults have used this one.
     await log.run(foresees)
     rows = attempt._foresight._rows
     assert rows.now > 0

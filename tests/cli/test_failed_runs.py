@@ -1,4 +1,4 @@
-"""Danger (F131): a run raised, and nobody can see whether it was executed again, why it ended, or how to
+"""Danger: a run raised, and nobody can see whether it was executed again, why it ended, or how to
 have it again."""
 
 from __future__ import annotations

@@ -130,8 +130,13 @@ def test_the_help_loads_nothing_that_it_does_not_need() -> None:
 
 
 def test_the_help_answers_at_once() -> None:
-    """By the processor: it waits for nothing, so on a machine that does nothing else that is all it takes."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    subprocess.run([sys.executable, "-m", "effectlog", "--help"], check=True, capture_output=True)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    assert after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime < 0.3
+    """In processor time, and beside a program that only imports the log, so that no machine is too slow."""
+
+    def cost(*arguments: str) -> float:
+        before = resource.getrusage(resource.RUSAGE_CHILDREN)
+        subprocess.run([sys.executable, *arguments], check=True, capture_output=True)
+        after = resource.getrusage(resource.RUSAGE_CHILDREN)
+        return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+    helping = min(cost("-m", "effectlog", "--help") for _ in range(3))
+    assert helping < cost("-c", "import effectlog.log")

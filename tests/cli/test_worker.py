@@ -49,7 +49,7 @@ def test_a_module_without_tasks_is_no_worker(terminal):
     assert "no task is declared" in done.err
 
 
-# Danger (F186, F189): a task's file is edited between a kill and the restart, and its half-done run is
+# Danger: a task's file is edited between a kill and the restart, and its half-done run is
 # stranded, or sends again what it had sent.
 
 MODULE = """

@@ -317,6 +317,7 @@ def test_kills_make_one_refund(store: str, server: StripeServer) -> None:
     assert (len(server.keys), len(server.applied)) == (3, 1)
 
 
+@pytest.mark.history
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "steps", ["earlier:after", "today:before earlier:after", "earlier:after today:before"]
@@ -331,6 +332,7 @@ def test_a_doubt_of_an_earlier_build_is_held(steps: str, store: str, server: Str
     assert [choice.safe for choice in doubt.choices if choice.answer == "not_applied"] == [False]
 
 
+@pytest.mark.history
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("steps", "how"),

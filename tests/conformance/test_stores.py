@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import StoredRun
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", EMBEDDED)
 async def test_the_store_gives_every_guarantee(name: str, tmp_path: Path) -> None:
     checked = EMBEDDED[name](tmp_path)

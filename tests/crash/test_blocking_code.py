@@ -27,7 +27,7 @@ KEPT = 1.0
 async def test_a_blocked_loop_or_executor_loses_no_lease(
     store: str, destination: CountingDestination, spawn: Any, task: Any, arguments: Any, requests: int
 ) -> None:
-    """F001, F004, F006, S2: another worker idles on the store all the time and never starts the run."""
+    """Another worker idles on the store all the time and never starts the run."""
     async with EffectLog(store, lease=KEPT, check_store=False) as log:
         run = await log.enqueue(task, *arguments)
         first = spawn(f"--lease={KEPT}")
@@ -44,7 +44,7 @@ async def test_a_blocked_loop_or_executor_loses_no_lease(
 async def test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
-    """F002: nothing of the process runs, so the lease is lost.
+    """Nothing of the process runs, so the lease is lost.
 
     Its late result is not stored, and the log says why.
     """
@@ -72,7 +72,7 @@ async def test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said(
 async def test_two_hundred_runs_at_once_keep_their_leases(
     store: str, destination: CountingDestination
 ) -> None:
-    """F019, scaled to a test: many leases of one worker, all renewed in one command."""
+    """Many leases of one worker, all renewed in one command."""
     async with EffectLog(store, lease=2.0, check_store=False) as log:
         runs = await log.enqueue_many(crash_tasks.fills_the_default_executor, [(1, 0.02)] * 200)
         async with log.worker(concurrency=200), log.worker(name="idle", concurrency=200):

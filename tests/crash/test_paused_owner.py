@@ -1,25 +1,35 @@
-"""SIGSTOP past the lease, SIGCONT after somebody else took over: scenario S6, and user code that swallows
+"""SIGSTOP past the lease, SIGCONT after somebody else took over, and user code that swallows
 everything."""
 
 import asyncio
 import signal
+import sqlite3
+import time
+from contextlib import closing
 from typing import Any
 
 import crash_tasks
 import pytest
+from jumping_clock import JumpingClock
 
 from effectlog import EffectLog
+from effectlog.store.sqlite import SqliteStore
 from effectlog.testing.destinations import CountingDestination
 
-LEASE = 0.4
 FORMS = [crash_tasks.one_sync, crash_tasks.one_async]
 
 
 async def paused_at(point: str, spawn: Any, store: str) -> Any:
-    first = spawn(f"--lease={LEASE}", pause_at=point)
+    """Start a worker, stop it at this point, and let its lease end."""
+    first = spawn(pause_at=point)
     await asyncio.to_thread(first.wait_for, f"reached {point}")
     first.stop(between_writes_of=store)
+    JumpingClock(store).jump()
     return first
+
+
+def opened(store: str) -> EffectLog:
+    return EffectLog(SqliteStore(store, clock=JumpingClock(store)), check_store=False)
 
 
 async def woken(first: Any, *, until: str) -> None:
@@ -28,12 +38,11 @@ async def woken(first: Any, *, until: str) -> None:
     await asyncio.to_thread(first.wait_for, until)
 
 
-@pytest.mark.paced
 @pytest.mark.parametrize("task", FORMS, ids=["sync", "async"])
 async def test_its_result_and_its_effect_are_not_stored(
     store: str, destination: CountingDestination, spawn: Any, task: Any
 ) -> None:
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
+    async with opened(store) as log:
         run = await log.enqueue(task, "keyed")
         first = await paused_at("accepted", spawn, store)
         async with log.worker(name="B"):
@@ -49,12 +58,11 @@ async def test_its_result_and_its_effect_are_not_stored(
     assert record.effects[0].finished_at == before.effects[0].finished_at
 
 
-@pytest.mark.paced
 @pytest.mark.parametrize("task", FORMS, ids=["sync", "async"])
 async def test_its_late_outcome_settles_an_effect_that_is_held(
     store: str, destination: CountingDestination, spawn: Any, task: Any
 ) -> None:
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
+    async with opened(store) as log:
         run = await log.enqueue(task, "hold")
         first = await paused_at("accepted", spawn, store)
         async with log.worker(name="B"):
@@ -68,8 +76,7 @@ async def test_its_late_outcome_settles_an_effect_that_is_held(
     assert record.effects[0].resolved_by == "late outcome of attempt 1"
 
 
-@pytest.mark.paced
-@pytest.mark.parametrize("point", ["after started", "before call"])
+@pytest.mark.parametrize("point", ["after started", "before last look", "before call"])
 @pytest.mark.parametrize("task", FORMS, ids=["sync", "async"])
 async def test_paused_between_the_record_and_the_call_it_does_not_call(
     store: str, destination: CountingDestination, spawn: Any, task: Any, point: str
@@ -78,7 +85,7 @@ async def test_paused_between_the_record_and_the_call_it_does_not_call(
 
     Past that look (``before call``) the request goes out.
     """
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
+    async with opened(store) as log:
         run = await log.enqueue(task, "keyed")
         first = await paused_at(point, spawn, store)
         async with log.worker(name="B"):
@@ -87,23 +94,22 @@ async def test_paused_between_the_record_and_the_call_it_does_not_call(
             first.signal(signal.SIGCONT)
             if point == "before call":
                 await asyncio.to_thread(destination.wait_for_requests, 2)
-            outcome = "not_made" if point == "after started" else "completed"
+            outcome = "completed" if point == "before call" else "not_made"
             await asyncio.to_thread(first.wait_for, f"durable {outcome}")
             second = await log.enqueue(task.with_options(idempotency_key="second"), "keyed")
             await second.result(timeout=10)  # The woken worker is alive, and not at the first run.
         record = await run.record()
     sent = [request for request in destination.requests() if request.key == record.effects[0].operation_id]
-    assert len(sent) == (1 if point == "after started" else 2)
+    assert len(sent) == (2 if point == "before call" else 1)
     assert len({request.key for request in destination.requests()}) == len(destination.effects()) == 2
     assert record.attempts[1].worker == "B"
 
 
-@pytest.mark.paced
 @pytest.mark.parametrize("name", ["stubborn_sync", "stubborn_async", "careless_sync"])
 async def test_it_starts_no_further_effect_though_user_code_swallows_the_signal(
     store: str, destination: CountingDestination, spawn: Any, name: str
 ) -> None:
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
+    async with opened(store) as log:
         run = await log.enqueue(crash_tasks.TASKS[name])
         first = await paused_at("accepted", spawn, store)
         async with log.worker(name="B"):
@@ -124,15 +130,15 @@ async def test_it_starts_no_further_effect_though_user_code_swallows_the_signal(
 async def test_nobody_takes_over_before_the_lease_ends_and_somebody_does_right_after(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
-    loop = asyncio.get_running_loop()
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
+    async with EffectLog(store, check_store=False) as log:
         run = await log.enqueue(crash_tasks.one_async, "keyed")
-        async with log.worker(name="B", concurrency=1, tasks=[crash_tasks.one_sync]):
-            first = await paused_at("accepted", spawn, store)
-            stopped = loop.time()
+        first = spawn("--lease=1", pause_at="accepted")
+        await asyncio.to_thread(first.wait_for, "reached accepted")
+        first.stop(between_writes_of=store)
+        with closing(sqlite3.connect(store)) as connection:
+            ((expires,),) = connection.execute("SELECT lease_expires FROM effectlog_runs")
         async with log.worker(name="B"):
             await run.result(timeout=10)
-            took = loop.time() - stopped
-    heartbeat = LEASE / 3
-    assert LEASE - heartbeat - 0.1 < took < LEASE + 0.5 + 0.3
+            late = time.monotonic() - expires
+    assert 0 < late < 0.8
     assert first.lines[-1] == "reached accepted"

@@ -10,15 +10,16 @@ from typing import Any
 
 import crash_tasks
 import pytest
+from jumping_clock import JumpingClock
 
 from effectlog import EffectLog, RunHeld
+from effectlog.store.sqlite import SqliteStore
 from effectlog.testing.destinations import CountingDestination
 
 SOON = 10.0
 """Seconds, on a busy machine; leases end after 30."""
 
 
-@pytest.mark.paced
 @pytest.mark.parametrize(
     ("task", "point", "policy", "requests", "effects"),
     [
@@ -40,7 +41,7 @@ async def test_released_inside_an_effect(
     requests: int,
     effects: int,
 ) -> None:
-    """S7: a second signal.
+    """A second signal.
 
     Code that will not stop goes with its process, and the attempt counts as released.
     """
@@ -88,21 +89,20 @@ async def test_descendants_of_a_killed_owner_do_not_keep_its_runs(
     assert took < SOON
 
 
-@pytest.mark.paced
 async def test_paused_without_a_peer_it_goes_on_by_itself_and_sends_once(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
-    """F011, F024: its outcome counts, since nobody has the run.
+    """Its outcome counts, since nobody has the run.
 
     Its end doesn't, and it claims the run again.
     """
-    async with EffectLog(store, lease=0.4, check_store=False) as log:
+    async with EffectLog(SqliteStore(store, clock=JumpingClock(store)), check_store=False) as log:
         run = await log.enqueue(crash_tasks.one_async, "keyed")
-        first = spawn("--lease=0.4", pause_at="accepted")
+        first = spawn(pause_at="accepted")
         await asyncio.to_thread(first.wait_for, "reached accepted")
         first.stop(between_writes_of=store)
-        while not (await run.record()).effects[0].in_doubt:  # Shown as soon as the lease has ended.
-            await asyncio.sleep(0.02)
+        JumpingClock(store).jump()
+        assert (await run.record()).effects[0].in_doubt  # Shown as soon as the lease has ended.
         first.go()
         first.signal(signal.SIGCONT)
         assert await run.result(timeout=10) == "done:one"
@@ -115,7 +115,6 @@ async def test_paused_without_a_peer_it_goes_on_by_itself_and_sends_once(
 async def test_a_restart_under_the_same_name_does_not_own_what_the_dead_one_owned(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
-    """F016, F029."""
     async with EffectLog(store, lease=30, check_store=False) as log:
         run = await log.enqueue(crash_tasks.one_sync, "keyed")
         first = spawn("--lease=30", "--name=A", pause_at="accepted")
@@ -132,7 +131,7 @@ async def test_a_restart_under_the_same_name_does_not_own_what_the_dead_one_owne
 async def test_several_workers_of_one_process_share_the_work_and_never_a_run(
     store: str, destination: CountingDestination
 ) -> None:
-    """F026: a second worker object leaves alone what the first one runs, also while its process looks dead
+    """A second worker object leaves alone what the first one runs, also while its process looks dead
     to nobody."""
     async with EffectLog(store, lease=30, check_store=False) as log:
         runs = await log.enqueue_many(crash_tasks.gathers, [(2,)] * 30)
@@ -147,7 +146,6 @@ async def test_several_workers_of_one_process_share_the_work_and_never_a_run(
 async def test_killed_between_two_effects_it_resumes_at_the_third(
     store: str, destination: CountingDestination, spawn: Any
 ) -> None:
-    """F032."""
     async with EffectLog(store, check_store=False) as log:
         run = await log.enqueue(crash_tasks.three_sync)
         first = spawn("--concurrency=1", pause_at="third")
@@ -162,7 +160,7 @@ async def test_killed_between_two_effects_it_resumes_at_the_third(
 async def test_side_by_side_effects_are_replayed_in_any_order_with_their_own_values(
     store: str, destination: CountingDestination, spawn: Any, seed: int
 ) -> None:
-    """F114: killed at random, resumed in another order.
+    """Killed at random, resumed in another order.
 
     What was recorded as completed is never sent again.
     """

@@ -42,7 +42,6 @@ FORMS = ["class_below", "class_above", "static_below", "static_above"]
 
 @pytest.mark.parametrize("form", FORMS)
 async def test_class_and_static_methods_are_enqueued_and_run(log: EffectLog, form: str) -> None:
-    """F109, for tasks."""
     task: Any = getattr(Orders, form)
     told = "Orders" if form.startswith("class") else "static"
     async with log.worker():
@@ -82,7 +81,6 @@ async def test_options_given_before_stay(log: EffectLog) -> None:
 
 
 async def test_a_parameter_may_be_called_as_ours_are(log: EffectLog) -> None:
-    """F091."""
     names = {"task": "a", "self": "b", "state": "c", "args": "d"}
     async with log.worker():
         assert await (await log.enqueue(oddly_named, **names)).result(10) == "a b c d"

@@ -84,7 +84,6 @@ async def uses_methods() -> list[Any]:
 
 
 async def test_methods_of_every_kind_journal_without_their_object(log: EffectLog) -> None:
-    """F109, F087."""
     record = await executed(log, uses_methods)
     assert record.result == [
         "shop sold 1 tea",
@@ -154,7 +153,6 @@ def sync_task() -> None: ...
 @pytest.mark.filterwarnings("ignore:'asyncio.iscoroutinefunction' is deprecated")  # From Python 3.14 on.
 @pytest.mark.parametrize("tells", [inspect.iscoroutinefunction, asyncio.iscoroutinefunction])
 def test_coroutine_functions_look_like_ones(tells: Any) -> None:
-    """F106."""
     assert tells(async_effect)
     assert tells(async_task)
     assert tells(Shop("x").order)
@@ -201,7 +199,7 @@ def takes_a_hidden_coroutine() -> Any:
 
 
 async def test_an_awaitable_is_never_stored_as_a_result(log: EffectLog) -> None:
-    """F107: refused, with what to write instead; what the function did before is in doubt."""
+    """Refused, with what to write instead; what the function did before is in doubt."""
     record = await executed(log, takes_a_hidden_coroutine)
     assert record.state == "failed"
     assert record.error is not None
@@ -283,7 +281,6 @@ def calls_them_all() -> list[int]:
 
 
 async def test_every_signature_is_callable_as_before(log: EffectLog) -> None:
-    """F091."""
     assert calls_them_all() == [1, 3, 6, 10]
     assert (await executed(log, calls_them_all)).result == [1, 3, 6, 10]
 
@@ -305,7 +302,7 @@ def calls_wrongly(how: str) -> None:
 
 @pytest.mark.parametrize("how", WRONG)
 async def test_a_wrong_call_is_pythons_own_type_error_before_any_record(log: EffectLog, how: str) -> None:
-    """F126: bounded like any error, with its traceback."""
+    """Bounded like any error, with its traceback."""
     with pytest.raises(TypeError) as plain:
         await _awaited(WRONG[how])
     record = await executed(log, calls_wrongly, how)
@@ -324,7 +321,6 @@ async def _awaited(call: Any) -> None:
 
 
 def test_generators_are_refused_at_decoration() -> None:
-    """F111."""
     with pytest.raises(TypeError, match="list"):
 
         @effect(key="g")

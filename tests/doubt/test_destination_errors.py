@@ -17,6 +17,7 @@ from effectlog import (
     NotApplied,
     Retry,
     RunFailed,
+    RunHeld,
     durable_task,
     effect,
     operation_id,
@@ -375,3 +376,54 @@ async def test_a_contract_that_fails_itself_leaves_a_doubt(log: EffectLog, until
         record = await until(run, "held", "failed", "succeeded")
     assert record.state == "held"
     assert record.effects[0].error.type == "ConnectionResetError"
+
+
+@effect(
+    key="send",
+    name="new-key/client retries",
+    destination=KINDS["new_key"].contract,
+    not_applied=AnswerError,
+    retry=again,
+)
+def retried_by_its_client() -> str:
+    """After a lost answer, a gateway refuses the client's own retry. The error counts it as botocore's do."""
+    try:
+        return str(request())
+    except OSError:
+        refused = AnswerError(403, {"error": "the signature has expired"})
+        refused.response = {"ResponseMetadata": {"RetryAttempts": 1}}
+        raise refused from None
+
+
+@new_key
+async def test_a_failure_of_the_clients_own_retry_gets_no_new_key(
+    log: EffectLog, destination: CountingDestination
+) -> None:
+    """The request before it has paid, and only its answer was lost."""
+
+    @durable_task(name="new-key/client retries", retry=Retry(max_attempts=1))
+    def pays() -> str:
+        return retried_by_its_client()
+
+    destination.lose_next_answer()
+    assert await log.run(pays) == "effect-1"
+    first, second = (seen.key for seen in destination.requests())
+    assert (first, len(destination.effects())) == (second, 1)
+
+
+@kind
+async def test_a_contract_that_fails_to_name_the_existing_result_holds_the_run(
+    log: EffectLog, destination: CountingDestination
+) -> None:
+    @effect(key="send", name="exists/unnamed", destination=rejects.replace(existing=lambda _: 1 / 0))
+    def pay() -> str:
+        return str(request())
+
+    @durable_task(name="exists/unnamed", retry=again)
+    def pays() -> str:
+        return pay()
+
+    destination.lose_next_answer()
+    with pytest.raises(RunHeld):
+        await log.run(pays)
+    assert (len(destination.requests()), len(destination.effects())) == (2, 1)

@@ -11,6 +11,7 @@ import pytest
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
 from effectlog.context import attempt_or_none
+from effectlog.destinations import Verdict
 from effectlog.effects import after_error
 from effectlog.effects.doubt_policy import in_flight_again
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
@@ -73,6 +74,27 @@ async def test_it_is_waited_out(log: EffectLog, destination: CountingDestination
     expected = ["error", "succeeded"] if task is by_the_run else ["succeeded"]
     assert [attempt.outcome for attempt in record.attempts] == expected
     assert record.effects[0].requests == len(destination.requests()) >= 5
+
+
+async def test_it_uses_up_no_try_of_the_effect(log: EffectLog) -> None:
+    answers = [BlockingIOError("in flight"), ConnectionError("no answer")]
+
+    def classify(error: BaseException) -> Verdict:
+        return Verdict.IN_FLIGHT if isinstance(error, BlockingIOError) else Verdict.UNKNOWN
+
+    @effect(
+        key="send", destination=contract.replace(classify=classify), retry=Retry(max_attempts=2, delay=0.0)
+    )
+    def pay() -> str:
+        if answers:
+            raise answers.pop(0)
+        return "paid"
+
+    @durable_task(name="in-flight/then an error", retry=Retry(max_attempts=1))
+    def pays() -> str:
+        return pay()
+
+    assert await log.run(pays) == "paid"
 
 
 @pytest.mark.slow

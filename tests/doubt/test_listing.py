@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+import timeit
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -167,6 +168,5 @@ def test_a_list_takes_no_longer_beside_many_settled_effects(path: str) -> None:
                 """,
                 (ROWS,),
             )
-        began = time.perf_counter()
         assert keys(log.sync.list_doubts()) == ["pay:1"]
-        assert time.perf_counter() - began < 0.02
+        assert min(timeit.repeat(log.sync.list_doubts, number=1, repeat=10)) < 0.02

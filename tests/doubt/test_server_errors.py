@@ -177,6 +177,7 @@ async def test_what_is_no_5xx_is_sent_again(log: EffectLog, bank: CountingDestin
     assert counts(bank) == (2, 1)
 
 
+@pytest.mark.history
 @pytest.mark.slow
 async def test_a_worker_of_an_earlier_build_does_not_send_it_again(
     path: str, bank: CountingDestination, tmp_path: Path

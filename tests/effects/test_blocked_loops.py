@@ -1,4 +1,4 @@
-"""F007: code that blocks its loop is told by task, effect and seconds, also when it took longer than the
+"""Code that blocks its loop is told by task, effect and seconds, also when it took longer than the
 lease."""
 
 import asyncio

@@ -27,7 +27,6 @@ from effectlog import (
     sleep,
 )
 from effectlog.effects import recorded
-from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite import file_guard
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import crash_matrix
@@ -371,6 +370,8 @@ async def test_a_timeout_just_as_the_function_returns_runs_no_fallback(log: Effe
 async def test_a_timeout_during_a_transactional_commit_runs_no_fallback(
     store: FailingStore, postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    from effectlog.store.postgres.store import PostgresStore
+
     apply_within, limits = PostgresStore.apply_within, []
 
     async def expires(*args: Any) -> Any:

@@ -48,7 +48,6 @@ async def in_any_order(names: list[str]) -> dict[str, str]:
 
 @pytest.mark.parametrize("seed", range(12))
 async def test_gathered_in_another_order_each_gets_its_own(log: EffectLog, seed: int) -> None:
-    """F114."""
     chance.seed(seed)
     names = list("abcdef")
     record = await executed(log, in_any_order, names)
@@ -77,7 +76,7 @@ async def the_first_one_wins() -> list[str]:
 
 
 async def test_another_winner_takes_another_branch_with_its_own_values(log: EffectLog) -> None:
-    """F116, F119: what the first branch had recorded stays visible, and a warning names it."""
+    """What the first branch had recorded stays visible, and a warning names it."""
     with pytest.warns(EffectLogWarning, match="after a"):
         record = await executed(log, the_first_one_wins)
     assert record.result == ["value of b", "value of after b"]

@@ -163,7 +163,6 @@ async def writes_big(count: int) -> int:
 async def test_large_records_are_whole_or_absent_however_often_their_writer_is_cancelled(
     tmp_path: Path,
 ) -> None:
-    """F059."""
     async with EffectLog(str(tmp_path / "runs.db"), check_store=False) as log:
         task = writes_big.with_options(idempotency_key="one")
         for _ in range(15):

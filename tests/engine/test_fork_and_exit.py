@@ -78,7 +78,7 @@ async def test_a_forked_child_is_refused_at_once_and_may_open_its_own(tmp_path: 
 
 
 def test_the_blocking_log_of_a_parent_is_refused_in_its_child(tmp_path: Path) -> None:
-    """F139: the loop behind ``log.sync`` has no thread in the child, and nobody may wait for it."""
+    """The loop behind ``log.sync`` has no thread in the child, and nobody may wait for it."""
     path = str(tmp_path / "runs.db")
     with EffectLog(path, check_store=False) as log, log.sync.worker():
         run = log.sync.enqueue(note, "parent")
@@ -101,7 +101,7 @@ def test_the_blocking_log_of_a_parent_is_refused_in_its_child(tmp_path: Path) ->
 
 @pytest.mark.slow
 def test_forks_while_the_engine_writes_never_hang(tmp_path: Path) -> None:
-    """F139: some child inherits whatever lock a thread held in that moment."""
+    """Some child inherits whatever lock a thread held in that moment."""
     path = str(tmp_path / "runs.db")
     with EffectLog(path, check_store=False) as log:
         stop = threading.Event()

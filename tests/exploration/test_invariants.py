@@ -10,9 +10,12 @@ import pytest
 from exploration.scopes import DEFAULT, LARGE, OPEN, WHOLE
 from exploration.search import Search
 
+IN_THE_CORE = ["hold, swallowed errors", "resend"]
 
-@pytest.mark.slow
-@pytest.mark.parametrize("name", DEFAULT)
+
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=() if name in IN_THE_CORE else pytest.mark.slow) for name in DEFAULT]
+)
 def test_no_order_of_events_breaks_a_promise(name: str) -> None:
     found = Search(DEFAULT[name]).run()
     story = "\n  ".join([found.broken, *(move.text for move in found.trace)])

@@ -67,10 +67,12 @@ async def survive(
     """An outage that lasts for some tries after it was told."""
     await asyncio.to_thread(begin)
     await until_said(caplog, AWAY)
-    with contextlib.suppress(StoreError):
-        await log.enqueue(quick)
-    await asyncio.sleep(0.7)
+    # Behind a commit that the outage has cut off, this waits until the store is back.
+    asking = asyncio.ensure_future(log.enqueue(quick))
+    await asyncio.sleep(1.5)
     await asyncio.to_thread(end)
+    with contextlib.suppress(StoreError):
+        await asking
     await until_said(caplog, BACK)
     assert await (await log.enqueue(quick)).result(timeout=30) == 7
     away, back = warned(caplog)
@@ -78,6 +80,7 @@ async def survive(
     assert BACK in back
 
 
+@pytest.mark.postgres
 @pytest.mark.slow
 async def test_a_server_that_stops_and_starts_is_two_lines(caplog: pytest.LogCaptureFixture) -> None:
     server = await asyncio.to_thread(Server().start)

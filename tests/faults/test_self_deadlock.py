@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from pathlib import Path
 
+# Since Python 3.13. Leaving one open is the mistake that these tests make on purpose.
+pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
+
 FEW = 1.2
 WRITING = [
     number for number, driver in enumerate(BLOCKING["sqlite"]) if not driver.__name__.endswith("_alone")

@@ -170,6 +170,25 @@ async def test_a_replay_needs_neither_the_run_nor_its_key(log: EffectLog) -> Non
     assert await log.list_runs(task=refund) == []
 
 
+async def test_a_replay_finds_its_record_under_the_tasks_former_name(log: EffectLog) -> None:
+    releases = iter([refund, Shop.refund])
+
+    @durable_task(name="once.calls a renamed task", retry=ONE_TRY)
+    async def calls() -> str:
+        refunded = await next(releases).once("refund:A", "A")
+        await go()
+        return refunded
+
+    await refund.once("refund:A", "A")
+    async with log.worker():
+        run = await log.enqueue(calls)
+        await reached(run, "waiting")
+        assert await log.purge(0) == 1
+        await run.send("go", True, by="test")
+        assert await run.result(20) == "A:500"
+    assert sent == ["A"]
+
+
 async def test_a_replay_with_other_arguments_is_refused_even_after_a_purge(log: EffectLog) -> None:
     amounts = iter([500, 900])
 

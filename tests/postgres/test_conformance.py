@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from effectlog.store.rows import StoredRun
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(180)
 async def test_the_store_gives_every_guarantee(open_store: Callable[..., Awaitable[PostgresStore]]) -> None:
     store = await open_store()

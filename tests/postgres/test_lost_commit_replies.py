@@ -202,7 +202,7 @@ async def test_killed_backends_lose_and_double_nothing(
         assert await connection.fetchval(f"SELECT max(batch) FROM {postgres_schema}.writers") > 1
 
 
-# F169: the network loses the server's reply to ``enqueue``. The caller, and whoever asks again with the
+# The network loses the server's reply to ``enqueue``. The caller, and whoever asks again with the
 # key, get one run.
 
 

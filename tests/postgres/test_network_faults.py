@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support import APPS
 from support.postgres_commands import create, do, finish, new_run, running, start, until
-from support.postgres_server import Server, missing
+from support.postgres_server import Server
 from support.proxy import Proxy
 
 from effectlog import EffectLog, durable_task
@@ -185,7 +185,7 @@ class Network:
 
 def _why_not() -> str | None:
     if shutil.which("ip") is None or shutil.which("unshare") is None:
-        missing("needs ip (apt-get install iproute2) and unshare (util-linux)")
+        pytest.skip("needs ip (apt-get install iproute2) and unshare (util-linux)")
     if os.geteuid() != 0:
         return "needs root to make network namespaces"
     network = Network()

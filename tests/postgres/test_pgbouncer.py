@@ -16,7 +16,7 @@ import asyncpg
 import pytest
 from support.orders import aorder, order, orders
 from support.postgres_commands import create, do, finish, new_run, psql, running, start
-from support.postgres_server import database_url, free_port, missing, quiet, run_as, scratch_folder
+from support.postgres_server import database_url, free_port, quiet, run_as, scratch_folder
 
 from effectlog import EffectLog
 from effectlog.errors import ConfigurationError
@@ -41,7 +41,7 @@ def pooler(postgres_url: str) -> Iterator[str]:
 @contextlib.contextmanager
 def _pgbouncer(postgres_url: str, mode: str, connections: int) -> Iterator[str]:
     if PROGRAM is None:
-        missing("needs PgBouncer (apt-get install pgbouncer)")
+        pytest.skip("needs PgBouncer (apt-get install pgbouncer)")
     folder, port = scratch_folder(), free_port()
     server = urlsplit(postgres_url)
     config = folder / "pgbouncer.ini"

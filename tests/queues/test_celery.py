@@ -169,6 +169,7 @@ def test_a_worker_resumes_a_run_that_a_time_limit_has_left(broker: Broker, limit
     assert (len(shop.requests("reserve a")), len(set(shop.requests("charge a")))) == (1, 1)
 
 
+@pytest.mark.postgres
 @pytest.mark.long
 def test_a_message_is_kept_while_the_store_is_unavailable(broker: Broker) -> None:
     shop, server = broker.shop, Server()

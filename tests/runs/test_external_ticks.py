@@ -1,4 +1,4 @@
-"""F174, F176: whatever ticks (cron, a loop, a person) may tick twice or in a lost hour: a key for each tick
+"""Whatever ticks (cron, a loop, a person) may tick twice or in a lost hour: a key for each tick
 makes it once.
 
 This is the recipe of docs/waiting.md for ticks that another program makes.

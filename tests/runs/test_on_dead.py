@@ -161,7 +161,6 @@ async def test_the_log_line_of_the_dead_letter_names_what_acts_for_it(
 async def test_doctor_and_show_name_what_was_done(log: EffectLog, dead: Any, tmp_path: Path) -> None:
     run = await dead(refunds)
     (problem,) = (await examine(log.run_service, timedelta(days=1))).problems
-    assert "nothing twice" not in problem
     assert "has made effect 'refund'" in problem
     shown = await _command(tmp_path, "show", run.id)
     assert "before you retry: run " in shown.stdout

@@ -1,4 +1,4 @@
-"""F169: the caller never hears that its run was stored, and asks again: with its key that is the same run."""
+"""The caller never hears that its run was stored, and asks again: with its key that is the same run."""
 
 from __future__ import annotations
 

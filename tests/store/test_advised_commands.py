@@ -26,6 +26,7 @@ def test_a_file_is_named_unless_the_environment_does(
     assert store_flag(name) == ""
 
 
+@pytest.mark.postgres
 def test_a_server_is_named_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
     url = "postgresql://shop:s3cret@db.example/orders?pooler=none"
     name = resolve_store(url).name

@@ -11,9 +11,8 @@ import pytest
 
 from effectlog import EffectLog, durable_task
 from effectlog.store import commands as c
-from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.from_url import resolve_store
 from effectlog.store.rows import NewRun
-from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -30,7 +29,7 @@ def address(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @contextlib.asynccontextmanager
 async def opened(address: str) -> AsyncIterator[Any]:
-    store: Any = PostgresStore(address) if address.startswith("postgresql") else SqliteStore(address)
+    store: Any = resolve_store(address)
     await store.open()
     try:
         yield store

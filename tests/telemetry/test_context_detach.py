@@ -1,4 +1,4 @@
-"""Cancelling and throwing away coroutines never leaves "Failed to detach context" in the log (F182)."""
+"""Cancelling and throwing away coroutines never leaves "Failed to detach context" in the log."""
 
 from __future__ import annotations
 

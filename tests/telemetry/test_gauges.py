@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 import pytest
 from support.dict_store import DictStore
 from support.on_each_store import store  # noqa: F401 - a fixture, instead of this folder's
-from support.own_schedules import own_schedules  # noqa: F401 - a fixture
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, durable_task, effect
 from effectlog.store.protocol import TellsBacklog

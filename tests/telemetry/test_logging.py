@@ -46,7 +46,6 @@ def fields(record: logging.LogRecord) -> list[Any]:
     return [getattr(record, name, None) for name in ("run_id", "task", "attempt", "effect_key")]
 
 
-@pytest.mark.paced
 async def test_a_resend_warns_and_a_takeover_is_one_line(
     store: str, seen: Seen, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -55,7 +54,7 @@ async def test_a_resend_warns_and_a_takeover_is_one_line(
     logging.getLogger("effectlog").addHandler(handler)
     here["breaks"] = True
     try:
-        async with EffectLog(store, lease=1.0) as log:
+        async with EffectLog(store) as log:
             run = await log.enqueue(posting)
             limits = (c.TaskLimit(("logged.posting",)),)
             await log._engine.commit(c.Claim("ghost", "ghost", 0.05, limits, 1, run_id=run.id))

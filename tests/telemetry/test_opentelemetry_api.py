@@ -1,5 +1,5 @@
 """Only OpenTelemetry's API is used: no provider is set, no handler installed, and without either all still
-works (F184)."""
+works."""
 
 from __future__ import annotations
 

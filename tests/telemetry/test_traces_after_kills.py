@@ -1,5 +1,5 @@
 """A worker is killed with its spans: what another process does next is in the same trace and says what was
-lost (F179)."""
+lost."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Users' own spans nest where they were opened: in tasks and effects, sync and async, threads, gather
-(F181)."""
+"""Users' own spans nest where they were opened: in tasks and effects, sync and async, threads, gather."""
 
 from __future__ import annotations
 

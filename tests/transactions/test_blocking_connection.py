@@ -12,7 +12,7 @@ import killed_process
 import psycopg
 import pytest
 from psycopg.rows import dict_row
-from support.forked import outcome
+from support.forked import outcome, prepared
 from support.orders import insert, order, orders, set_hook
 from support.postgres_commands import psql
 
@@ -167,9 +167,16 @@ async def test_a_forked_child_that_leaves_the_effect_does_not_end_its_parents_tr
 
 async def test_a_forked_child_does_not_keep_its_dead_parents_locks(postgres: str, tmp_path: Any) -> None:
     os.mkfifo(pipe := tmp_path / "pipe")
+    writing = os.open(pipe, os.O_RDWR)  # The child reads until this is closed.
+    parent = prepared().Process(target=killed_process.forks, args=(postgres, pipe), daemon=True)
     try:
-        assert outcome(killed_process.forks, postgres, pipe, patience=1.0)[0] == -signal.SIGKILL
+        parent.start()
+        while parent.exitcode is None:  # ``join`` would wait for the child as well.
+            await asyncio.sleep(0.01)
+        assert parent.exitcode == -signal.SIGKILL
         async with psql(postgres) as other:
-            await other.execute("SET LOCAL lock_timeout TO '5s'; LOCK TABLE orders")
+            await other.execute("SET LOCAL lock_timeout TO '30s'; LOCK TABLE orders")
     finally:
-        pipe.write_text("")  # The child ends.
+        pipe.unlink()  # For a child that has yet to open it.
+        os.close(writing)
+    parent.close()

@@ -195,14 +195,21 @@ async def test_many_effects_share_the_pools_connections(either_url: str) -> None
             await asyncio.sleep(0.01)
 
 
-@pytest.mark.paced
 async def test_an_exhausted_pool_uses_no_attempt(either_url: str) -> None:
     task = PLAIN[is_awaited(either_url)]
-    async with EffectLog(PostgresStore(either_url, pool_size=1, patience=0.2)) as log:
-        await asyncio.gather(*(log.run(task, INSERT, "SELECT pg_sleep(0.3)") for _ in range(2)))
-        errors = [one.error for record in await log.list_runs() for one in record.attempts if one.error]
-    assert errors
-    assert all("raise pool_size" in error.message for error in errors)
+    narrow = EffectLog(PostgresStore(either_url, pool_size=1, patience=1.0))
+    async with narrow, EffectLog(either_url) as log, psql(either_url) as other:
+        await other.execute("SELECT pg_advisory_lock(1)")  # The first run keeps the connection until then.
+        runs = [await log.enqueue(task, INSERT, "SELECT pg_advisory_xact_lock(1)") for _ in range(2)]
+        async with narrow.worker(tasks=[task]):
+            while not any(
+                one.error and "raise pool_size" in one.error.message
+                for record in await log.list_runs()
+                for one in record.attempts
+            ):
+                await asyncio.sleep(0.02)
+            await other.execute("SELECT pg_advisory_unlock(1)")
+            await asyncio.gather(*(run.result(60) for run in runs))
     assert await orders(either_url) == ["a", "a"]
 
 

@@ -104,6 +104,7 @@ async def _restart(server: Server) -> None:
     await asyncio.to_thread(server.start)
 
 
+@pytest.mark.postgres
 async def test_a_restart_between_two_statements_uses_no_try(
     server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -67,6 +67,7 @@ def test_the_page_on_agents_shows_nothing_that_a_type_checker_flags(tmp_path: Pa
         examples.append(tmp_path / f"example_{number}.py")
         examples[-1].write_text(example, encoding="utf-8")
     assert len(examples) > 1
-    command = [sys.executable, "-m", "mypy", "--strict", "--config-file=", *map(str, examples)]
+    # With the project's settings, mypy has the frameworks in its cache.
+    command = [sys.executable, "-m", "mypy", "--strict", *map(str, examples)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert done.returncode == 0, done.stdout

@@ -42,7 +42,7 @@ async def test_hostile_text_stays_text(log: EffectLog, site: str, visit: Visit) 
         assert "taken" not in await page.title()
         text = await page.inner_text("main")
         assert "\u202e" not in text
-        assert "49" not in text.replace(runs[0].id, "").replace(runs[1].id, "") or "7*7" in text
+        assert text.count("gnp.exe") == text.count("{{7*7}}"), "a template has evaluated it"
         assert await page.locator("main script").count() == 0
 
 

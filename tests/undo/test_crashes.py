@@ -30,7 +30,6 @@ from effectlog import (
 )
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
 from effectlog.testing.crash_rounds import File
-from effectlog.testing.crash_schemas import Schema
 
 if TYPE_CHECKING:
     from effectlog.testing.crash_rounds import Place
@@ -120,7 +119,11 @@ async def trip(ledger: str, policy: str, fate: str) -> None:
 
 def place_of(store: str) -> Place:
     """All rounds of a test share one store, because making one takes longer than a round."""
-    return Schema(store, "effectlog") if store.startswith("postgres") else File(store)
+    if not store.startswith("postgres"):
+        return File(store)
+    from effectlog.testing.crash_schemas import Schema
+
+    return Schema(store, "effectlog")
 
 
 def opened(store: Any) -> EffectLog:

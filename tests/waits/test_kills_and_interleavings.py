@@ -225,7 +225,11 @@ class Walk:
             return
         number = len(self.ends)
         timer = c.Mark(
-            self.run_id, MarkKind.TIMER, f"t{number}", delay=self.chance.choice((5.0, 20.0)), fence=self.fence
+            self.run_id,
+            MarkKind.TIMER,
+            f"t{number}",
+            delay=self.chance.choice((5000.0, 20_000.0)),
+            fence=self.fence,
         )
         key = self.chance.choice(KEYS)
         self.wait = self.chance.choice(
@@ -262,7 +266,7 @@ class Walk:
         await self.bench.do(c.RetryRun(self.run_id))
 
     async def time_passes(self) -> None:
-        seconds = self.chance.choice((4.0, 16.0))
+        seconds = self.chance.choice((4000.0, 16_000.0))  # So long that the real time can't count.
         await self.age(seconds)
         self.now += seconds
 

@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
-import asyncpg
 import pytest
 
 from effectlog import (
@@ -31,9 +30,13 @@ from effectlog import (
     effect,
     signal,
 )
+from effectlog.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
+    from pathlib import Path
+
+    from effectlog.testing import MovableClock
 
 LONG = 1.2
 seen: list[str] = []
@@ -171,6 +174,20 @@ async def test_an_answer_in_time_counts_however_late_the_worker_comes(log: Effec
     assert len(seen) == sum(end < answer.at for end in ends)
 
 
+async def test_a_late_answer_does_not_count_though_no_worker_has_seen_the_deadline(
+    tmp_path: Path, movable_clock: MovableClock
+) -> None:
+    async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=movable_clock)) as log:
+        async with log.worker():
+            run = await log.enqueue(reminds, "A")
+            await waiting(run)
+        movable_clock.advance(LONG + 0.1)
+        await send(run)
+        async with log.worker():
+            assert await run.result(10) == "UPS"
+    assert seen == ["remind 0"]
+
+
 async def test_a_failed_run_keeps_an_answer_for_its_retry(log: EffectLog) -> None:
     @durable_task(name="fails once then follows", retry=Retry(max_attempts=1))
     async def fails_once_then_follows(order: str) -> str:
@@ -214,6 +231,8 @@ def transaction(store: str) -> AbstractAsyncContextManager[Any]:
 
     @asynccontextmanager
     async def on_postgres() -> Any:
+        import asyncpg
+
         connection = await asyncpg.connect(store)
         try:
             async with connection.transaction():

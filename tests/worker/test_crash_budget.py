@@ -9,10 +9,12 @@ import asyncio
 from typing import TYPE_CHECKING
 
 import pytest
+from support.on_each_store import reached
 from worker_app import crawls, gets_stuck
 
-from effectlog import EffectLog, RunState
+from effectlog import EffectLog, Retry, RunState, durable_task
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy
+from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
 from effectlog.worker.outcome import crashes_without_progress
 
@@ -162,3 +164,19 @@ def test_a_record_from_before_the_clock_was_set_back_is_not_new() -> None:
         attempt.started_at -= 1.0  # As if each had been under way when the fact was recorded.
         attempt.ended_at = 9.0
     assert crashes_without_progress(run, ATTEMPTS) == ATTEMPTS
+
+
+async def test_the_limit_holds_though_a_worker_that_lacks_the_task_has_taken_over(log: EffectLog) -> None:
+    begun = []
+
+    @durable_task(name="may crash once", retry=Retry(max_crashes=1))
+    def fragile() -> None:
+        begun.append(1)
+
+    run = await log.enqueue(fragile)
+    await log._engine.commit(c.Claim("ghost", "ghost", 0.05, (), 1, run_id=run.id))
+    async with log.worker(tasks=[crawls]):
+        await reached(run, "pending")
+    async with log.worker(tasks=[fragile]):
+        record = await reached(run, "failed", "succeeded")
+    assert (record.state, begun) == ("failed", [])

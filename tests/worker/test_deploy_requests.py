@@ -170,7 +170,7 @@ async def test_a_request_that_is_awaited_keeps_its_lease(
     assert len(destination.requests()) == 1
 
 
-# F036: the receiver has it and the worker goes before it is recorded: a clean restart sends nothing again,
+# The receiver has it and the worker goes before it is recorded: a clean restart sends nothing again,
 # a crash once.
 
 RESTARTS = 5

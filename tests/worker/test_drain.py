@@ -190,6 +190,7 @@ def served(folder: Path) -> Iterator[subprocess.Popen[str]]:
             os.killpg(server.pid, signal.SIGKILL)
 
 
+@pytest.mark.framework
 async def test_a_web_server_that_reloads_restarts_within_the_limit(tmp_path: Path) -> None:
     pytest.importorskip("uvicorn")
     pytest.importorskip("fastapi")

@@ -12,9 +12,12 @@ import pytest
 from worker_app import bare, limited, note, quick, slow
 
 from effectlog import ConfigurationError, EffectLog, Retry, RunState, durable_task
+from effectlog.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:
     from support.worker_processes import Field
+
+    from effectlog.testing import MovableClock
 
 LATEST = 0.25
 """Seconds after its due time at which the body of a run has begun on an idle worker, on a disk that others
@@ -72,11 +75,11 @@ async def test_a_run_starts_on_time_behind_one_that_a_limit_keeps_waiting(
     async with log.worker():
         first = await log.enqueue(limited, "first", 1.0)
         blocked = await log.enqueue(limited, "blocked", 0.0)
-        field_wait = await log.enqueue(bare.with_options(delay=0.3), "timed")
         begun = time.monotonic()
+        field_wait = await log.enqueue(bare.with_options(delay=0.3), "timed")
         await field_wait.result(10)
         late = _begins(field)["timed"] - begun - 0.3
-        assert -0.05 < late < LATEST, late
+        assert -CLOCKS_APART < late < LATEST, late
         await asyncio.gather(first.result(10), blocked.result(10))
 
 
@@ -149,21 +152,30 @@ async def test_a_killed_call_does_not_hurry_a_retry(field: Field, log: EffectLog
     assert second.at - first.at >= 1.0 - CLOCKS_APART
 
 
-async def test_no_peer_runs_a_retry_before_its_due_time(field: Field) -> None:
-    tries: dict[str, list[float]] = {}
+async def test_no_peer_runs_a_retry_before_its_due_time(field: Field, movable_clock: MovableClock) -> None:
+    tries: Counter[str] = Counter()
 
-    @durable_task(name="fails first", retry=Retry(delay=0.5, jitter=0.0))
+    @durable_task(name="fails first", retry=Retry(delay=5.0, jitter=0.0))
     async def fails_first(what: str) -> None:
-        tries.setdefault(what, []).append(time.monotonic())
-        if len(tries[what]) == 1:
+        tries[what] += 1
+        if tries[what] == 1:
             raise RuntimeError(what)
 
-    async with EffectLog(field.db) as one, EffectLog(field.db) as two, one.worker(), two.worker():
-        runs = await one.enqueue_many(fails_first, [(str(n),) for n in range(500)])
-        await asyncio.gather(*(run.result(30) for run in runs))
-    gaps = [second - first for first, second in tries.values()]
-    assert len(gaps) == 500
-    assert min(gaps) >= 0.5
+    one, two = (EffectLog(SqliteStore(field.db, clock=movable_clock)) for _ in range(2))
+    async with one, two, one.worker(), two.worker():
+        runs = await one.enqueue_many(fails_first, [(str(n),) for n in range(100)])
+        for run in runs:
+            while (await run.record()).error is None:
+                await asyncio.sleep(0.01)
+        movable_clock.advance(4.99)
+        # A claim takes the longest overdue first, so it would take the retries along with this run.
+        last = await two.enqueue(bare.with_options(delay=0.009), "last")
+        movable_clock.advance(0.009)
+        await last.result(60)
+        assert {len((await run.record()).attempts) for run in runs} == {1}
+        movable_clock.advance(0.002)
+        await asyncio.gather(*(run.result(60) for run in runs))
+    assert list(tries.values()) == [2] * 100
 
 
 async def test_a_time_that_means_nothing_is_refused(log: EffectLog) -> None:
@@ -178,7 +190,7 @@ async def test_a_time_that_means_nothing_is_refused(log: EffectLog) -> None:
     assert record.due_at.tzinfo is UTC
 
 
-# F171: workers are killed exactly when delayed runs become due: each run happens once, none early, none
+# Workers are killed exactly when delayed runs become due: each run happens once, none early, none
 # never.
 
 RUNS, WAVES, APART = 200, 5, 0.4

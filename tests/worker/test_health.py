@@ -102,6 +102,7 @@ def test_a_store_that_others_lock_keeps_work_away_and_kills_nobody(terminal: Ter
         probes.until_ready_is(200)
 
 
+@pytest.mark.postgres
 @pytest.mark.slow
 def test_so_does_a_server_that_is_down(tmp_path: Path) -> None:
     shutil.copy(APPS / "health_app.py", tmp_path / "health_app.py")

@@ -10,6 +10,7 @@ import os
 import signal
 import threading
 import time
+import warnings
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,7 @@ from effectlog import (
     Applied,
     Destination,
     EffectLog,
+    EffectLogWarning,
     Retry,
     RunHeld,
     RunState,
@@ -694,3 +696,49 @@ async def test_what_was_claimed_when_the_signal_came_begins_no_effect_after_the_
         await serving
         assert outcomes(await run.record()) == ["released"]
     assert calls == ["hangs"]
+
+
+async def test_one_overdue_request_does_not_end_the_wait_for_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(shutdown, "STOP_GRACE", 0.0)
+    late, busy, looks = threading.Event(), shutdown._busy, []
+
+    @effect(key="overdue", timeout=0.01)
+    def overdue() -> None:
+        calls.append("overdue")
+        late.wait(60)  # A thread can't be interrupted.
+
+    @effect(key="in time", timeout=60)
+    async def in_time() -> str:
+        calls.append("in time")
+        await passed(answered)
+        return "paid"
+
+    @durable_task(name="released.is overdue")
+    def first() -> None:
+        overdue()
+
+    @durable_task(name="released.is in time")
+    async def second() -> str:
+        return await in_time()
+
+    def counted(running: Any) -> Any:
+        looks.append(time_is_up.is_set())
+        if sum(looks) == 5:  # The drain has seen the overdue request several times, and still waits.
+            answered.set()
+            late.set()
+        return busy(running)
+
+    monkeypatch.setattr(shutdown, "_busy", counted)
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", EffectLogWarning)  # About the overrun.
+        async with EffectLog(tmp_path / "runs.db") as log, log.worker(tasks=[first, second]) as worker:
+            _, run = await log.enqueue(first), await log.enqueue(second)
+            while len(calls) < 2:
+                await asyncio.sleep(0.005)
+            try:
+                await worker.drain(0.02)
+            finally:
+                late.set()
+            assert states(await run.record()) == {"in time": "completed"}

@@ -287,3 +287,19 @@ async def test_a_good_run_starts_beside_more_failing_ones_than_there_is_room_for
         attempts = [len((await failed.record()).attempts) for failed in failing]
     # It was behind them all, and each of them had its turn.
     assert all(attempts), attempts
+
+
+async def test_the_next_attempt_waits_as_long_as_the_destination_asks(log: EffectLog) -> None:
+    class Busy(Exception):
+        status_code, headers = 500, {"Retry-After": "600"}
+
+    @durable_task(name="is asked to wait", retry=Retry(delay=0.0))
+    async def asks() -> None:
+        raise Busy
+
+    async with log.worker():
+        run = await log.enqueue(asks)
+        while (record := await run.record()).error is None:
+            await asyncio.sleep(0.01)
+    assert (record.state, len(record.attempts)) == ("pending", 1)
+    assert (record.due_at - record.attempts[0].ended_at).total_seconds() >= 600

@@ -349,7 +349,7 @@ def test_a_script_that_is_interrupted_in_a_request_does_not_send_it_again(field:
 
 @pytest.mark.parametrize("how", ["async", "sync"])
 def test_a_script_that_was_interrupted_in_a_sync_effect_goes_on_at_once(field: Field, how: str) -> None:
-    """F044: the effect's thread can't be stopped, so its owner stays alive until the process is gone, and no
+    """The effect's thread can't be stopped, so its owner stays alive until the process is gone, and no
     longer."""
     began = time.monotonic()
     assert _interrupted(field, how, 60.0, signals=4) == ["page", "1", "page", "2", "sum", "3"]

@@ -38,6 +38,7 @@ from effectlog import (
     RunFailed,
     Unknown,
     current_attempt,
+    current_log,
     durable_task,
     effect,
 )
@@ -141,10 +142,13 @@ async def test_a_body_that_returns_is_not_done_without_its_payment(
 @durable_task(name="fails beside its payment", retry=Retry(max_attempts=3, delay=0.0, jitter=0.0))
 async def fails_beside(way: str, first: str, times: int) -> str:
     payment = pay if first == "question" else wire
-    return (await ON_A_LOOP[way]([partial(payment, "bob"), partial(_fails, times)]))[0]
+    return (await ON_A_LOOP[way]([partial(payment, "bob"), partial(_fails, first, times)]))[0]
 
 
-async def _fails(times: int) -> None:
+async def _fails(first: str, times: int) -> None:
+    run = await current_log().get_run(current_attempt().run_id)
+    while not ((await run.record()).questions if first == "question" else shop.sent):
+        await asyncio.sleep(0.01)
     await asyncio.sleep(A_MOMENT)
     if current_attempt().number <= times:
         raise ValueError("a mistake beside the payment")
@@ -161,7 +165,10 @@ async def test_an_error_beside_a_question_asks_nobody_twice(log: EffectLog, aske
     assert requests() == {"pay bob": 1}
 
 
-async def test_a_run_without_attempts_fails_over_a_mere_question(log: EffectLog) -> None:
+async def test_a_run_without_attempts_fails_over_a_mere_question(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)  # The mistake comes first.
     async with log.worker():
         run = await log.enqueue(fails_beside, "gather", "question", 99)
         with pytest.raises(RunFailed, match="a mistake beside the payment"):
@@ -319,10 +326,10 @@ async def test_a_question_that_expires_wakes_a_run_that_is_held_for_another(
 ) -> None:
     async with log.worker():
         run = await log.enqueue(refunds_beside)
-        await asked(run, 2)
         await until(lambda: shop.sent)
         (question,) = await asked(run, 1)
         assert question.effect_key == "pay:bob"
+        assert len((await run.record()).questions) == 2
         await log.approve(run.id, "pay:bob", by="ann")
         assert await run.result(SOON) == ["pay bob", "mail late"]
     assert requests() == {"mail late": 1, "pay bob": 1}

@@ -26,7 +26,7 @@ from support.side_by_side import (
     until,
 )
 
-from effectlog import Applied, EffectLog, Unknown, current_attempt, durable_task, effect
+from effectlog import Applied, EffectLog, Unknown, current_attempt, current_log, durable_task, effect
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 
@@ -155,6 +155,28 @@ async def test_a_time_limit_makes_no_other_payment(
         await settle(log, run, first)
         assert await run.result(SOON) == NAMES[first]
     assert requests() == {NAMES[first]: 1} | ({"mail ann": 1} if beside else {})
+
+
+@durable_task(name="is impatient as the second caller", retry=AGAIN)
+async def calls_twice() -> str:
+    first = asyncio.ensure_future(pay("bob"))
+    if current_attempt().number == 1:
+        await shop.questions(await current_log().get_run(current_attempt().run_id))
+    try:
+        return await asyncio.wait_for(pay("bob"), 0.05 if current_attempt().number == 1 else None)
+    except TimeoutError:
+        return await pay_otherwise("bob")
+    finally:
+        await asyncio.gather(first, return_exceptions=True)
+
+
+async def test_nor_does_the_time_limit_of_a_second_caller(log: EffectLog, reached: Reached) -> None:
+    async with log.worker():
+        run = await log.enqueue(calls_twice)
+        await reached(run, "held")
+        await log.approve(run.id, "pay:bob", by="ann")
+        assert await run.result(SOON) == "pay bob"
+    assert requests() == {"pay bob": 1}
 
 
 @durable_task(name="is impatient and makes a mistake", retry=AGAIN)
