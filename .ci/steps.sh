@@ -1,0 +1,63 @@
+# What .ci/run and .ci/nightly share: their tools, their environments, and the report of their steps.
+# shellcheck shell=bash
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+export PIP_DISABLE_PIP_VERSION_CHECK=1 PYTHONUNBUFFERED=1 CI="${CI:-true}"
+unset PYTHONDONTWRITEBYTECODE
+
+work=$(mktemp -d)
+chmod 755 "$work" # Root's PostgreSQL servers run as nobody.
+trap 'rm -rf "$work"' EXIT
+PATH=$PATH:$work/uv/bin:$work/usr/bin
+touch "$work/report"
+
+# step NAME COMMAND...: a step that fails stops no other, so that one run shows every failure.
+# Steps may run side by side, so each prints its output when it has ended.
+step() {
+    local began=$SECONDS outcome=ok
+    ("${@:2}") >"$work/$1.log" 2>&1 & # In an `if` or before `||`, bash would ignore `set -e` inside it.
+    wait $! || outcome=FAILED
+    printf '\n== %s\n%s\n' "$1" "$(cat "$work/$1.log")"
+    printf '%-16s %-6s %5d s\n' "$1" "$outcome" $((SECONDS - began)) >>"$work/report"
+}
+
+report() {
+    printf '\n== steps\n%s\n%-23s %5d s\n' "$(cat "$work/report")" "all" "$SECONDS"
+    ! grep -q FAILED "$work/report"
+}
+
+# Debian's packages: a connection pooler, network namespaces as three hosts, a browser, strace to count syncs,
+# a broker for Celery and RQ, and systemd to check a unit file. Without root, install them yourself.
+install_tools() {
+    local package missing=()
+    python3 -m venv --without-pip "$work/uv"
+    python3 -m pip --python "$work/uv/bin/python" install --quiet uv
+    command -v apt-get >/dev/null || return 0
+    for package in pgbouncer iproute2 util-linux chromium strace redis-server systemd; do
+        dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
+    done
+    if [ "$(id -u)" = 0 ] && { [ ${#missing[@]} -gt 0 ] || ! apt-cache show prometheus >/dev/null 2>&1; }; then
+        apt-get update -qq
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "${missing[@]}" >/dev/null
+    fi
+    # promtool tries the alerts of the deployment page. Its package would start a server, so it is only unpacked.
+    command -v promtool >/dev/null || (cd "$work" && apt-get download -qq prometheus && dpkg -x prometheus_*.deb .)
+}
+
+# from_conda NAME PACKAGE: install a program from conda-forge into $work/NAME, once.
+from_conda() {
+    command -v micromamba >/dev/null || { echo "needs micromamba, to install $2"; return 1; }
+    [ -d "$work/$1" ] || micromamba create --yes --quiet --no-pyc --prefix "$work/$1" --channel conda-forge "$2"
+}
+
+# environment NAME PYTHON [OPTION OF UV]: conda-forge's Pythons are optimised, and pyenv's take half as long again.
+environment() {
+    from_conda "python-$2" "python=$2"
+    uv venv --quiet --python "$work/python-$2/bin/python" "$work/$1"
+    uv pip install --quiet --python "$work/$1" "${@:3}" -e ".[dev]"
+}
+
+# lane NAME ENVIRONMENT MARKERS ARGUMENTS...: a run of pytest, in which an unlisted skip fails.
+lane() {
+    step "$1" env EFFECTLOG_TEST_LANE="$1" "$work/$2/bin/python" -m pytest -q -p no:cacheprovider -m "${@:3}"
+}
