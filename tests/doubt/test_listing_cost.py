@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sqlite3
 import time
 from contextlib import closing
@@ -105,8 +106,11 @@ def test_an_index_of_postgresql_finds_them(postgres_url: str, postgres_schema: s
         connection.execute(fill.encode())
         connection.execute(f"ANALYZE {postgres_schema}.effects".encode())
         statement = statements_for(postgres_schema)["find_unsettled"]
-        rows = connection.execute(f"EXPLAIN (GENERIC_PLAN) {statement}".encode())
-        plan = "\n".join(row[0] for row in rows)
+        # EXPLAIN (GENERIC_PLAN) came only with PostgreSQL 16.
+        connection.execute("SET plan_cache_mode = force_generic_plan")
+        connection.execute(f"PREPARE listing AS {statement}".encode())
+        nulls = ", ".join("NULL" for _ in set(re.findall(r"\$\d+", statement)))
+        plan = "\n".join(row[0] for row in connection.execute(f"EXPLAIN EXECUTE listing({nulls})".encode()))
     assert "effects_unsettled" in plan, plan
     assert "Seq Scan" not in plan, plan
     check(PostgresStore(postgres_url, schema=postgres_schema), many)
