@@ -49,10 +49,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 _SOON = 1.0
+"""Seconds after which ``changed`` returns for a store in memory."""
 _SHORT_WAITS = "PRAGMA busy_timeout = 10"
 """The writer waits for a lock in ``when_unlocked``. While it waits inside SQLite 3.54, a thread that reads
 its ``in_transaction`` waits too, and holds the interpreter lock meanwhile."""
-"""Seconds after which ``changed`` returns for a store in memory."""
 _PROGRESS = frozenset({c.StartEffect, c.FinishEffect, c.Claim, c.Renew, c.NoteTrace, c.ReportWorker})
 """Commands that other processes rarely wait for. A commit with any other command is announced to them."""
 _DRIVER_ERRORS = (sqlite3.Error, ValueError, OverflowError)
