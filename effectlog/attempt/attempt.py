@@ -26,6 +26,7 @@ from effectlog import user_warnings
 from effectlog.attempt.calls import InFlight, Resting, Unanswered, Waits, retrieve_exception
 from effectlog.attempt.changed_keys import EarlierRecords
 from effectlog.attempt.lease import PauseAwareTimer, why_lost
+from effectlog.attempt.receipt import Receipt
 from effectlog.clock import utc
 from effectlog.context import CurrentAttempt
 from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, LeaseLost, RunCancelling
@@ -39,7 +40,6 @@ from effectlog.telemetry import SILENT
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from effectlog.attempt.receipt import Receipt
     from effectlog.decorators.spec import EffectCall, TaskSpec, WaitCall
     from effectlog.engine.batches import Resolve
     from effectlog.engine.engine import Engine, Runtime
@@ -547,6 +547,9 @@ class Attempt:
             self._returned_at[command.key] = time.monotonic()
             if command.outcome is c.RequestOutcome.COMPLETED and not call.left_behind:
                 self._answered.add(command.key)
+        if receipt is None and (effect := self.journal[command.key]).state is EffectState.COMPLETED:
+            # This failure lets an earlier attempt's late result complete the effect. A replay waits for that.
+            receipt = self.waits.unconfirmed = Receipt(f"effect {effect.name}", None)
         self.post(command, partial(self._recorded, receipt))
         self.observer.outcome(command)
 

@@ -235,7 +235,7 @@ class Waits:
     derived: set[str] | None = None
     """The keys that ``derived_key`` has given the body."""
     unconfirmed: Receipt | None = None
-    """The latest record that no caller waited for: a fact on an event loop, or a cancelled caller's result.
+    """The latest record that no caller waited for, such as a fact on a loop or a cancelled caller's result.
 
     The next replay or wait does so. The next request needn't, because its *started* record comes later.
     """

@@ -155,6 +155,7 @@ class Call(CallState):
                 if not effect.unsettled:
                     attempt.resting.close(key)
                     await confirm(attempt)
+                    effect = attempt.journal[key]  # The store's row may differ from the foreseen one.
                 match self._next_step(effect):
                     case NextStep.REPLAY:
                         if effect.resolved_by is not None and await take_back_unfit(self, effect):

@@ -38,6 +38,9 @@ DEFAULT: dict[str, Scope] = {
     "hold, operators": Scope(HOLD, 2, 1, left=(0, 1, 0, 0, 0), refusals=False),
     "hold, swallowed errors": Scope(HOLD._replace(swallows=True), 2, 2, left=(0, 0, 0, 0, 0)),
     "resend": Scope(RESEND, 2, 2, left=(0, 0, 0, 0, 0), refusals=False),
+    "resend, a lost answer beside a late result": Scope(
+        RESEND, 2, 2, left=(0, 0, 1, 0, 0), refusals=False, crashes=False
+    ),
     "resend, dead letters": Scope(
         RESEND._replace(max_attempts=2, max_crashes=2, on_dead=True),
         2,

@@ -162,3 +162,33 @@ def test_an_error_beside_an_approved_call_is_tried_for_ever() -> None:
         "the end (error, pending) of attempt 2 lands: the run is pending",
     ]
     follow(Scope(BESIDE, 2, 1, left=(0, 0, 0, 1, 0), answers=1), story)
+
+
+def test_a_body_gets_a_late_result_that_the_store_has_replaced() -> None:
+    # Attempt 3 takes back its request, and foresees that the late result of attempt 1 completes the effect.
+    # That of attempt 2 reaches the store first.
+    story = [
+        *CLAIMED,
+        "attempt 1 gets the answer",
+        *TAKEN_OVER,
+        "started of attempt 2 lands",
+        "attempt 2 gets the answer",
+        "the lease of attempt 2 ends",
+        "attempt 2 is taken over",
+        "p2 claims: attempt 3",
+        "started of attempt 3 lands, its answer is lost, and it is sent again",
+        "request 1 leaves attempt 1",
+        "the destination accepts request 1",
+        "attempt 1 gets its value",
+        "request 2 leaves attempt 2",
+        "the destination accepts request 2",
+        "attempt 2 gets its value",
+        "completed of attempt 1 lands as evidence",
+        "started of attempt 3 lands and is refused (changed)",
+        "attempt 3 gets the answer",
+        "completed of attempt 2 lands as evidence",
+        "not_made of attempt 3 lands",
+    ]
+    game, world = follow(Scope(RESEND, 3, 3, owners=3, left=(0, 0, 1, 0, 0)), story)
+    stored = game.ledger.rows.things[world.rows].effect(KEY).result
+    assert game.owner_states[world.actors[2].owner].result == stored == b'"v1"'
