@@ -5,6 +5,7 @@ import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from multiprocessing.connection import Connection
 from typing import Any
 
@@ -13,6 +14,7 @@ import matrix_tasks
 from effectlog import EffectLog
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
+from effectlog.store.protocol import Apply
 from effectlog.store.sqlite import store as sqlite
 
 
@@ -75,14 +77,20 @@ def stopping(store: Any, stop: Stop) -> Any:
 
         sqlite.apply_batch = stopping_batch
         return store
-    apply = store.apply
+    apply, hand_over = store.apply, store.hand_over
 
     async def stopping_apply(commands: Sequence[c.Command]) -> list[Any]:
         with stop.around(commands):
             outcomes: list[Any] = await apply(commands)
         return outcomes
 
+    def stopping_on_thread(apply_there: Apply, commands: Sequence[c.Command]) -> list[Any]:
+        with stop.around(commands):
+            return apply_there(commands)
+
+    # PostgreSQL's store commits on its loop or on its thread.
     store.apply = stopping_apply
+    store.hand_over = lambda work: hand_over(lambda there: work(partial(stopping_on_thread, there)))
     return store
 
 

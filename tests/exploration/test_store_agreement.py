@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from pathlib import Path
 
-    Traces = Callable[[int], list[Trace]]
-
 _RECORDS = (c.Claim, c.StartEffect, c.FinishEffect, c.EndAttempt)
 _MOSTLY = 0.9
 _STATES = 1_000
@@ -50,10 +48,10 @@ def _sampled(count: int) -> list[Trace]:
 
 
 @pytest.fixture
-def traces() -> Callable[[int], list[Trace]]:
-    """As many traces of each scope, the shortest to each kind of change among them."""
-    _sampled(80)  # Here, because a wait looks whether it is on a loop.
-    return _sampled
+def traces(request: pytest.FixtureRequest) -> list[Trace]:
+    """Traces of each scope, the shortest to each kind of change among them. A wait is refused on a loop, so
+    an async test can't search for them itself."""
+    return _sampled(400 if request.node.get_closest_marker("long") else 80)
 
 
 @pytest.fixture
@@ -171,28 +169,28 @@ def _apart(stores: list[PostgresStore]) -> Callable[[list[Any]], Awaitable[list[
 
 @pytest.mark.slow
 @pytest.mark.parametrize("batched", [False, True])
-async def test_sqlite_holds_what_the_rules_say(tmp_path: Path, traces: Traces, batched: bool) -> None:
-    wrong = await on_sqlite(tmp_path / "effectlog.db", traces(80), batched=batched)
+async def test_sqlite_holds_what_the_rules_say(tmp_path: Path, traces: list[Trace], batched: bool) -> None:
+    wrong = await on_sqlite(tmp_path / "effectlog.db", traces, batched=batched)
     assert not wrong, "\n".join(wrong[:3])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS.values())
 async def test_postgresql_holds_what_the_rules_say(
-    way: type[PostgresStore], postgres_database: str, postgres_schema: str, traces: Traces
+    way: type[PostgresStore], postgres_database: str, postgres_schema: str, traces: list[Trace]
 ) -> None:
-    wrong = await on_postgres(postgres_database, postgres_schema, traces(80)[::3], batched=True, way=way)
+    wrong = await on_postgres(postgres_database, postgres_schema, traces[::3], batched=True, way=way)
     assert not wrong, "\n".join(wrong[:3])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", [OnThread, pytest.param(PostgresStore, marks=pytest.mark.slow)])
 async def test_postgresql_does_so_where_others_act_between_any_two_commands_of_an_owner(
-    postgres_database: str, postgres_schema: str, traces: Traces, way: type[PostgresStore]
+    postgres_database: str, postgres_schema: str, traces: list[Trace], way: type[PostgresStore]
 ) -> None:
     """What a process knows of its runs is out of date then, and must decide nothing."""
     stored: list[bool] = []
-    played = traces(80)[1::10]
+    played = traces[1::10]
     wrong = await on_postgres(
         postgres_database, postgres_schema, played, batched=False, way=way, processes=3, stored=stored
     )
@@ -214,8 +212,8 @@ async def test_both_stores_hold_what_the_rules_say_of_an_undo(
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("batched", [False, True])
 async def test_both_stores_hold_what_the_rules_say_in_thousands_of_traces(
-    tmp_path: Path, postgres_database: str, postgres_schema: str, traces: Traces, batched: bool
+    tmp_path: Path, postgres_database: str, postgres_schema: str, traces: list[Trace], batched: bool
 ) -> None:
-    wrong = await on_sqlite(tmp_path / "effectlog.db", traces(400), batched=batched)
-    wrong += await on_postgres(postgres_database, postgres_schema, traces(400), batched=batched, way=OnThread)
+    wrong = await on_sqlite(tmp_path / "effectlog.db", traces, batched=batched)
+    wrong += await on_postgres(postgres_database, postgres_schema, traces, batched=batched, way=OnThread)
     assert not wrong, "\n".join(wrong[:3])

@@ -189,15 +189,15 @@ async def test_every_run_is_done_and_every_second_request_is_a_kills(
                 crew.start("work", lease=5.0, concurrency=4)
         crew.stop_all()
         records = await log.list_runs(limit=runs)
-    inside = judge(records, destination)
-    print(f"{len(crew.killed)} kills, {len(inside)} requests hit; {len(destination.requests())} requests")
-    assert inside, "no kill hit a request, so nothing was tried"
-    assert {extra.pid for extra in inside} <= crew.killed, "repeated though its process was alive"
-    made = requests_made(destination)
-    for record in records:
-        for recorded in record.effects:
-            attempts = [attempt for attempt, _ in made[record.id, recorded.key]]
-            # The last request is the one whose answer is recorded, so none was made after the record.
-            assert attempts == sorted(attempts), (record.id, recorded.key)
-            assert attempts[-1] == recorded.attempt, (record.id, recorded.key)
+        inside = judge(records, destination)
+        print(f"{len(crew.killed)} kills, {len(inside)} requests hit; {len(destination.requests())} requests")
+        assert inside, "no kill hit a request, so nothing was tried"
+        assert {extra.pid for extra in inside} <= crew.killed, "repeated though its process was alive"
+        made = requests_made(destination)
+        for record in records:
+            for recorded in record.effects:
+                attempts = [attempt for attempt, _ in made[record.id, recorded.key]]
+                # The last request is the one whose answer is recorded, so none was made after the record.
+                assert attempts == sorted(attempts), (record.id, recorded.key)
+                assert attempts[-1] == recorded.attempt, (record.id, recorded.key)
     assert whole(crew.db)

@@ -174,8 +174,8 @@ async def test_peers_go_on_and_whoever_wakes_up_adds_nothing(
                 await asyncio.sleep(0.05)
         crew.stop_all()
         records = await log.list_runs(limit=made)
-    assert len(records) == made
-    extra = judge(records, destination)
+        assert len(records) == made
+        extra = judge(records, destination)
     print(f"{stops} stops, {len(extra)} requests beyond the first")
     assert whole(crew.db)
 

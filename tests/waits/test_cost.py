@@ -22,6 +22,8 @@ from effectlog.store.rows import NewRun
 from effectlog.worker.claim_loop import ClaimLoop
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from effectlog.store.protocol import Store
 
 SOON = 1.5
@@ -144,37 +146,38 @@ async def park_many(store: Store, count: int) -> None:
         )
 
 
-async def claim_cost(store: Store, name: str, times: int = 500) -> float:
-    """Median seconds of a claim that gets one run, of the task that all those wait for."""
-    took = []
-    for number in range(times):
-        run_id = f"{name}-{number}"
-        await store.apply([c.CreateRuns((NewRun(run_id, "many", b"[]"),), "many")])
-        began = time.perf_counter()
-        (claimed,) = await store.apply([c.Claim("o", "w", 60.0, (c.TaskLimit(("many",)),), 1)])
-        took.append(time.perf_counter() - began)
-        assert isinstance(claimed, c.Claimed)
-        assert [run.row.id for run in claimed.runs] == [run_id]
-        end = c.EndAttempt(c.Fence(run_id, 1), AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"null")
-        await store.apply([end])
-    return statistics.median(took)
+async def claim_cost(store: Store, run_id: str) -> float:
+    """Seconds of a claim that gets one run, of the task that all those wait for."""
+    await store.apply([c.CreateRuns((NewRun(run_id, "many", b"[]"),), "many")])
+    began = time.perf_counter()
+    (claimed,) = await store.apply([c.Claim("o", "w", 60.0, (c.TaskLimit(("many",)),), 1)])
+    took = time.perf_counter() - began
+    assert isinstance(claimed, c.Claimed)
+    assert [run.row.id for run in claimed.runs] == [run_id]
+    end = c.EndAttempt(c.Fence(run_id, 1), AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"null")
+    await store.apply([end])
+    return took
 
 
 @pytest.mark.long
 @pytest.mark.timed
 @pytest.mark.timeout(900)
-async def test_a_hundred_thousand_that_wait_make_no_claim_slower(store: str) -> None:
-    opened: Any = resolve_store(store)
-    await opened.open()
+async def test_a_hundred_thousand_that_wait_hardly_slow_a_claim(store: str, tmp_path: Path) -> None:
+    """The two stores take turns, because a machine's speed drifts while one of them is filled."""
+    full = resolve_store(store)
+    on_server = store.startswith("postgres")
+    empty = type(full)(store, schema="empty") if on_server else resolve_store(tmp_path / "empty.db")
     try:
-        await claim_cost(opened, "warm")
-        before = await claim_cost(opened, "before")
-        await park_many(opened, 100_000)
-        after = await claim_cost(opened, "after")
-        print(f"a claim takes {before * 1000:.3f} ms, and {after * 1000:.3f} ms beside 100,000 that wait")
-        assert after <= 1.05 * before
+        await full.open()
+        await empty.open()
+        await park_many(full, 100_000)
+        turns = [[await claim_cost(one, f"run-{number}") for one in (empty, full)] for number in range(2000)]
     finally:
-        await opened.close()
+        await full.close()
+        await empty.close()
+    alone, beside = map(statistics.median, zip(*turns, strict=True))
+    print(f"a claim takes {alone * 1000:.3f} ms, and {beside * 1000:.3f} ms beside 100,000 that wait")
+    assert beside <= 2 * alone  # Larger tables cost up to a third more; reading every run, thirtyfold.
 
 
 @effect(key="step:{number}")
