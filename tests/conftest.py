@@ -33,7 +33,7 @@ except ImportError:  # Windows, where nothing keeps the processes of a run apart
 __all__ = ["postgres_database", "postgres_schema", "postgres_tables", "postgres_url"]
 
 EXIT_PATIENCE = float(os.environ.get("EXIT_PATIENCE", "60"))
-"""Seconds that a process of the run gets to end after its last test."""
+"""Seconds that the run gets to end after its last test."""
 MEMORY = Path("/dev/shm")
 ROOM_IN_MEMORY = 4 * 2**30
 """Bytes that have to be free there: a run takes less than one of these gigabytes."""
@@ -70,10 +70,11 @@ def has_room_in_memory() -> bool:
 
 
 @pytest.hookimpl(trylast=True)
-def pytest_unconfigure() -> None:
+def pytest_unconfigure(config: pytest.Config) -> None:
     """A thread that waits for what a failed test never did must not keep the run from ending: it is shown,
     and left."""
-    faulthandler.dump_traceback_later(EXIT_PATIENCE, exit=True)
+    if not hasattr(config, "workerinput"):  # A worker of xdist waits for the others, and xdist ends it.
+        faulthandler.dump_traceback_later(EXIT_PATIENCE, exit=True)
 
 
 @pytest.fixture(autouse=True)
