@@ -192,23 +192,15 @@ def database_url(url: str, database: str) -> str:
     return urlunsplit(urlsplit(url)._replace(path=f"/{database}"))
 
 
-async def _execute(url: str, statement: str) -> None:
+async def _execute(url: str, statement: str, *, since_15: str = "") -> None:
+    """``since_15`` is added to the statement on PostgreSQL 15 and later."""
     import asyncpg
 
     connection = await asyncpg.connect(url)
     try:
-        await connection.execute(statement)
-    finally:
-        await connection.close()
-
-
-async def _copy(url: str, database: str, template: str) -> None:
-    import asyncpg
-
-    connection = await asyncpg.connect(url)
-    try:
-        by_files = " STRATEGY file_copy" if connection.get_server_version().major >= 15 else ""  # The faster.
-        await connection.execute(f"CREATE DATABASE {database} TEMPLATE {template}{by_files}")
+        await connection.execute(
+            statement + (since_15 if connection.get_server_version().major >= 15 else "")
+        )
     finally:
         await connection.close()
 
@@ -241,7 +233,8 @@ def postgres_tables(postgres_url: str) -> str:
 def copied_database(url: str, template: str = "template1") -> Iterator[str]:
     """The URL of a copy of this database, by default of an empty one; it is dropped at the end."""
     database = f"effectlog_{uuid.uuid4().hex[:12]}"
-    asyncio.run(_copy(url, database, template))
+    faster = " STRATEGY file_copy"
+    asyncio.run(_execute(url, f"CREATE DATABASE {database} TEMPLATE {template}", since_15=faster))
     yield database_url(url, database)
     asyncio.run(_execute(url, f"DROP DATABASE {database} WITH (FORCE)"))
 

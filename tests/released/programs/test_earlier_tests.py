@@ -23,7 +23,7 @@ INTERNAL = re.compile(
 OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"}}
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
-DIFFERENT = {
+SINCE_SECOND = {
     "test_a_log_is_opened_and_closed_by_hand_as_often_as_one_likes": "open() may be repeated",
     "test_gevent_is_noticed_whatever_it_patched": "a log opens where sockets alone are patched",
     "test_a_hold_effect_in_doubt_holds_the_run_with_one_request": "what is called beside it gets another attempt",
@@ -39,9 +39,8 @@ DIFFERENT = {
     "test_the_store_is_asked_once_in_a_while_however_many_ask": "it sets a constant of the inside",
     "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",
 }
-"""What differs on purpose from 6eef58e, and why."""
-DIFFERENT_FROM_THIRD = {}
-"""The same for 23a7a89."""
+DIFFERENT = {SECOND: SINCE_SECOND, THIRD: {}}
+"""For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
     "test_the_help_answers_at_once",
     "test_a_forked_child_does_not_keep_its_dead_parents_locks",
@@ -118,7 +117,7 @@ def changed_tests(text: str, today: list[tuple[dict[str, str], set[str]]]) -> li
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("commit", [SECOND, THIRD])
+@pytest.mark.parametrize("commit", DIFFERENT)
 def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     then = laid_out(commit, "tests") / "tests"
     # Today's helpers go over the earlier ones, because they know the inside.
@@ -151,4 +150,4 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
     left_open = "-Wignore::pytest.PytestUnraisableExceptionWarning"
     failed = failed_tests(tmp_path, ["-n2", "-m", quick, left_open, f"--basetemp={tmp_path}/base", *changed])
     names = {name.rpartition("::")[2].partition("[")[0] for name in failed}
-    assert names == set(DIFFERENT if commit == SECOND else DIFFERENT_FROM_THIRD)
+    assert names == set(DIFFERENT[commit])
