@@ -219,14 +219,15 @@ class SubmissionQueue:
                     self.waiting.remove(entry)
             return late
 
-    def oldest_calls(self) -> list[Submission]:
-        """Return the entries of the attempt that has waited longest. The store may still apply them."""
+    def of_attempts(self) -> list[Submission]:
+        """Return the attempts' entries that have no outcome yet. The store may still apply them."""
         with self.lock:
-            calls = [
-                entry
-                for entry in (*self._with_store, *self.waiting)
-                if entry.chain is not None and not (entry.insist or entry.delivered)
-            ]
+            entries = (*self._with_store, *self.waiting)
+            return [entry for entry in entries if entry.chain is not None and not entry.delivered]
+
+    def oldest_calls(self) -> list[Submission]:
+        """Return the entries of the attempt that has waited longest, without those that it insists on."""
+        calls = [entry for entry in self.of_attempts() if not entry.insist]
         return [entry for entry in calls if entry.chain is calls[0].chain]
 
     def close(self) -> None:

@@ -458,6 +458,14 @@ class Engine:
         if calls and self.own_transactions.try_one(time.monotonic() - calls[0].since):
             self._batches.give_up(calls, self.own_transactions.error())
 
+    def fail_waiting_calls(self, error: StoreError) -> None:
+        """Fail the writes that a task's body may be waiting for. Must run on the engine's loop.
+
+        The store may still apply them.
+        """
+        waited_for = [entry for entry in self._queue.of_attempts() if entry.posted or not entry.insist]
+        self._batches.give_up(waited_for, error)
+
     def _watch_store(self) -> None:
         """Periodically fail the submissions whose deadline has passed while the store is unresponsive."""
         late = self._queue.take_late()

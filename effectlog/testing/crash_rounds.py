@@ -35,7 +35,14 @@ from effectlog.attempt.calls import running_loop
 from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.engine.batches import ENGINE_THREAD
-from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectLogWarning, RunHeld
+from effectlog.errors import (
+    ActionRefused,
+    ConfigurationError,
+    EffectLogError,
+    EffectLogWarning,
+    RunHeld,
+    StoreError,
+)
 from effectlog.features.undo.request import undo_of
 from effectlog.features.undo.task import with_undo_tasks
 from effectlog.log import EffectLog
@@ -76,6 +83,8 @@ KEY = "matrix"
 LEASE = 30.0
 ROUND_TIMEOUT = 30.0
 """Timeout for one round of the crash matrix, in seconds."""
+_BLOCKED_AFTER = 0.1
+"""Seconds without an answer from the test's event loop, after which the paused owner seems to block it."""
 
 
 def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
@@ -349,7 +358,12 @@ class _Rounds:
         async def pause() -> None:  # Runs on the engine's event loop.
             await place.presume_dead(store.inner)
             loop.call_soon_threadsafe(paused.set)
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(resume.wait(), loop))
+            resumed = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(resume.wait(), loop))
+            # A sync effect in an async task blocks the loop that the second owner needs. Its wait for the
+            # store would end with its lease, so end it now.
+            while not (await asyncio.wait({resumed}, timeout=_BLOCKED_AFTER))[0] and not paused.is_set():
+                log.run_service.engine.fail_waiting_calls(StoreError("simulated: paused", transient=True))
+            await resumed
 
         async with self._place() as place:
             store = stopping(place.store(), boundary, pause)

@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from effectlog import Destination, Retry, durable_task, effect, operation_id
+from effectlog import Destination, Retry, durable_task, effect, fact, operation_id
 from effectlog.testing import CountingDestination, crash_matrix, run_matrix
 from effectlog.testing.destinations import send
 
@@ -41,6 +41,21 @@ async def sound(order: str) -> str:
 @durable_task(retry=FAST)
 async def careful(order: str) -> None:
     await page(order)
+
+
+@durable_task(retry=FAST)
+async def blocks_its_loop(order: str) -> str:
+    return charge(fact("order", lambda: order))
+
+
+def test_a_paused_owner_that_blocks_the_loop_does_not_wait_for_its_lease(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("effectlog.testing.crash_rounds.LEASE", 3600.0)
+    report = crash_matrix(blocks_its_loop, "A", faults=("stale owner",))
+    report.raise_if_unsafe()
+    faults = {result.fault for result in report.results}
+    assert {"stale owner before mark fact order", "stale owner before completed charge:A"} <= faults
 
 
 @pytest.mark.slow
