@@ -10,6 +10,7 @@ from multiprocessing.connection import Connection
 from typing import Any
 
 import matrix_tasks
+from jumping_clock import JumpingClock
 
 from effectlog import EffectLog
 from effectlog.store import commands as c
@@ -94,13 +95,18 @@ def stopping(store: Any, stop: Stop) -> Any:
     return store
 
 
+def store_at(path: str) -> Any:
+    return resolve_store(path) if "://" in path else sqlite.SqliteStore(path, clock=JumpingClock(path))
+
+
 def main(
     path: str, form: str, point: str, urls: dict[Any, str], lease: float, parent: Connection, go: Any
 ) -> None:
+    JumpingClock(path).rule_this_process()
     stop = Stop(point, len(urls), parent, go)
     matrix_tasks.urls.update({matrix_tasks.Cell(*cell): url for cell, url in urls.items()})
     matrix_tasks.pause = stop.pause
-    asyncio.run(work(stopping(resolve_store(path), stop), form, lease, len(urls)))
+    asyncio.run(work(stopping(store_at(path), stop), form, lease, len(urls)))
 
 
 async def work(store: Any, form: str, lease: float, count: int) -> None:

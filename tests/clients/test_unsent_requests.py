@@ -62,6 +62,8 @@ def raised(call: Callable[[], Any]) -> BaseException:
 
 patience = ContextVar("patience", default=20.0)
 """Seconds for which a client waits."""
+to_connect = ContextVar("to_connect", default=20.0)
+"""The same for the connect of an async client, which would time out if its loop stood still."""
 
 
 # --- one request by each client; ``tries`` by those that repeat by themselves ---------------------------
@@ -75,7 +77,8 @@ def by_httpx(url: str, proxy: str | None = None, library: Any = httpx) -> Any:
 
 def by_async_httpx(url: str, proxy: str | None = None, library: Any = httpx) -> Any:
     async def post() -> Any:
-        options = {"timeout": patience.get(), "trust_env": False, "follow_redirects": True}
+        timeout = library.Timeout(to_connect.get(), read=patience.get())
+        options = {"timeout": timeout, "trust_env": False, "follow_redirects": True}
         async with library.AsyncClient(proxy=proxy, **options) as client:
             return await client.post(url, json={})
 
@@ -101,7 +104,7 @@ def by_requests(url: str, proxy: str | None = None, tries: int = 1) -> Any:
 
 def by_aiohttp(url: str, proxy: str | None = None, tries: int = 1) -> Any:
     async def request() -> Any:
-        timeout = aiohttp.ClientTimeout(sock_connect=patience.get(), sock_read=patience.get())
+        timeout = aiohttp.ClientTimeout(sock_connect=to_connect.get(), sock_read=patience.get())
         async with aiohttp.ClientSession(timeout=timeout) as session:
             # PUT is one of the methods that aiohttp repeats without being asked.
             return await session.request("PUT" if tries > 1 else "POST", url, json={}, proxy=proxy)
@@ -202,17 +205,18 @@ each_client = pytest.mark.parametrize(("client", "group"), CLIENTS, ids=[by.__na
 
 
 @contextmanager
-def impatient(peer: Callable[[], Any]) -> Iterator[int]:
+def impatient(peer: Callable[[], Any], *limits: ContextVar[float]) -> Iterator[int]:
     """The peer, and clients that don't wait for it for long."""
-    before = patience.set(0.3)
+    before = [limit.set(0.3) for limit in limits]
     try:
         with peer() as port:
             yield port
     finally:
-        patience.reset(before)
+        for token in before:
+            token.var.reset(token)
 
 
-silent = partial(impatient, peers.silent)
+silent = partial(impatient, peers.silent, patience)
 """Reads the request and never answers."""
 
 
@@ -238,7 +242,7 @@ def test_a_connect_that_timed_out_was_not_reached(
 ) -> None:
     if client is by_urllib:
         pytest.skip("urllib raises the same error after a lost answer")
-    with impatient(peers.overfull) as port:
+    with impatient(peers.overfull, patience, to_connect) as port:
         error = raised(lambda: client(f"http://127.0.0.1:{port}"))
     assert isinstance(error, group), repr(error)
 

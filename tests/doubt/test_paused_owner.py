@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from jumping_clock import JumpingClock
+from matrix_child import store_at
 from matrix_tasks import CELLS, TASKS, Cell
 from support.matrix_harness import (
     Destinations,
@@ -24,7 +26,8 @@ from support.matrix_harness import (
 
 from effectlog import EffectLog, NotApplied
 
-LEASE = 0.9
+LEASE = 30.0
+"""It ends by a jump of the clock, and never because the machine is busy."""
 FORMS = ("sync", "async", "approved")
 # "late" answers its first request only after a look-up; that request is the paused one, and would wait.
 PROMPT = [cell for cell in CELLS if cell.kind != "late"]
@@ -65,11 +68,12 @@ async def all_succeeded(runs: dict[Cell, Any]) -> None:
 async def test_paused_at(tmp_path: Path, form: str, point: str) -> None:
     path = str(tmp_path / "runs.db")
     with destinations(PROMPT) as found:
-        async with EffectLog(path, lease=LEASE, check_store=False) as log:
+        async with EffectLog(store_at(path), lease=LEASE, check_store=False) as log:
             runs = await enqueue(log, form, PROMPT)
             with owner(path, form, point, found, LEASE) as first:
                 await first.reached()
                 first.pause()
+                JumpingClock(path).jump()
                 async with log.worker(name="B", tasks=[TASKS[form]]):
                     await settled(runs)
                     paused = await seen(runs, found)
@@ -91,11 +95,12 @@ async def test_the_one_open_window_is_closed_by_a_key_and_by_nothing_else(tmp_pa
     path = str(tmp_path / "runs.db")
     cells = [Cell("blind", "hold"), Cell("look_up", "look-up"), Cell("replay", "hold"), Cell("drop", "hold")]
     with destinations(cells) as found:
-        async with EffectLog(path, lease=LEASE, check_store=False) as log:
+        async with EffectLog(store_at(path), lease=LEASE, check_store=False) as log:
             runs = await enqueue(log, form, cells)
             with owner(path, form, "before request", found, LEASE) as first:
                 await first.reached()
                 first.pause()
+                JumpingClock(path).jump()
                 async with log.worker(name="B", tasks=[TASKS[form]]):
                     await settled(runs)
                     assert {found.state for found in (await seen(runs, found)).values()} == {"held"}

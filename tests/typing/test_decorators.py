@@ -59,7 +59,7 @@ def test_right_calls_pass_and_wrong_ones_are_flagged(checker) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(180)
+@pytest.mark.timeout(600)  # Without its cache, mypy needs a minute of a processor.
 def test_the_page_on_agents_shows_nothing_that_a_type_checker_flags(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "agents.md").read_text(encoding="utf-8")
     examples = []

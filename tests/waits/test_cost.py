@@ -62,7 +62,7 @@ async def test_two_thousand_that_wait_hold_nothing_of_a_worker(log: EffectLog) -
         runs = await log.enqueue_many(waits, [(number,) for number in range(2000)])
         await parked(log, len(runs))
         gc.collect()
-        attempts = [found for found in gc.get_objects() if isinstance(found, Attempt)]
+        attempts = [found for found in gc.get_objects() if type(found) is Attempt]
         alive = sum(found.engine is log.run_service.engine for found in attempts)  # Not another test's.
         assert alive <= 50, "it keeps more than it has places for"
         assert len(asyncio.all_tasks()) < 20

@@ -70,8 +70,11 @@ REWORDED = {
     "with all that it made:": "and its descendants:",
 }
 """Pieces of earlier messages and internal names, each with today's wording. Neither is a promise."""
-MENDED = {"assert ours() == before": "assert ours() <= before"}
-"""Flaws of the earlier tests: a thread of another test may end meanwhile."""
+MENDED = {
+    "assert ours() == before": "assert ours() <= before",
+    "AsyncClient(timeout=0.15,": "AsyncClient(timeout=httpx.Timeout(0.15, connect=3),",
+}
+"""Flaws of the earlier tests: a thread of another test may end meanwhile, and a busy loop connects late."""
 
 
 def is_import(node: ast.stmt) -> bool:
