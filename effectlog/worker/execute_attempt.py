@@ -173,6 +173,8 @@ class AttemptExecutor:
                 error = RuntimeError(f"the task raised StopIteration: {error}")
             if error is not None:
                 done.set_exception(error)
+                if is_control(error):
+                    done.exception()  # Nobody reads it if the thread has outlived its attempt.
             else:
                 done.set_result(value)
 

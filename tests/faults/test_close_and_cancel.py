@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import json
 import random
 import sqlite3
@@ -280,3 +281,37 @@ async def test_every_record_is_whole_or_absent_and_nobody_waits_long(tmp_path: P
             sizes = f"SELECT DISTINCT length({column}) FROM effectlog_{table}"
             assert len(connection.execute(sizes).fetchall()) == 1, f"a cut {column} is stored"
     assert whole(path)
+
+
+async def test_a_thread_that_outlives_its_worker_logs_no_lost_future(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    inside, go, threads = threading.Event(), threading.Event(), []
+
+    @effect(key="slow", in_doubt="resend")
+    def slow() -> None:
+        threads.append(threading.current_thread())
+        inside.set()
+        go.wait(60)
+
+    @durable_task
+    def outlives() -> None:
+        slow()
+
+    gc.collect()
+    caplog.clear()
+    async with EffectLog(tmp_path / "runs.db", lease=1.0) as log:
+        async with log.worker() as worker:
+            run = await log.enqueue(outlives)
+            assert await asyncio.to_thread(inside.wait, 30)
+            await worker.release()
+        inside.clear()
+        async with log.worker():  # It takes the run over when the lease has ended.
+            assert await asyncio.to_thread(inside.wait, 30)
+            go.set()
+            await run.result(30)
+        for thread in threads:
+            await asyncio.to_thread(thread.join)
+    del worker, log, run
+    gc.collect()
+    assert "never retrieved" not in caplog.text
