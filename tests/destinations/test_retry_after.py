@@ -46,9 +46,6 @@ def in_an_hour() -> datetime:
         (0.25, 0.25),
         ("7", 7.0),
         (timedelta(minutes=2), 120.0),
-        (in_an_hour(), 3600.0),
-        (in_an_hour().replace(tzinfo=None), 3600.0),
-        (format_datetime(in_an_hour(), usegmt=True), 3600.0),
         (datetime.now(UTC) - timedelta(hours=1), 0.0),
         (None, 0.0),
         (True, 0.0),
@@ -57,10 +54,7 @@ def in_an_hour() -> datetime:
         (float("inf"), 0.0),
         ("soon", 0.0),
         (1_764_547_200, 0.0),  # The time since 1970, which some put there; this one is past.
-        (in_an_hour().timestamp(), 3600.0),
-        (str(int(in_an_hour().timestamp())), 3600.0),
         (in_an_hour().timestamp() * 1000, 0.0),
-        (in_an_hour().strftime("%Y-%m-%dT%H:%M:%SZ"), 3600.0),
         ("Fri, 31 Dec 9999 23:59:59 GMT", 0.0),
         ("Thu, 01 Jan 1970 00:00:00 GMT", 0.0),
         (object(), 0.0),
@@ -70,8 +64,14 @@ def in_an_hour() -> datetime:
     ),  # No time of day: all processes of a run collect the same.
 )
 def test_what_an_error_asks_for(said: Any, seconds: float) -> None:
-    # The dates are made at collection, and a slow run reaches this test many minutes later.
-    assert retry_delay_of(BusyError(said)) == pytest.approx(seconds, abs=1800.0 if seconds > 600 else 0.0)
+    assert retry_delay_of(BusyError(said)) == seconds
+
+
+def test_an_error_may_name_a_moment_in_any_of_these_forms() -> None:
+    then = in_an_hour()
+    texts = format_datetime(then, usegmt=True), str(int(then.timestamp())), f"{then:%Y-%m-%dT%H:%M:%SZ}"
+    for said in (then, then.replace(tzinfo=None), then.timestamp(), *texts):
+        assert retry_delay_of(BusyError(said)) == pytest.approx(3600.0, abs=60.0), said
 
 
 def test_what_is_raised_from_it_and_what_holds_it_ask_for_the_same() -> None:

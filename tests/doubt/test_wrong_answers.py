@@ -234,9 +234,14 @@ async def test_a_run_that_goes_on_meanwhile_takes_the_right_answer_in_place(log:
         begun.set()
         await over.wait()
 
+    async def charge_and_end_the_other() -> str:
+        charged = await charge()
+        over.set()
+        return charged
+
     @durable_task(retry=Retry(max_attempts=1))
     async def beside() -> str:
-        charged, _ = await asyncio.gather(charge(), long())
+        charged, _ = await asyncio.gather(charge_and_end_the_other(), long())
         return charged
 
     run = await log.enqueue(beside)
@@ -247,7 +252,6 @@ async def test_a_run_that_goes_on_meanwhile_takes_the_right_answer_in_place(log:
         while not await log.list_doubts(effect="charge"):
             await asyncio.sleep(0.01)
         await _answer_without_the_code(log, run, "charge", "ch_1")
-        over.set()
         assert await run.result() == "ch_1"
     assert (sent.count("charge"), len((await run.record()).attempts)) == (1, 2)
 

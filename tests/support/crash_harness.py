@@ -98,19 +98,10 @@ class Child:
         everybody."""
         while True:
             self.signal(signal.SIGSTOP)
-            self._wait_until_stopped()
+            wait_until_stopped(self.pid)
             if not _is_locked(between_writes_of):
                 return
             self.signal(signal.SIGCONT)
-            time.sleep(0.001)
-
-    def _wait_until_stopped(self) -> None:
-        """A thread that was inside the kernel stops when it leaves it, and may have taken a lock there."""
-        threads = Path(f"/proc/{self.pid}/task")
-        if not threads.exists():  # Not Linux.
-            time.sleep(0.05)
-            return
-        while any(" T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
             time.sleep(0.001)
 
     def kill(self) -> float:
@@ -139,6 +130,16 @@ class Child:
         self._stdout.close()
         with contextlib.suppress(BrokenPipeError):
             self._stdin.close()
+
+
+def wait_until_stopped(pid: int) -> None:
+    """A thread that was inside the kernel stops when it leaves it, and may have taken a lock there."""
+    threads = Path(f"/proc/{pid}/task")
+    if not threads.exists():  # Not Linux.
+        time.sleep(0.05)
+        return
+    while any(" T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
+        time.sleep(0.001)
 
 
 def _is_locked(store: str) -> bool:

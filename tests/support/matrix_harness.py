@@ -18,6 +18,7 @@ from matrix_tasks import LAG, TASKS, Cell
 from effectlog import EffectLog, Run, RunFailed, RunHeld
 from effectlog.features.approvals.answers import open_questions
 from effectlog.testing.destinations import CountingDestination
+from support.crash_harness import wait_until_stopped
 from support.forked import prepared
 
 Destinations = dict[Cell, CountingDestination]
@@ -71,11 +72,13 @@ class Owner:
         """Stop it, and not in the middle of a write: a stopped process that locks the file is another
         story."""
         assert self._process.pid is not None
-        os.kill(self._process.pid, signal.SIGSTOP)
-        while not _writable(self._path):
+        while True:
+            os.kill(self._process.pid, signal.SIGSTOP)
+            wait_until_stopped(self._process.pid)
+            if _writable(self._path):
+                return
             os.kill(self._process.pid, signal.SIGCONT)
             time.sleep(0.005)
-            os.kill(self._process.pid, signal.SIGSTOP)
 
     def wake(self) -> None:
         assert self._process.pid is not None
