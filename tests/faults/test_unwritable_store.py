@@ -146,19 +146,21 @@ async def refused(caplog: pytest.LogCaptureFixture, text: str) -> None:
 
 @pytest.mark.slow
 async def test_a_full_disk_before_started_keeps_the_effect_from_being_called(
-    disk: Disk, log: EffectLog, caplog: pytest.LogCaptureFixture
+    disk: Disk, caplog: pytest.LogCaptureFixture
 ) -> None:
-    run = await between_effects(log)
-    disk.fill()
-    scene.second_may_begin.set()
-    await refused(caplog, "the disk is full")
-    with pytest.raises(StoreError, match="disk is full"):
-        await log.enqueue(both)
-    assert scene.requested == ["first"]
-    disk.free()
-    assert await run.result(20) == ["one", "two"]
-    assert scene.requested == ["first", "second"]
-    assert len(await log.list_runs()) == 1, "an enqueue that was refused left a run"
+    # A short lease could end on a busy machine, and the log names only the first cause of an outage.
+    async with EffectLog(disk.db, check_store=False) as log, log.worker():
+        run = await between_effects(log)
+        disk.fill()
+        scene.second_may_begin.set()
+        await refused(caplog, "the disk is full")
+        with pytest.raises(StoreError, match="disk is full"):
+            await log.enqueue(both)
+        assert scene.requested == ["first"]
+        disk.free()
+        assert await run.result(20) == ["one", "two"]
+        assert scene.requested == ["first", "second"]
+        assert len(await log.list_runs()) == 1, "an enqueue that was refused left a run"
 
 
 async def test_a_full_disk_before_completed_loses_no_outcome(disk: Disk, log: EffectLog) -> None:
