@@ -11,6 +11,14 @@ from effectlog.attempt.attempt import StopReason
 
 CLAIMED = ["p0 claims: attempt 1", "started of attempt 1 lands"]
 TAKEN_OVER = ["the lease of attempt 1 ends", "attempt 1 is taken over", "p1 claims: attempt 2"]
+BOTH_ACCEPTED = [
+    "request 1 leaves attempt 1",
+    "the destination accepts request 1",
+    "attempt 1 gets its value",
+    "request 2 leaves attempt 2",
+    "the destination accepts request 2",
+    "attempt 2 gets its value",
+]
 
 
 def follow(scope: Scope, story: list[str]) -> tuple[Game, World]:
@@ -82,12 +90,7 @@ def test_the_value_of_one_late_outcome_is_lost_to_the_next() -> None:
         "started of attempt 2 lands",
         "attempt 2 gets the answer",
         "the lease of attempt 2 ends",
-        "request 1 leaves attempt 1",
-        "the destination accepts request 1",
-        "attempt 1 gets its value",
-        "request 2 leaves attempt 2",
-        "the destination accepts request 2",
-        "attempt 2 gets its value",
+        *BOTH_ACCEPTED,
         "a person decides without looking: applied",
         "completed of attempt 1 lands as evidence",
         "completed of attempt 2 lands as evidence",
@@ -177,12 +180,7 @@ def test_a_body_gets_a_late_result_that_the_store_has_replaced() -> None:
         "attempt 2 is taken over",
         "p2 claims: attempt 3",
         "started of attempt 3 lands, its answer is lost, and it is sent again",
-        "request 1 leaves attempt 1",
-        "the destination accepts request 1",
-        "attempt 1 gets its value",
-        "request 2 leaves attempt 2",
-        "the destination accepts request 2",
-        "attempt 2 gets its value",
+        *BOTH_ACCEPTED,
         "completed of attempt 1 lands as evidence",
         "started of attempt 3 lands and is refused (changed)",
         "attempt 3 gets the answer",

@@ -94,15 +94,7 @@ class Child:
         os.kill(self.pid, number)
 
     def stop(self, *, between_writes_of: str) -> None:
-        """Stop it where it holds no write transaction: SQLite has one writer, and stopped it would stop
-        everybody."""
-        while True:
-            self.signal(signal.SIGSTOP)
-            wait_until_stopped(self.pid)
-            if not _is_locked(between_writes_of):
-                return
-            self.signal(signal.SIGCONT)
-            time.sleep(0.001)
+        stop_between_writes(self.pid, between_writes_of)
 
     def kill(self) -> float:
         """Kill it and give when; on return it is gone."""
@@ -132,7 +124,19 @@ class Child:
             self._stdin.close()
 
 
-def wait_until_stopped(pid: int) -> None:
+def stop_between_writes(pid: int, store: str) -> None:
+    """Stop a process where it holds no write transaction: SQLite has one writer, and stopped it would stop
+    everybody."""
+    while True:
+        os.kill(pid, signal.SIGSTOP)
+        _wait_until_stopped(pid)
+        if not _is_locked(store):
+            return
+        os.kill(pid, signal.SIGCONT)
+        time.sleep(0.001)
+
+
+def _wait_until_stopped(pid: int) -> None:
     """A thread that was inside the kernel stops when it leaves it, and may have taken a lock there."""
     threads = Path(f"/proc/{pid}/task")
     if not threads.exists():  # Not Linux.

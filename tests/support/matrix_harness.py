@@ -4,8 +4,6 @@ import asyncio
 import contextlib
 import os
 import signal
-import sqlite3
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -18,7 +16,7 @@ from matrix_tasks import LAG, TASKS, Cell
 from effectlog import EffectLog, Run, RunFailed, RunHeld
 from effectlog.features.approvals.answers import open_questions
 from effectlog.testing.destinations import CountingDestination
-from support.crash_harness import wait_until_stopped
+from support.crash_harness import stop_between_writes
 from support.forked import prepared
 
 Destinations = dict[Cell, CountingDestination]
@@ -69,16 +67,8 @@ class Owner:
         self._parent.recv()
 
     def pause(self) -> None:
-        """Stop it, and not in the middle of a write: a stopped process that locks the file is another
-        story."""
         assert self._process.pid is not None
-        while True:
-            os.kill(self._process.pid, signal.SIGSTOP)
-            wait_until_stopped(self._process.pid)
-            if _writable(self._path):
-                return
-            os.kill(self._process.pid, signal.SIGCONT)
-            time.sleep(0.005)
+        stop_between_writes(self._process.pid, self._path)
 
     def wake(self) -> None:
         assert self._process.pid is not None
@@ -88,16 +78,6 @@ class Owner:
     def kill(self) -> None:
         self._process.kill()
         self._process.join()
-
-
-def _writable(path: str) -> bool:
-    with contextlib.closing(sqlite3.connect(path, timeout=0, isolation_level=None)) as connection:
-        try:
-            connection.execute("BEGIN IMMEDIATE")
-        except sqlite3.OperationalError:
-            return False
-        connection.execute("ROLLBACK")
-        return True
 
 
 @contextlib.contextmanager
