@@ -111,6 +111,22 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
+    """A full garbage collection waits until the test has ended, unless the test takes minutes.
+
+    It looks through all that earlier tests imported, and stops every thread meanwhile, the heartbeat too.
+    On a busy machine that takes longer than a short lease lasts.
+    """
+    usual = gc.get_threshold()
+    if item.get_closest_marker("long") is None:
+        gc.set_threshold(*usual[:2], 2**30)
+    try:
+        return (yield)
+    finally:
+        gc.set_threshold(*usual)
+
+
 @contextmanager
 def _flock(path: Path, operation: int, mode: str = "a") -> Iterator[None]:
     """Unlocked by its word: a process that a test forked may have the file open for longer than the test

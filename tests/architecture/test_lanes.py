@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import shutil
 import subprocess
@@ -89,3 +90,9 @@ def test_a_run_that_names_its_tests_gets_all_but_the_long_ones_and_one_try_of_ea
 def test_every_place_that_the_lanes_name_exists() -> None:
     places = " ".join([lanes.CORE, *lanes.NEEDED_IN.values()]).split()
     assert [place for place in places if not (lanes.TESTS / place).exists()] == []
+
+
+def test_no_full_collection_stops_a_test_halfway() -> None:
+    before = gc.get_stats()[2]["collections"]
+    kept = [[] for _ in range(len(gc.get_objects()) + 500_000)]  # Enough for Python to want one.
+    assert gc.get_stats()[2]["collections"] == before, len(kept)

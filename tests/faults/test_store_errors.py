@@ -117,6 +117,7 @@ async def outlasts_its_lease() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.paced
 async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
