@@ -354,6 +354,8 @@ async def _settle(
 
 _REST_POLL = 0.1
 """Seconds between checks that the attempt's other work is still making progress."""
+_BODY_WAKES = 0.01
+"""Seconds that the body gets to hear of a task that has ended, before a call beside it holds the run."""
 
 
 async def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> None:
@@ -374,7 +376,7 @@ async def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> N
 async def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> bool:
     """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
     attempt = state.attempt
-    while attempt.stop_reason is None and _may_stay(state):
+    while attempt.stop_reason is None and await _may_stay(state):
         await Sleep(attempt, _REST_POLL)
         if attempt.resting.is_time_to_look():
             with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
@@ -384,10 +386,15 @@ async def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool
     return False
 
 
-def _may_stay(state: CallState) -> bool:
+async def _may_stay(state: CallState) -> bool:
     """Whether the call may keep waiting. A sync effect on the event loop may not: it blocks other work."""
-    on_loop = not state.spec.is_async and running_loop() is not None
-    return not on_loop and others_progressing(state.attempt)
+    attempt = state.attempt
+    if not state.spec.is_async and running_loop() is not None:
+        return False
+    if not attempt.waits.in_body and not others_progressing(attempt):
+        await Sleep(attempt, _BODY_WAKES)  # The last other task may have just raised, which fails the run.
+    body = attempt.waits.body
+    return (isinstance(body, asyncio.Task) and body.done()) or others_progressing(attempt)
 
 
 def leave(state: CallState) -> NoReturn:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -176,6 +177,33 @@ async def test_a_run_without_attempts_fails_over_a_mere_question(
         with pytest.raises(ActionRefused):
             await log.approve(run.id, "pay:bob", by="ann")
     assert requests() == {}
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_an_error_just_before_a_waiting_call_looks_fails_the_run(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch, turns: int
+) -> None:
+    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)
+    monkeypatch.setattr("effectlog.attempt.calls.Resting.is_time_to_look", lambda _: False)
+    question_is_open = asyncio.Event()
+
+    async def fails() -> None:
+        await question_is_open.wait()
+        for _ in range(turns):
+            time.sleep(A_MOMENT)  # So that the payment's timer is due.
+            await asyncio.sleep(0)
+        raise ValueError("a mistake beside the payment")
+
+    @durable_task(name=f"fails after {turns} turns", retry=Retry(max_attempts=1))
+    async def fails_in_between() -> None:
+        await asyncio.gather(pay("bob"), fails())
+
+    async with log.worker():
+        run = await log.enqueue(fails_in_between)
+        await questions(run)
+        question_is_open.set()
+        with pytest.raises(RunFailed, match="a mistake beside the payment"):
+            await run.result(SOON)
 
 
 @pytest.mark.parametrize("way", ON_A_LOOP)
