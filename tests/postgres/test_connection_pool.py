@@ -130,3 +130,21 @@ async def test_a_statement_that_the_server_cancels_is_tried_again(
             await asyncio.sleep(0.01)
         await somebody.execute("ROLLBACK")
     assert isinstance(await starting, c.EffectStored)
+
+
+async def test_a_store_that_closes_while_its_session_connects_leaves_no_connection(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await open_store()
+    assert await store._session.wait_up(30)
+    connected = asyncio.get_running_loop().create_future()
+
+    async def never_prepared(connection: object) -> None:
+        connected.set_result(connection)
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("effectlog.store.postgres.connection._trust_catalog_alone", never_prepared)
+    store._session._connection.terminate()
+    connection = await connected
+    await store.close()
+    assert connection.is_closed()

@@ -208,8 +208,12 @@ async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICAT
     options = _options(url, pooled=pooled, application=application)
     connection = cast("Connection", await asyncpg.connect(**options))
     if not pooled:
-        with time_limit(connection, CONNECT_TIMEOUT):
-            await _trust_catalog_alone(connection)
+        try:
+            with time_limit(connection, CONNECT_TIMEOUT):
+                await _trust_catalog_alone(connection)
+        except BaseException:  # A cancelled caller never gets the connection, so it can't close it.
+            abandon(connection)
+            raise
     return connection
 
 
