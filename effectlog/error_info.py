@@ -140,6 +140,18 @@ def _chain(
         left += zip(part.exceptions or (), getattr(cause, "exceptions", ()), strict=False)
 
 
+def with_causes(error: BaseException) -> list[BaseException]:
+    """Return the error, and all errors that it wraps or follows."""
+    seen: dict[int, BaseException] = {}
+    left: list[BaseException | None] = [error]
+    while left:
+        if (one := left.pop()) is not None and id(one) not in seen:
+            seen[id(one)] = one
+            left += one.__cause__, one.__context__
+            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+    return list(seen.values())
+
+
 def storable(text: str) -> str:
     """Escape NULs and lone surrogates, so that every store accepts the text."""
     return text.encode("utf-8", "backslashreplace").decode("utf-8").replace("\x00", "\\x00")

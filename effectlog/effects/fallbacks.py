@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog.attempt.calls import running_loop
 from effectlog.attempt.concurrent_work import release_for_replay
+from effectlog.error_info import with_causes
 from effectlog.model import EffectState
 from effectlog.user_warnings import warn
 
@@ -42,7 +43,7 @@ def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
         return
     if (own := attempt.journal.get(call.key)) is not None and own.settled_for_good:
         return
-    errors = _chain(handled)
+    errors = with_causes(handled)
     timed_out = any(isinstance(error, TimeoutError) for error in errors)
     for key, other in list(attempt.unanswered.items()):
         # Nothing links a timeout to the call that it ended, but a sibling's call in flight is unrelated.
@@ -104,18 +105,6 @@ def _handled_by_body(attempt: Attempt) -> BaseException | None:
     thread = body if isinstance(body, int) else attempt.waits.loop_thread
     found: Any = sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
     return found[1] if isinstance(found, tuple) else found  # type: ignore[no-any-return]  # a tuple before 3.12
-
-
-def _chain(error: BaseException) -> list[BaseException]:
-    """Return the error, and all errors that it wraps or follows."""
-    seen: dict[int, BaseException] = {}
-    left: list[BaseException | None] = [error]
-    while left:
-        if (one := left.pop()) is not None and id(one) not in seen:
-            seen[id(one)] = one
-            left += one.__cause__, one.__context__
-            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
-    return list(seen.values())
 
 
 def _in_except_block(handled: BaseException) -> bool:

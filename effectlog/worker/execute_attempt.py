@@ -37,6 +37,7 @@ from effectlog.worker.outcome import (
     has_crashed_too_often,
     is_control,
     report_end,
+    report_late_error,
     report_left_behind,
     report_unclaimed,
     report_unused_marks,
@@ -173,8 +174,6 @@ class AttemptExecutor:
                 error = RuntimeError(f"the task raised StopIteration: {error}")
             if error is not None:
                 done.set_exception(error)
-                if is_control(error):
-                    done.exception()  # Nobody reads it if the thread has outlived its attempt.
             else:
                 done.set_result(value)
 
@@ -208,6 +207,7 @@ class AttemptExecutor:
                     # The caller was cancelled. Release the run, but only after the body has stopped.
                     self.attempt.end(StopReason.RELEASED)
                     if self.threaded:
+                        self.body.add_done_callback(self._outlived)
                         raise
                     self._over = self._loop.create_future()
         finally:
@@ -218,6 +218,9 @@ class AttemptExecutor:
 
     def _body_done(self, _: object) -> None:
         _set_done(self._over)
+
+    def _outlived(self, body: asyncio.Future[Any]) -> None:
+        report_late_error(self.attempt, body.exception())
 
     def _time_out(self) -> None:
         if self.body is not None and not self.body.done():

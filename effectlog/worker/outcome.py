@@ -18,7 +18,7 @@ from msgspec import Struct
 from effectlog.attempt.attempt import StopReason
 from effectlog.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog.decorators.spec import TaskSpec
-from effectlog.error_info import MESSAGE_LIMIT, describe, storable, without_our_frames
+from effectlog.error_info import MESSAGE_LIMIT, describe, storable, with_causes, without_our_frames
 from effectlog.errors import (
     NEVER_RETRIED,
     ConfigurationError,
@@ -523,6 +523,8 @@ def report_end(
     """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
     if not moved.changed:
         return  # Another process already ended the attempt and logged it.
+    if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED):
+        report_late_error(attempt, error)
     if moved.state is RunState.HELD:
         logger.warning(
             # Omit the reasons for the hold, because they may contain a destination's response.
@@ -566,6 +568,24 @@ def report_end(
             exc_info=_raised(error) if _is_new_error(attempt, command) else None,
             extra=_about_error(attempt, command),
         )
+
+
+def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
+    """Log an error that the body raised after its attempt had ended, because no record shows it."""
+    for leaf in () if error is None else _leaves(error):
+        # A control signal or a cancellation among its causes means that the end itself provoked it.
+        if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
+            info = describe(leaf)
+            logger.warning(
+                "effectlog: %s had already ended when its body raised an error, which uses up no try; check "
+                "whether the next attempt would raise it too. The error: %s: %s",
+                _named(attempt),
+                info.type,
+                info.message,
+                exc_info=_raised(leaf),
+                extra=attempt.extra,
+            )
+            return
 
 
 def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:

@@ -315,3 +315,25 @@ async def test_a_thread_that_outlives_its_worker_logs_no_lost_future(
     del worker, log, run
     gc.collect()
     assert "never retrieved" not in caplog.text
+
+
+async def test_an_error_of_a_thread_that_outlives_its_worker_names_its_run(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    inside, go, threads = threading.Event(), threading.Event(), []
+
+    @durable_task
+    def fails_late() -> None:
+        threads.append(threading.current_thread())
+        inside.set()
+        go.wait(60)
+        raise ValueError("a late mistake")
+
+    async with EffectLog(tmp_path / "runs.db") as log, log.worker() as worker:
+        run = await log.enqueue(fails_late)
+        assert await asyncio.to_thread(inside.wait, 30)
+        await worker.release()
+    go.set()
+    await asyncio.to_thread(threads[0].join)
+    (line,) = (one for one in caplog.records if "a late mistake" in one.getMessage())
+    assert (line.name, line.levelname, line.run_id) == ("effectlog", "WARNING", run.id)

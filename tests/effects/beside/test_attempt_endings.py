@@ -5,7 +5,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -204,6 +206,56 @@ async def test_an_error_just_before_a_waiting_call_looks_fails_the_run(
         question_is_open.set()
         with pytest.raises(RunFailed, match="a mistake beside the payment"):
             await run.result(SOON)
+
+
+@pytest.mark.parametrize("way", ["pool", "task group"])
+async def test_an_error_that_the_hold_hides_is_logged(
+    log: EffectLog, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, way: str
+) -> None:
+    """A pool and a task group wait for the payment, so the body raises only when the run is held."""
+    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)
+    payment_waits = threading.Event()
+    monkeypatch.setattr("effectlog.attempt.calls.Resting.is_time_to_look", lambda _: payment_waits.set())
+
+    def fails() -> None:
+        assert payment_waits.wait(SOON)
+        raise ValueError("a mistake beside the payment")
+
+    def in_a_pool() -> None:
+        with ThreadPoolExecutor(2) as pool:
+            first = pool.submit(current_attempt().bind(fails))
+            pool.submit(current_attempt().bind(shop.pay_sync), "bob")
+            first.result()
+
+    async def in_a_task_group() -> None:
+        await shop.in_a_task_group([partial(asyncio.to_thread, fails), partial(pay, "bob")])
+
+    task = durable_task(name=f"fails in a {way}")(in_a_pool if way == "pool" else in_a_task_group)
+    async with log.worker():
+        run = await log.enqueue(task)
+        await until(lambda: "the run waits for the answer" in caplog.text)
+    (line,) = (one for one in caplog.records if "a mistake beside the payment" in one.getMessage())
+    assert (line.name, line.levelname, line.run_id) == ("effectlog", "WARNING", run.id)
+    assert ((await run.record()).state, requests()) == ("held", {})
+
+
+@pytest.mark.parametrize("wrapped", [False, True])
+async def test_the_hold_itself_is_not_logged_as_an_error(
+    log: EffectLog, caplog: pytest.LogCaptureFixture, wrapped: bool
+) -> None:
+    @durable_task(name=f"is held, wrapped: {wrapped}")
+    async def is_held() -> None:
+        try:
+            await pay("bob")
+        except BaseException as error:
+            if wrapped:
+                raise RuntimeError("a framework's own error") from error
+            raise
+
+    async with log.worker():
+        await log.enqueue(is_held)
+        await until(lambda: "the run waits for the answer" in caplog.text)
+    assert "Traceback" not in caplog.text
 
 
 @pytest.mark.parametrize("way", ON_A_LOOP)
