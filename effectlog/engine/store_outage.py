@@ -50,6 +50,8 @@ class Outage:
 
     def __init__(self) -> None:
         self.failing_since: dict[str, float] = {}
+        self.causes: dict[str, str] = {}
+        """The first error of each kind of operation that is failing. Later ones may be mere timeouts."""
         self._answered: dict[str, float] = {}
         self._began: float | None = None
         """When the current outage began, or None if no outage has been logged."""
@@ -62,6 +64,7 @@ class Outage:
             return
         now = time.monotonic()
         with self._lock:
+            self.causes.setdefault(what, str(error))
             since = now if began is None else max(began, self._answered.get(what, began))
             if now - self.failing_since.setdefault(what, since) < WARN_AFTER or self._began is not None:
                 return
@@ -112,6 +115,7 @@ class Outage:
             return
         with self._lock:
             self.failing_since.pop(what, None)
+            self.causes.pop(what, None)
             if self.failing_since or self._began is None:
                 return
             away, self._began = time.monotonic() - self._began, None

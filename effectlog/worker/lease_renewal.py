@@ -157,12 +157,19 @@ class Owner:
             return ""
         if now < self._refused_until:
             return self._refused
+        waited = self._overdue(now)
+        return f"{self._engine.store.name} has not answered for {waited:.1f} s" if waited else ""
+
+    def _overdue(self, now: float) -> float:
+        """Return the seconds that the renewal in flight has taken, or 0 if that is not too long yet."""
         waited = 0.0 if self._renewal_sent_at is None else now - self._renewal_sent_at
-        return (
-            f"{self._engine.store.name} has not answered for {waited:.1f} s"
-            if waited > self._heartbeat / 2
-            else ""
-        )
+        return waited if waited > self._heartbeat / 2 else 0.0
+
+    def _blame_store(self, otherwise: str = "") -> None:
+        """Keep the reason why the store refuses writes, to explain a lease that is lost."""
+        if why := self._engine.outage.causes.get("write", otherwise):
+            # Two lease periods: a renewal that commits too late for the owner still extends the stored lease.
+            self._refused, self._refused_until = why, time.monotonic() + 2 * self.lease
 
     def _look(self) -> float:
         """Return the monotonic time. If the heartbeat itself ran late, stop blaming the store for delays."""
@@ -204,6 +211,8 @@ class Owner:
                     await self._beat_now.wait()
             await self.notice_pause()
             now = self._look()
+            if self._overdue(now):  # The engine may retry a refused renewal until the lease has run out.
+                self._blame_store()
             due = self._beat_now.is_set() or now - last >= self._heartbeat
             self._beat_now.clear()
             # Renew in a separate task, so that a slow store doesn't delay the deadline checks.
@@ -227,8 +236,7 @@ class Owner:
         except EffectLogError as error:
             level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
             logger.log(level, "effectlog: a heartbeat of %s failed and is tried again: %s", self.name, error)
-            # Two lease periods: a renewal that commits too late for the owner still extends the stored lease.
-            self._refused, self._refused_until = str(error), time.monotonic() + 2 * self.lease
+            self._blame_store(str(error))
             self._beat_soon()
             return
         finally:

@@ -8,7 +8,6 @@ import logging
 import sqlite3
 import subprocess
 import sys
-import threading
 import time
 from contextlib import closing
 from typing import TYPE_CHECKING, Any
@@ -100,38 +99,38 @@ def test_what_the_system_refuses_is_the_stores_trouble(code: int) -> None:
     assert translated(error, "x").reason is StoreTrouble.TAKES_NO_WRITES
 
 
-requested = threading.Event()
-
-
-@effect(key="first")
-async def first() -> None:
-    requested.set()
-
-
-@durable_task
-async def outlasts_its_lease() -> None:
-    began_before = requested.is_set()
-    await first()
-    while not began_before:
-        await asyncio.sleep(0.01)
-
-
 @pytest.mark.slow
 @pytest.mark.paced
+@pytest.mark.parametrize("behind_a_record", [False, True])
 async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, behind_a_record: bool
 ) -> None:
-    requested.clear()
+    """Behind a record that is being retried, the renewal itself has not failed when the lease runs out."""
+    began, locked = asyncio.Event(), asyncio.Event()
+
+    @effect(key="first")
+    async def first() -> None:
+        if behind_a_record:
+            began.set()
+            await locked.wait()
+
+    @durable_task(name=f"outlasts_its_lease.{behind_a_record}")
+    async def outlasts_its_lease() -> None:
+        began_before = began.is_set()
+        await first()
+        if not began_before:
+            began.set()
+            await asyncio.Event().wait()
+
     caplog.set_level(logging.DEBUG, "effectlog")  # Whoever reads warnings gets one line for the whole outage.
     path = tmp_path / "runs.db"
     store = SqliteStore(path, busy_timeout=0.1)
     async with EffectLog(store, lease=1.2, check_store=False) as log, log.worker():
         run = await log.enqueue(outlasts_its_lease)
-        async with asyncio.timeout(10):
-            while not requested.is_set():
-                await asyncio.sleep(0.01)
+        await asyncio.wait_for(began.wait(), 10)
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
+            locked.set()
             async with asyncio.timeout(10):
                 while "no longer owns its run" not in caplog.text:
                     await asyncio.sleep(0.01)
