@@ -118,6 +118,27 @@ async def test_a_store_of_somebody_else_that_keeps_the_rules_passes() -> None:
     await prove(DictStore([Database()]))
 
 
+class Distant(DictStore):
+    """Each batch takes 0.4 s, which is longer than the check's first deadlines."""
+
+    async def apply(self, commands):
+        self.clock.advance(0.4)
+        return await super().apply(commands)
+
+
+async def test_a_slow_store_is_not_called_broken() -> None:
+    (await _check(Distant)).raise_if_failed()
+
+
+async def test_a_slow_store_that_is_broken_is_still_caught() -> None:
+    class Both(Distant, broken_stores.ClaimsEarly):
+        pass
+
+    report = await _check(Both, ["a parked run has no owner, and is claimed once its time has come"])
+    (failure,) = report.failed
+    assert "claimed before the due time" in failure.reason
+
+
 @pytest.mark.parametrize("kind", MISSING, ids=lambda kind: kind.__name__)
 async def test_the_check_names_what_is_missing(kind: type[DictStore]) -> None:
     report = await _check(kind, MISSING[kind])

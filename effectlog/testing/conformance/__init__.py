@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.earlier_paths import keep_as_attributes
 from effectlog.testing.conformance import claims, effects, features, reads, runs, waits
-from effectlog.testing.conformance.bench import Bench
+from effectlog.testing.conformance.bench import SOON, Bench
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Container
@@ -102,7 +102,7 @@ async def check_store(
     Args:
         open_store: returns an open store. The suite calls it several times and closes each store.
         advance: advances the store's clock by the given seconds, for stores with a movable clock. Without
-            ``advance``, the suite sleeps in real time, for a few seconds in total.
+            ``advance``, the suite sleeps in real time, for a few seconds in total, and longer on a slow store.
         shared: whether separately opened stores see the same data. Pass False for an in-memory store; the
             cross-process guarantees are then reported as skipped.
         only: the names of the guarantees to check. By default all are checked.
@@ -124,13 +124,21 @@ async def check_store(
             if guarantee.shared and not shared:
                 report.skipped[guarantee.name] = "separate instances of this store don't see the same data"
                 continue
-            await _check(guarantee, Bench(store, open_store, pass_time), report)
+            for soon in SOON:
+                bench = Bench(store, open_store, pass_time, soon)
+                failure = await _failure(guarantee, bench)
+                if failure is None or not bench.too_slow:
+                    break
+            if failure is None:
+                report.passed.append(guarantee.name)
+            else:
+                report.failed.append(failure)
     finally:
         await store.close()
     return report
 
 
-async def _check(guarantee: Guarantee, bench: Bench, report: Report) -> None:
+async def _failure(guarantee: Guarantee, bench: Bench) -> Failure | None:
     try:
         try:
             await guarantee.check(bench)
@@ -138,9 +146,8 @@ async def _check(guarantee: Guarantee, bench: Bench, report: Report) -> None:
             await bench.clean()
     except Exception as error:
         # Any exception from the store counts as a failure of this guarantee.
-        report.failed.append(Failure(guarantee.name, _reason(error)))
-    else:
-        report.passed.append(guarantee.name)
+        return Failure(guarantee.name, _reason(error))
+    return None
 
 
 def _reason(error: Exception) -> str:

@@ -23,6 +23,9 @@ _Check: TypeAlias = "Callable[[Bench], Awaitable[None]]"
 LEASE = 60.0
 """A lease duration, in seconds, that is long enough not to expire during a check."""
 
+SOON = (0.3, 3.0, 30.0)
+"""Seconds until a deadline that a check waits for. A store that is too slow for one gets the next."""
+
 ENDED = (RunState.SUCCEEDED, RunState.FAILED, RunState.CANCELLED)
 
 
@@ -96,15 +99,33 @@ class Bench:
         store: Store,
         open_store: Callable[[], Awaitable[Store]],
         pass_time: Callable[[float], Awaitable[None]] = asyncio.sleep,
+        soon: float = SOON[0],
     ) -> None:
         self.store = store
         self.pass_time = pass_time
         self.prefix = f"check-{uuid.uuid4().hex[:12]}"
         self._open_store = open_store
+        self._soon = soon
+        self._deadline: float | None = None
         self._others: list[Store] = []
         self._made: list[str] = []
         self.undo: list[c.Command] = []
         """The commands with which ``clean`` removes any scratch data other than runs."""
+
+    def deadline(self) -> float:
+        """Return the seconds until a deadline. The steps before ``pass_deadline`` must end before it."""
+        self._deadline = self.store.clock.monotonic() + self._soon
+        return self._soon
+
+    async def pass_deadline(self) -> None:
+        if not self.too_slow:
+            self._deadline = None
+        await self.pass_time(self._soon + 0.1)
+
+    @property
+    def too_slow(self) -> bool:
+        """Whether the deadline passed during the steps before it, so that a failure proves nothing."""
+        return self._deadline is not None and self.store.clock.monotonic() >= self._deadline
 
     async def other(self) -> Store:
         """Open another store object on the same data, as a second process would."""

@@ -439,10 +439,10 @@ async def _(bench: Bench) -> None:
 
 @TIME.guarantee("a renewed lease lasts from its renewal on")
 async def _(bench: Bench) -> None:
-    fence = await bench.running(lease=5 * _SHORT)
+    fence = await bench.running(lease=bench.deadline())
     renewed = await _renew(bench, 60.0, fence)
     equal(renewed.lost, frozenset(), "the runs reported as lost")
-    await bench.pass_time(5 * _PAST_SHORT)
+    await bench.pass_deadline()
     await bench.start(fence)
 
 
@@ -456,7 +456,7 @@ async def _(bench: Bench) -> None:
 
 @TIME.guarantee("an outcome that comes after the lease is recorded while no later attempt exists")
 async def _(bench: Bench) -> None:
-    fence = await bench.running(lease=2.0)
+    fence = await bench.running()
     await bench.start(fence)
     await bench.do(c.Renew(bench.name("a"), _SHORT, (fence,)))
     await bench.pass_time(_PAST_SHORT)
@@ -468,7 +468,7 @@ async def _(bench: Bench) -> None:
 
 @TIME.guarantee("doubt may be settled once the lease of the one who executes it has expired")
 async def _(bench: Bench) -> None:
-    fence = await bench.running(lease=2.0)
+    fence = await bench.running()
     await bench.start(fence)
     settlement = bench.settle_of(fence.run_id, applied=False)
     await bench.refuses(settlement, c.Refusal.BEING_EXECUTED)
@@ -487,7 +487,7 @@ async def _(bench: Bench) -> None:
 @TIME.guarantee("a retried run waits for its delay, and for nothing longer")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    await bench.end(fence, RunState.PENDING, delay=1.0)
+    await bench.end(fence, RunState.PENDING, delay=60.0)
     equal(await bench.claim(), [], "the runs claimed during the delay")
     fence = await bench.running()
     await bench.end(fence, RunState.PENDING, delay=_SHORT)

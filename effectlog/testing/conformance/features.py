@@ -161,9 +161,9 @@ async def _(bench: Bench) -> None:
 
 @APPROVALS.guarantee("a question that nobody answers in time wakes its run, and is rejected for good")
 async def _(bench: Bench) -> None:
-    run_id = await _asked(bench, within=0.3)
+    run_id = await _asked(bench, within=bench.deadline())
     equal(await bench.claim(), [], "the runs claimed before the due time")
-    await bench.pass_time(0.4)
+    await bench.pass_deadline()
     await bench.refuses(_answer(run_id), c.Refusal.LATE)
     equal(await bench.claim(), [run_id], "the runs claimed after the due time")
     fence = c.Fence(run_id, (await bench.run(run_id)).attempt)
@@ -173,9 +173,9 @@ async def _(bench: Bench) -> None:
 
 @APPROVALS.guarantee("an approval that was not used in time is void, and a person is asked anew")
 async def _(bench: Bench) -> None:
-    run_id = await _asked(bench, within=0.3)
+    run_id = await _asked(bench, within=bench.deadline())
     await bench.do(_answer(run_id))
-    await bench.pass_time(0.4)
+    await bench.pass_deadline()
     fence = await bench.take(run_id)
     expect_refused(await _start(bench, fence), c.Refusal.UNAPPROVED)
     again = await _ask(bench, fence, fingerprints={"cents": "2999"})

@@ -35,13 +35,13 @@ def _send(run_id: str, value: bytes = b"1", key: str = "paid") -> c.Mark:
 @WAITS.guarantee("a parked run has no owner, and is claimed once its time has come")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    equal(await _sleep(bench, fence, 0.3), RunState.WAITING, "the run's state")
+    equal(await _sleep(bench, fence, bench.deadline()), RunState.WAITING, "the run's state")
     row = await bench.run(fence.run_id)
     equal((row.state, row.owner, row.lease_expires), (RunState.WAITING, None, 0.0), "state, owner and lease")
     equal(row.waiting and (row.waiting.kind, row.waiting.key), (MarkKind.TIMER, "nap"), "the run's wait")
     equal(row.waiting and row.waiting.until, row.due_at, "the end of the wait")
     equal(await bench.claim(), [], "the runs claimed before the due time")
-    await bench.pass_time(0.4)
+    await bench.pass_deadline()
     equal(await bench.claim(), [fence.run_id], "the runs claimed after the due time")
     equal((await bench.run(fence.run_id)).waiting, None, "the run's wait after it was claimed")
 
@@ -158,11 +158,11 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     fence = await bench.running()
     over = c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence)
-    await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
+    await _mark(bench, fence, MarkKind.TIMER, "day", delay=bench.deadline())
     await bench.refuses(over, c.Refusal.EARLY)
     wait = c.Wait(MarkKind.SIGNAL, "paid", deadline="day")
     equal(await bench.park(fence, wait), RunState.WAITING, "the run's state")
-    await bench.pass_time(0.4)
+    await bench.pass_deadline()
     await bench.do(_send(fence.run_id))
     again = await bench.take(fence.run_id)
     mark = await _mark(bench, again, MarkKind.OVER, "day", signal="paid")
@@ -172,9 +172,9 @@ async def _(bench: Bench) -> None:
 @WAITS.guarantee("a deadline is not recorded as passed where the signal came in time")
 async def _(bench: Bench) -> None:
     fence = await bench.running()
-    await _mark(bench, fence, MarkKind.TIMER, "day", delay=0.3)
+    await _mark(bench, fence, MarkKind.TIMER, "day", delay=bench.deadline())
     await bench.do(_send(fence.run_id))
-    await bench.pass_time(0.4)
+    await bench.pass_deadline()
     over = c.Mark(fence.run_id, MarkKind.OVER, "day", signal="paid", fence=fence)
     refused = await bench.refuses(over, c.Refusal.CHANGED)
     equal(refused.mark and refused.mark.value, b"1", "the returned signal")
@@ -201,14 +201,14 @@ async def _(bench: Bench) -> None:
 async def _(bench: Bench) -> None:
     for answered in (False, True):
         fence = await bench.started(policy=Policy.LOOK_UP)
-        wait = c.Wait(MarkKind.DOUBT, "charge", delay=60.0 if answered else 0.3)
+        wait = c.Wait(MarkKind.DOUBT, "charge", delay=60.0 if answered else bench.deadline())
         equal(await bench.park(fence, wait), RunState.WAITING, "the run's state")
         if answered:
             settled = c.SettleEffect(fence.run_id, "charge", applied=True, by="webhook", result=b"1")
             accepted(await bench.do(settled), c.EffectStored)
         else:
             equal(await bench.claim(), [], "the runs claimed before the due time")
-            await bench.pass_time(0.4)
+            await bench.pass_deadline()
         equal(await bench.claim(), [fence.run_id], f"the runs claimed, answered: {answered}")
 
 
