@@ -6,13 +6,14 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
+from typing import Any
 
 import asyncpg
 import pytest
 from support.postgres_commands import create, do, finish, new_run, running, start
 from support.postgres_server import Server
 
-from effectlog.errors import StoreError
+from effectlog.errors import StoreError, StoreTrouble
 from effectlog.model import EffectState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
@@ -35,6 +36,16 @@ async def _promote(standby: Server) -> None:
     connection = await asyncpg.connect(standby.url)
     await connection.execute("SELECT pg_promote()")
     await connection.close()
+
+
+async def _once_unlocked(store: PostgresStore, command: c.Command) -> Any:
+    """Repeat a command, as the engine does, if the heartbeat happened to lock its run at each try."""
+    while True:
+        try:
+            return await do(store, command)
+        except StoreError as error:
+            if error.reason is not StoreTrouble.RUN_LOCKED:
+                raise
 
 
 async def _round() -> None:
@@ -71,10 +82,10 @@ async def _load_and_kill(store: PostgresStore, primary: Server, standby: Server)
     async def effects(fence: c.Fence) -> None:
         while not over.is_set():
             key = f"charge-{completed[fence]}"
-            started = await do(store, start(fence, key))
+            started = await _once_unlocked(store, start(fence, key))
             assert isinstance(started, c.EffectStored), f"a start was lost or repeated: {started}"
             assert started.effect.requests == 1
-            finished = await do(store, finish(fence, key))
+            finished = await _once_unlocked(store, finish(fence, key))
             assert finished.effect.result == b"1"
             completed[fence] += 1
 
