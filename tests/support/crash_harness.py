@@ -130,7 +130,7 @@ def stop_between_writes(pid: int, store: str) -> None:
     while True:
         os.kill(pid, signal.SIGSTOP)
         _wait_until_stopped(pid)
-        if not _is_locked(store):
+        if not is_locked(store):
             return
         os.kill(pid, signal.SIGCONT)
         time.sleep(0.001)
@@ -146,7 +146,8 @@ def _wait_until_stopped(pid: int) -> None:
         time.sleep(0.001)
 
 
-def _is_locked(store: str) -> bool:
+def is_locked(store: str) -> bool:
+    """Whether somebody holds a write transaction on this SQLite file."""
     connection = sqlite3.connect(store, timeout=0.02, isolation_level=None)
     try:
         connection.execute("BEGIN IMMEDIATE")

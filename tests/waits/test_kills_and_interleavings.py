@@ -4,17 +4,16 @@ sends again."""
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
 import random
 import signal as signals
-import sqlite3
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import psutil
 import pytest
 import wait_app
+from support.crash_harness import is_locked
 from support.forked import prepared
 from wait_app import delivered, follow_up, store_at
 
@@ -80,7 +79,7 @@ async def _stop_and_go_on(place: str, order: str, point: Boundary | None, number
         try:
             await _is_stopped(stopped, number)
             # Whoever stands still in a transaction keeps all others out of an SQLite file: not here.
-            while number is signals.SIGSTOP and _is_locked(place):
+            while number is signals.SIGSTOP and place.endswith(".db") and is_locked(place):
                 os.kill(stopped.pid, signals.SIGCONT)
                 await asyncio.sleep(0.01)
                 await _is_stopped(stopped, number)
@@ -125,18 +124,6 @@ async def _is_stopped(process: Any, number: signals.Signals) -> None:
     async with asyncio.timeout(60):
         while psutil.Process(process.pid).status() != psutil.STATUS_STOPPED:
             await asyncio.sleep(0.01)
-
-
-def _is_locked(place: str) -> bool:
-    if " " in place:
-        return False
-    with contextlib.closing(sqlite3.connect(place, timeout=0, isolation_level=None)) as connection:
-        try:
-            connection.execute("BEGIN IMMEDIATE")
-        except sqlite3.OperationalError:
-            return True
-        connection.execute("ROLLBACK")
-        return False
 
 
 async def _reminded(run: Run[str]) -> None:
