@@ -22,6 +22,7 @@ from support.fault_processes import Crew, judge, left, requests_made, whole
 
 from effectlog import EffectLog, NotApplied, Retry, RunState, durable_task, effect, signal
 from effectlog.testing.conformance import GUARANTEES
+from effectlog.testing.destinations import Fault
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -180,6 +181,11 @@ async def test_every_run_is_done_and_every_second_request_is_a_kills(
     chance = random.Random(runs)
     async with EffectLog(crew.db) as log:
         await log.enqueue_many(fault_app.sends, [()] * runs)
+        # A few random kills can all miss the requests, so the first kill waits for one that gets no answer.
+        destination.next_request(Fault(delay_after=60.0))
+        first = crew.start("work", lease=5.0, concurrency=4)
+        destination.wait_for_effects(1, timeout=30.0)
+        crew.kill(first)
         for _ in range(WORKERS):
             crew.start("work", lease=5.0, concurrency=4)
         while unfinished := await left(log):
