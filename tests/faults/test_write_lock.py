@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-    from effectlog.testing import CountingDestination
+    from effectlog.testing import CountingDestination, MovableClock
 
 BUSY_TIMEOUT = 0.2
 requested: list[str] = []
@@ -83,17 +83,17 @@ async def test_live_effects_and_claims_go_on_by_themselves_once_it_is_free(
 
 @pytest.mark.slow
 async def test_a_worker_whose_claims_fail_claims_again(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, movable_clock: MovableClock
 ) -> None:
     requested.clear()
     path = tmp_path / "runs.db"
-    async with EffectLog(
-        path
-    ) as other:  # Prepared, so that the worker's own start needs no more than a claim.
+    # Prepared, so that the worker's own start needs no more than a claim.
+    async with EffectLog(SqliteStore(path, clock=movable_clock)) as other:
         run = await other.enqueue(talk.with_options(delay=0.5), "due in between")
-        store = SqliteStore(path, busy_timeout=BUSY_TIMEOUT)
+        store = SqliteStore(path, busy_timeout=BUSY_TIMEOUT, clock=movable_clock)
         async with EffectLog(store) as log, log.worker():
             with locked(path):
+                movable_clock.advance(1.0)
                 async with asyncio.timeout(10):
                     while "the store can't be used for now" not in caplog.text:
                         await asyncio.sleep(0.02)
