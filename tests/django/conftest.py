@@ -37,6 +37,8 @@ class Mailbox:
     def __init__(self) -> None:
         self.mails: list[Message] = []
         self.tries: list[str] = []
+        self.silent = False
+        """Accept mail, but give no answer until the sender hangs up."""
 
     async def handle_DATA(self, server: Any, _session: Any, envelope: Any) -> str:
         (to,) = envelope.rcpt_tos
@@ -45,7 +47,8 @@ class Mailbox:
         if "unknown" in to or ("busy" in to and first):
             return "550 No such user" if "unknown" in to else "451 Try again"
         self.mails.append(message_from_bytes(envelope.content))
-        await asyncio.sleep(0.03)  # So that some kills fall between the acceptance and its answer.
+        if self.silent:
+            await asyncio.Event().wait()
         if "lost" in to and first:
             server.transport.abort()
         return "250 OK"

@@ -56,14 +56,16 @@ def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: s
     project.scenario("orders", str(orders))
     with CountingDestination("replay") as provider, EffectLog(project.store) as log:
         project.environment["PROVIDER"] = provider.url
+        mailbox.silent = True  # So a kill falls between the acceptance and its answer, however late it comes.
         for number in range(kills):
+            sent = len(mailbox.mails)
             with project.started(*WORKER, "--concurrency=4", "--log-level=error") as worker:
                 read_until(worker, "serves")
                 if number < kills / 2:
                     time.sleep(random.uniform(0.05, 0.3))  # The moment of the kill, not a wait.
                 else:  # The receipts queue behind the sales, so aim at them.
-                    sent = len(mailbox.mails)
                     until(lambda: len(mailbox.mails) > sent)  # noqa: B023 - called at once
+        mailbox.silent = False
         resolved = []
 
         def is_done() -> bool:
@@ -87,7 +89,7 @@ def test_a_shop_is_right_to_the_cent(project: Project, mailbox: Any, database: s
     }
     lost = sum(attempt.outcome == "expired" for run in runs for attempt in run.attempts)
     assert lost > 0
-    assert resolved or kills == 2
+    assert any(resolved)
     print(
         f"{database}: {kills} kills, {lost} lost attempts, {orders} orders, {len(requests)} requests, "
         f"{len(charges)} charges, {len(mailbox.mails)} mails, {len(resolved)} held ({sum(resolved)} had arrived)"
