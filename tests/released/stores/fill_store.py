@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import compat_app as app
 from opentelemetry.trace import NonRecordingSpan, SpanContext, use_span
+from support.crash_harness import stop_between_writes
 from support.released_stores import contents, requests
 
 from effectlog import Applied, EffectLog, NotApplied
@@ -229,7 +230,10 @@ def main() -> None:
         begin_without_a_secret(unsealed.sync)
         with worker("stopped") as stopped, EffectLog(STORE, fingerprint_secret=app.SECRET) as opened:
             runs.have_requested(*LATE)
-            stopped.send_signal(signal.SIGSTOP)
+            if "://" in STORE:
+                stopped.send_signal(signal.SIGSTOP)
+            else:
+                stop_between_writes(stopped.pid, STORE)
             log = opened.sync
             with worker("killed", EFFECTLOG_FINGERPRINT_SECRET=app.SECRET):
                 let_late_answers_come(log, stopped)
