@@ -163,13 +163,34 @@ def hold_the_interpreter_for(seconds: float) -> str:
     return "greedy"
 
 
+@effect(key="greedy")
+def hold_the_interpreter_until(done: str) -> str:
+    """The same, until a file is there. At each word to go on it lets go for a moment, and looks for that."""
+    send(os.environ["DESTINATION"], {"operation": "greedy"}, key=operation_id())
+    say("blocking")
+    if current_attempt().number == 1:
+        while not os.access(done, os.F_OK):
+            ctypes.PyDLL(None).read(sys.stdin.fileno(), ctypes.create_string_buffer(1), 1)
+            time.sleep(0.02)
+        say("let go")
+    return "greedy"
+
+
 @durable_task
 async def blocks_its_loop(seconds: float) -> str:
     return block_for(seconds)
 
 
 @durable_task
+async def holds_the_interpreter_until(done: str) -> str:
+    value = hold_the_interpreter_until(done)
+    await asyncio.sleep(0)
+    return value
+
+
+@durable_task
 async def holds_the_interpreter(seconds: float) -> str:
+    """For the tests of released builds, which run with today's apps."""
     value = hold_the_interpreter_for(seconds)
     await asyncio.sleep(0)
     return value

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from contextlib import AsyncExitStack
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
@@ -64,6 +65,11 @@ def work_until_killed(path: str, point: str) -> None:
     asyncio.run(main())
 
 
+async def last_tick(log: EffectLog) -> float:
+    (schedule,) = await log.list_schedules()
+    return schedule.last_at.timestamp() if schedule.last_at else 0.0
+
+
 def work_beside_others(store: str, seconds: int, workers: int, working: float, ready: Barrier) -> None:
     """Work for a while, with runs that have no key, so that nothing but the schedule keeps them apart."""
     keyed = Enqueuer.tick
@@ -76,6 +82,10 @@ def work_beside_others(store: str, seconds: int, workers: int, working: float, r
             for _ in range(workers):
                 await stack.enter_async_context(log.worker(tasks=[ticks]))
             await asyncio.to_thread(ready.wait)
+            all_open = time.time()
             await asyncio.sleep(working)
+            async with asyncio.timeout(20):  # Until two ticks follow the last change of the schedule.
+                while await last_tick(log) <= all_open + seconds:
+                    await asyncio.sleep(0.05)
 
     asyncio.run(main())

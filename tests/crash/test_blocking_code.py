@@ -1,15 +1,16 @@
 """The lease outlives whatever user code does to its loop and its threads, or its loss is noticed and said."""
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import crash_tasks
 import pytest
+from support.crash_harness import is_locked
 
 from effectlog import EffectLog
 from effectlog.testing.destinations import CountingDestination
 
-LEASE = 0.3
 KEPT = 1.0
 """A lease that is to be kept: what else the machine does must not take a heartbeat of it by itself."""
 
@@ -48,17 +49,29 @@ async def test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said(
 
     Its late result is not stored, and the log says why.
     """
-    async with EffectLog(store, lease=LEASE, check_store=False) as log:
-        run = await log.enqueue(crash_tasks.holds_the_interpreter, 4 * LEASE)
-        first = spawn(f"--lease={LEASE}")
+    done = Path(f"{store}-taken-over")
+
+    async def keep_the_store_writable() -> None:
+        """A heartbeat that was caught inside its transaction would keep the file locked for everybody."""
+        while not done.exists():
+            if await asyncio.to_thread(is_locked, store):
+                first.go()
+            await asyncio.sleep(0.1)
+        first.go()
+
+    async with EffectLog(store, check_store=False) as log:
+        run = await log.enqueue(crash_tasks.holds_the_interpreter_until, str(done))
+        first = spawn(f"--lease={KEPT}")
         await asyncio.to_thread(first.wait_for, "blocking")
+        unlocking = asyncio.create_task(keep_the_store_writable())
         async with log.worker(name="B"):
             holding = asyncio.create_task(asyncio.to_thread(first.wait_for, "let go"))
             while len((await run.record()).attempts) == 1:
                 await asyncio.sleep(0.01)
             assert not holding.done()
+            done.touch()
             await run.result(timeout=20)
-        await holding
+        await asyncio.gather(unlocking, holding)
         other = await log.enqueue(crash_tasks.one_async, "keyed")
         await other.result(timeout=10)  # By A, so it has dealt with its loss.
         record = await run.record()

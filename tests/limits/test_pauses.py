@@ -10,6 +10,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.failing_store import FailingStore, holds
 
 from effectlog import (
     AttemptOutcome,
@@ -226,11 +227,20 @@ async def ask_looked_up(who: str) -> None:
 
 
 @pytest.mark.slow
-async def test_look_ups_count_as_requests(log: EffectLog) -> None:
-    async with asyncio.timeout(20), log.worker(tasks=[ask_looked_up]):
+async def test_look_ups_count_as_requests(tmp_path: Path) -> None:
+    """Each gap counts from when the request before it was asked for: that one may have gone out late."""
+    store = FailingStore(str(tmp_path / "runs.db"))
+    asked_at: dict[int, float] = {}
+
+    def note(commands: Any) -> None:
+        if holds(commands, "StartEffect") or holds(commands, "CountLookUp"):
+            asked_at[len(sent)] = time.monotonic()
+
+    store.fail = note
+    async with asyncio.timeout(20), EffectLog(store) as log, log.worker(tasks=[ask_looked_up]):
         run = await log.enqueue(ask_looked_up, "a")
         while (await run.record()).state is not RunState.HELD:
             await asyncio.sleep(0.02)
     times = [at for _, at in sent]
     assert len(times) > 2
-    assert all(later - at > 0.45 for at, later in itertools.pairwise(times)), sent
+    assert all(later - asked_at[number] > 0.45 for number, later in enumerate(times[1:])), (asked_at, sent)

@@ -27,7 +27,8 @@ if TYPE_CHECKING:
 
     from effectlog.store import commands as c
 
-SLOW = Destination("slow", account="live", rate=Rate(1, per=3))
+SLOW = Destination("slow", account="live", rate=Rate(1, per=30))
+"""No second request is due before the test is over."""
 sent: list[str] = []
 
 
@@ -59,10 +60,10 @@ async def test_who_waits_for_a_rate_holds_nothing(tmp_path: Path) -> None:
                 (MarkKind.RATE, "slow (live)")
             }
             ends = sorted(run.waiting.until for run in waiting if run.waiting and run.waiting.until)
-            assert (ends[1] - ends[0]).total_seconds() == pytest.approx(3, abs=0.3), "they go on at once"
+            assert (ends[1] - ends[0]).total_seconds() == pytest.approx(30, abs=0.3), "they go on at once"
             listed = terminal.inside("limits")
             assert "slow (live)" in listed.out
-            assert "one in 3 s" in listed.out
+            assert "one in 30 s" in listed.out
             assert (
                 "waits for a slot: rate limit slow (live) until"
                 in terminal.inside("runs", "--state", "waiting").out

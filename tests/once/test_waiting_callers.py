@@ -365,7 +365,7 @@ async def test_the_run_goes_back_after_its_request_when_the_caller_ends(log: Eff
 @pytest.mark.paced
 async def test_a_request_that_never_returns_keeps_a_cancelled_caller_for_a_lease_at_most(store: str) -> None:
     begun, _ = gate("first")
-    async with EffectLog(store, lease=0.5) as log, log.worker(tasks=[caller]):
+    async with EffectLog(store, lease=1.25) as log, log.worker(tasks=[caller]):
         run = await log.enqueue(caller)
         await begun.wait()
         await run.cancel()

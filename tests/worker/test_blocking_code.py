@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from effectlog import RunRecord
 
 LEASE = 0.6
+KEPT = 1.25
+"""A lease that is to be kept: it survives a standstill of half a second."""
 
 
 @effect(key="block:{seconds}")
@@ -54,8 +56,8 @@ async def holds_interpreter(seconds: float) -> str:
 @pytest.mark.paced
 @pytest.mark.parametrize("share", [0.8, 3.0])
 async def test_the_lease_survives_and_the_warning_names_who_and_how_long(field: Field, share: float) -> None:
-    seconds = share * LEASE
-    async with EffectLog(field.db, lease=LEASE) as log:
+    seconds = share * KEPT
+    async with EffectLog(field.db, lease=KEPT) as log:
 
         async def execute() -> RunRecord:
             async with log.worker():
@@ -90,13 +92,13 @@ async def test_no_peer_starts_a_run_whose_loop_is_blocked_for_three_leases(
 @pytest.mark.paced
 async def test_code_that_holds_the_interpreter_ends_once(field: Field) -> None:
     """The whole process stands still: the lease may be lost, and then the loss is noticed and told."""
-    async with EffectLog(field.db, lease=LEASE) as log:
+    async with EffectLog(field.db, lease=KEPT) as log:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", EffectLogWarning)
             async with log.worker():
-                short = await log.enqueue(holds_interpreter, LEASE * 0.5)
+                short = await log.enqueue(holds_interpreter, KEPT * 0.5)
                 assert await short.result(10) == "held"
-                long = await log.enqueue(holds_interpreter, LEASE * 2)
+                long = await log.enqueue(holds_interpreter, KEPT * 2)
                 assert await long.result(10) == "held"
         assert len((await short.record()).attempts) == 1
         record = await long.record()
@@ -146,10 +148,10 @@ async def test_a_block_that_has_not_ended_is_in_the_log_already(
 async def test_many_blocking_threads_of_the_default_pool_do_not_stop_the_heartbeat(field: Field) -> None:
     @durable_task(name="fills the pool")
     async def fills_the_pool() -> int:
-        await asyncio.gather(*(asyncio.to_thread(time.sleep, 0.15) for _ in range(60)))
+        await asyncio.gather(*(asyncio.to_thread(time.sleep, 0.3 * KEPT) for _ in range(60)))
         return 1
 
-    async with EffectLog(field.db, lease=0.5) as log, EffectLog(field.db, lease=0.5) as peer, log.worker():
+    async with EffectLog(field.db, lease=KEPT) as log, EffectLog(field.db, lease=KEPT) as peer, log.worker():
         run = await log.enqueue(fills_the_pool)
         while not (await run.record()).attempts:
             await asyncio.sleep(0.005)
@@ -182,16 +184,16 @@ async def test_two_hundred_runs_on_a_short_lease_are_all_kept(field: Field) -> N
 async def test_an_effect_of_many_leases_is_one_attempt_and_one_request(field: Field) -> None:
     @effect(key="long")
     async def long_effect() -> str:
-        await asyncio.sleep(2.5)
+        await asyncio.sleep(5 * KEPT)
         return "sent"
 
     @durable_task(name="many leases")
     async def many_leases() -> str:
         return await long_effect()
 
-    logs = [EffectLog(field.db, lease=0.5) for _ in range(3)]
+    logs = [EffectLog(field.db, lease=KEPT) for _ in range(3)]
     async with logs[0] as a, logs[1] as b, logs[2] as c, a.worker(), b.worker(), c.worker():
         run = await a.enqueue(many_leases)
-        assert await run.result(10) == "sent"
+        assert await run.result(20) == "sent"
         record = await run.record()
     assert (len(record.attempts), record.effects[0].requests) == (1, 1)

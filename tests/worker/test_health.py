@@ -150,18 +150,22 @@ def test_a_process_that_was_stopped_is_well_as_soon_as_it_goes_on(terminal: Term
 
 
 async def test_an_engine_that_hangs_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(health_endpoint, "PATIENCE", 0.05)
+    monkeypatch.setattr(health_endpoint, "PATIENCE", SOON)  # A busy machine is slow to wake the engine.
+    go_on = threading.Event()
 
     async def hang() -> None:
-        time.sleep(1.0)
+        go_on.wait(SOON)
 
     async with EffectLog(tmp_path / "hangs.db", lease=0.3) as log:
         engine = log.run_service.engine
         health = Health(log._runtime, "nobody", lambda: True)
         assert health.not_live() == ""
         hanging = engine.call(hang())
-        while not (found := health.not_live()):
-            assert not hanging.done()
+        with monkeypatch.context() as impatient:
+            impatient.setattr(health_endpoint, "PATIENCE", 0.05)
+            while not (found := health.not_live()):
+                assert not hanging.done()
+        go_on.set()
         assert "has not turned" in found
         hanging.result(SOON)
         assert health.not_live() == ""

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 
 SOON = 10.0
 """Seconds, on a busy machine: what is not ended takes 60, and a lease 30."""
+LIMIT = 1.5
+"""Seconds of a timeout or a lease that must not end before the drain has begun, on a busy machine too."""
 
 calls: list[str] = []
 sent = threading.Event()
@@ -548,7 +550,7 @@ async def test_a_cancel_interrupts_it(log: EffectLog) -> None:
     assert record.effects[0].in_doubt
 
 
-@durable_task(name="released.times out", timeout=0.3, retry=Retry(max_attempts=1))
+@durable_task(name="released.times out", timeout=LIMIT, retry=Retry(max_attempts=1))
 async def times_out() -> None:
     await hangs()
 
@@ -568,13 +570,13 @@ async def test_an_attempt_that_lost_its_run_still_sends_in_evidence(log: EffectL
     assert states(record) == {"hangs": "completed"}
 
 
-@effect(key="limited", timeout=0.3)
+@effect(key="limited", timeout=LIMIT)
 async def limited() -> None:
     sent.set()
     await asyncio.sleep(60)
 
 
-@effect(key="limited", timeout=0.3)
+@effect(key="limited", timeout=LIMIT)
 def limited_blocking() -> None:
     sent.set()
     answered.wait(60)
@@ -594,7 +596,7 @@ def waits_for_a_limited_thread() -> None:
 async def test_it_is_awaited_to_the_end_of_its_timeout(log: EffectLog, task: Any) -> None:
     began = time.monotonic()
     record = await released(log, task)
-    assert 0.3 <= time.monotonic() - began < SOON
+    assert LIMIT <= time.monotonic() - began < SOON
     if task is waits_for_a_limited_one:
         assert outcomes(record) == ["released"]
         assert record.effects[0].in_doubt
@@ -603,10 +605,10 @@ async def test_it_is_awaited_to_the_end_of_its_timeout(log: EffectLog, task: Any
 
 
 async def test_without_a_timeout_it_is_awaited_for_one_lease(tmp_path: Path) -> None:
-    async with EffectLog(tmp_path / "runs.db", lease=0.9) as log:
+    async with EffectLog(tmp_path / "runs.db", lease=LIMIT) as log:
         began = time.monotonic()
         record = await released(log, waits_for_one_that_hangs)
-        assert 0.9 <= time.monotonic() - began < SOON
+        assert LIMIT <= time.monotonic() - began < SOON
     assert outcomes(record) == ["released"]
     assert record.effects[0].in_doubt
 

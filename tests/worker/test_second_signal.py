@@ -30,7 +30,8 @@ class Closing(SqliteStore):
     async def close(self):
         if {ready!r} in told:
             print("closing", flush=True)
-            await asyncio.sleep({seconds})
+            while not os.path.exists(sys.argv[1] + ".may close"):
+                await asyncio.sleep(0.01)
         await super().close()
 
 told = []
@@ -44,9 +45,9 @@ asyncio.run(main())
 
 
 @contextlib.contextmanager
-def _serving(db: Path, seconds: float) -> Iterator[subprocess.Popen[str]]:
-    """A worker of a program of somebody's own, whose store takes so long to close, once it serves."""
-    program = CLOSING.format(ready="ready", seconds=seconds)
+def _serving(db: Path) -> Iterator[subprocess.Popen[str]]:
+    """A worker of a program of somebody's own, whose store waits for a file to close, once it serves."""
+    program = CLOSING.format(ready="ready")
     with subprocess.Popen([sys.executable, "-c", program, db], stdout=subprocess.PIPE, text=True) as process:
         try:
             _expect(process, "ready")
@@ -63,18 +64,19 @@ def _expect(process: subprocess.Popen[str], line: str) -> None:
 @pytest.mark.paced
 @pytest.mark.parametrize("more", [1, 2], ids=["a second one", "a third one"])
 def test_a_sigterm_while_the_log_closes_ends_nothing_in_between(tmp_path: Path, more: int) -> None:
-    with _serving(tmp_path / "runs.db", 0.4) as process:
+    with _serving(tmp_path / "runs.db") as process:
         process.send_signal(signal.SIGTERM)
         _expect(process, "closing")
         for _ in range(more):
             process.send_signal(signal.SIGTERM)
             time.sleep(0.05)  # Two of a kind may arrive as one.
+        (tmp_path / "runs.db.may close").touch()
         _expect(process, "closed")
         assert process.wait(20) == 0
 
 
 def test_a_log_that_does_not_close_keeps_no_process_that_was_told_twice(tmp_path: Path) -> None:
-    with _serving(tmp_path / "runs.db", 600) as process:
+    with _serving(tmp_path / "runs.db") as process:
         process.send_signal(signal.SIGTERM)
         _expect(process, "closing")
         process.send_signal(signal.SIGTERM)

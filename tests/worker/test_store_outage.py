@@ -95,12 +95,13 @@ async def test_a_renewal_or_an_end_that_comes_too_late_changes_nothing(field: Fi
 
 @pytest.mark.paced
 async def test_lateness_is_never_recorded_as_failure(field: Field) -> None:
-    async with EffectLog(field.db, lease=0.4) as log, EffectLog(field.db, lease=0.4) as peer:
+    lease = 1.2  # It survives a standstill of half a second.
+    async with EffectLog(field.db, lease=lease) as log, EffectLog(field.db, lease=lease) as peer:
         async with log.worker():
-            run = await log.enqueue(nap.with_options(delay=0.0), 2.0)
+            run = await log.enqueue(nap.with_options(delay=0.0), 5 * lease)
             while (await run.record()).state is not RunState.RUNNING:
                 await asyncio.sleep(0.005)
             async with peer.worker():
-                assert await run.result(10) == "slept"
+                assert await run.result(20) == "slept"
         record = await run.record()
     assert (record.state, len(record.attempts), record.error) == (RunState.SUCCEEDED, 1, None)

@@ -73,7 +73,7 @@ async def test_a_live_worker_takes_over_fifty_runs_of_a_killed_one(field: Field,
 
 async def test_runs_of_the_only_worker_go_on_with_the_next_one(field: Field, log: EffectLog) -> None:
     doomed = field.worker()
-    run = await log.enqueue(two, "a", 0.2)
+    run = await log.enqueue(stays_once, "a")
     await completed(run, 1)
     doomed.kill()
     assert (await run.record()).state is RunState.RUNNING

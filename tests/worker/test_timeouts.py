@@ -17,6 +17,7 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog.context import attempt_or_none
 
 if TYPE_CHECKING:
     from support.worker_processes import Field
@@ -67,6 +68,8 @@ def sync_body() -> str:
 @durable_task(name="sync body with a late effect", timeout=0.1, retry=ONCE)
 def late_effect() -> str:
     time.sleep(0.3)
+    while attempt_or_none().stop_reason is None:  # The timer fires on the loop, which may be late.
+        time.sleep(0.005)
     return sync_effect()
 
 
@@ -130,8 +133,6 @@ async def test_an_effect_waits_for_a_renewal_where_its_timeout_does_not_fit_the_
 
     @effect(key="needs time", timeout=0.5)
     async def needs_time() -> None:
-        from effectlog.context import attempt_or_none
-
         attempt = attempt_or_none()
         assert attempt is not None
         left.append(attempt.lease_until - time.monotonic())
