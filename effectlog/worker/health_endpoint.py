@@ -46,7 +46,9 @@ _TEXT = "text/plain; charset=utf-8"
 
 def _silent_for(check: SharedRead[Any]) -> float | None:
     """Wait briefly for a new check, then return the seconds since the last success, or None if none yet."""
-    wait([check.latest()], PATIENCE)
+    latest = check.latest()
+    if wait([latest], PATIENCE).done and not latest.cancelled() and latest.exception() is None:
+        return 0.0  # A future wakes its waiters before the callback that sets ``answered_at``.
     return None if check.answered_at is None else time.monotonic() - check.answered_at
 
 

@@ -171,6 +171,16 @@ async def test_an_engine_that_hangs_is_told(tmp_path: Path, monkeypatch: pytest.
         assert health.not_live() == ""
 
 
+async def test_an_answer_counts_before_its_time_is_noted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A future wakes whoever waits for it before it calls its callbacks."""
+    monkeypatch.setattr(health_endpoint, "PATIENCE", SOON)
+    monkeypatch.setattr(health_endpoint.SharedRead, "_note", lambda *_: None)
+    async with EffectLog(tmp_path / "runs.db") as log:
+        assert Health(log._runtime, "nobody", lambda: True).not_ready() == ""
+
+
 @pytest.fixture
 def door(tmp_path: Path) -> Iterator[Probes]:
     """The door of a worker that is well, in this process."""
