@@ -7,7 +7,8 @@ import os
 import time
 from typing import TYPE_CHECKING
 
-from effectlog import Destination, EffectLog, Rate, durable_task, effect
+from effectlog import Destination, EffectLog, Rate, current_attempt, durable_task, effect
+from effectlog.effects import call
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -16,6 +17,8 @@ RATE = Rate(int(os.environ.get("REQUESTS_A_SECOND", "100")), per=1, burst=int(os
 API = Destination("counted", rate=RATE)
 counted: list[str] = []
 """The file in which arrivals are counted."""
+asked_at: dict[str, float] = {}
+"""By run: when its effect asked the store for the slot that it got."""
 
 
 @effect(key="post", destination=API)
@@ -34,13 +37,24 @@ async def posts(number: int) -> int:
 def arrive(path: str, number: int) -> None:
     """Count a request where all processes of the machine do; one write of a line is never torn."""
     file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-    os.write(file, f"{time.monotonic()} {number}\n".encode())
+    os.write(file, f"{time.monotonic()} {number} {asked_at[current_attempt().run_id]}\n".encode())
     os.close(file)
 
 
-def arrivals(path: Path) -> list[tuple[float, int]]:
+def arrivals(path: Path) -> list[tuple[float, int, float]]:
+    """For each request: when it arrived, its number, and when it asked for its slot."""
     lines = [line.split() for line in path.read_text().splitlines()] if path.exists() else []
-    return sorted((float(at), int(number)) for at, number in lines)
+    return sorted((float(at), int(number), float(asked)) for at, number, asked in lines)
+
+
+def most_arrived_in_a_second(path: Path) -> int:
+    """The largest number of requests that got their slot and arrived in the same second.
+
+    A slow commit moves a request into a later second, which no limit can prevent. But a slot is good for a
+    second only, so a request that comes later than that counts where it arrives.
+    """
+    spans = [(asked if at - asked < 1.0 else at, at) for at, _, asked in arrivals(path)]
+    return max(sum(begin <= asked and at < begin + 1.0 for asked, at in spans) for begin, _ in spans)
 
 
 def most_within(times: list[float], seconds: float) -> int:
@@ -55,6 +69,13 @@ def most_within(times: list[float], seconds: float) -> int:
 
 def work(store: str, path: str) -> None:
     counted[:] = [path]
+    is_stale = call.is_stale
+
+    def noted(state, reserved_at: float) -> bool:
+        asked_at[state.attempt.run.row.id] = reserved_at
+        return is_stale(state, reserved_at)
+
+    call.is_stale = noted
 
     async def main() -> None:
         async with (

@@ -46,9 +46,9 @@ class Crew:
     async def until_arrived(self, count: int) -> list[float]:
         """Wait until so many different runs have sent. Returns when each request arrived."""
         async with asyncio.timeout(120):
-            while len({number for _, number in rate_app.arrivals(self.counted)}) < count:
+            while len({number for _, number, _ in rate_app.arrivals(self.counted)}) < count:
                 await asyncio.sleep(0.05)
-        return [at for at, _ in rate_app.arrivals(self.counted)]
+        return [at for at, _, _ in rate_app.arrivals(self.counted)]
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -75,10 +75,10 @@ async def grants(store: str) -> list[float]:
     return sorted(record.effects[0].started_at.timestamp() for record in found if record.effects)
 
 
-def check(granted: list[float], arrived: list[float]) -> None:
+async def check(crew: Crew) -> None:
     """Where requests arrive they may bunch, and PostgreSQL's time of a record is from before its commit."""
-    assert rate_app.most_within(granted, 1.0) <= 1.05 * MOST
-    assert rate_app.most_within(arrived, 1.0) <= 1.05 * MOST
+    assert rate_app.most_within(await grants(crew.store), 1.0) <= 1.05 * MOST
+    assert rate_app.most_arrived_in_a_second(crew.counted) <= 1.05 * MOST
 
 
 @pytest.mark.slow
@@ -93,8 +93,8 @@ async def test_all_together_keep_to_it_through_a_standstill_and_a_kill_of_all(cr
     await crew.until_arrived(250)
     crew.signal(signal.SIGKILL)
     crew.start()
-    arrived = await crew.until_arrived(400)
-    check(await grants(crew.store), arrived)
+    await crew.until_arrived(400)
+    await check(crew)
 
 
 @pytest.mark.slow
@@ -114,8 +114,8 @@ async def test_doubts_are_not_all_resent_at_once(
         crew.signal(signal.SIGKILL)
     crew.counted.unlink()
     crew.start()
-    arrived = await crew.until_arrived(doubts)
-    assert rate_app.most_within(arrived, 1.0) <= 1.05 * MOST
+    await crew.until_arrived(doubts)
+    assert rate_app.most_arrived_in_a_second(crew.counted) <= 1.05 * MOST
 
 
 @pytest.mark.long
@@ -138,6 +138,7 @@ async def test_the_rate_is_used_before_and_after_a_kill_and_a_standstill_of_fift
     await asyncio.sleep(50)
     crew.signal(signal.SIGCONT)
     await work(4500)
-    check(await grants(crew.store), await crew.until_arrived(5000))
+    await crew.until_arrived(5000)
+    await check(crew)
     used = [1400 / rate_app.RATE.count / (end - begin) for begin, end in spans]
     assert min(used) >= 0.95, used
