@@ -18,6 +18,7 @@ import shop_app
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
 from effectlog.effects import journal
 from effectlog.model import UNREADABLE_HERE
+from effectlog.store.commands import EndAttempt
 from effectlog.worker import outcome as stop_reason
 
 if TYPE_CHECKING:
@@ -153,6 +154,15 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
     _made.append(labels.Label("A-1"))
     async with EffectLog(stored.store) as log:
         run = await log.enqueue(ships)
+        commit, pauses = log.run_service.engine.commit, []
+
+        async def noting(*commands, **options):
+            """A busy machine makes any attempt late, so the pauses are read from what is stored."""
+            ends = [command for command in commands if isinstance(command, EndAttempt)]
+            pauses.extend(end.delay for end in ends if end.error and end.error.type == UNREADABLE_HERE)
+            return await commit(*commands, **options)
+
+        monkeypatch.setattr(log.run_service.engine, "commit", noting)
         async with log.worker(tasks=[ships]):
             while len((await run.record()).attempts) < 6:
                 await asyncio.sleep(0.005)
@@ -163,8 +173,9 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
             for attempt in attempts
             if attempt.error and attempt.error.type == UNREADABLE_HERE
         ]
-        pauses = [(later - earlier).total_seconds() for earlier, later in itertools.pairwise(begun)]
-        assert pauses[3] > 2 * pauses[1] > 4 * 0.1, pauses
+        waited = [(later - earlier).total_seconds() for earlier, later in itertools.pairwise(begun)]
+        assert pauses[:4] == [0.1, 0.2, 0.4, 0.8]
+        assert [waited[number] >= pauses[number] for number in range(4)] == [True] * 4, waited
 
         assert examined.code == 1
         problem, *_ = (line for line in examined.json["problems"] if "could not be read by" in line)

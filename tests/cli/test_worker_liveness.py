@@ -33,9 +33,16 @@ def stop(worker, stored):
 
 @pytest.mark.slow
 async def test_a_stopped_worker_whose_lease_has_ended_needs_a_person(stored):
+    async def reported(log, name):
+        """A worker lists itself only after its first claim."""
+        engine = log.run_service.engine
+        while name not in [row.worker for row in await engine.read(engine.store.workers())]:
+            pass
+
     begun = stored.folder / "begun"
     with stored.worker("--name", "only", "--lease", "1") as worker:
         async with stored.log() as log:
+            await reported(log, "only")
             run = await log.enqueue(shop_app.waits_kindly, str(begun))
             while not begun.exists():
                 await run.record()
@@ -57,6 +64,7 @@ async def test_a_stopped_worker_whose_lease_has_ended_needs_a_person(stored):
             async with stored.log() as log:
                 while (await (await log.get_run(run.id)).record()).attempts[-1].worker != "peer":
                     pass
+                await reported(log, "peer")
             assert stored.inside("doctor").code == 0, "a peer does its work by now"
 
 

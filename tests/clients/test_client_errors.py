@@ -61,7 +61,7 @@ def send_email(url: str, attempts: int = 1) -> BaseException:
     session = botocore_session.get_session()
     session.set_credentials("id", "secret")
     config = Config(
-        retries={"total_max_attempts": attempts, "mode": "standard"}, connect_timeout=1, read_timeout=0.2
+        retries={"total_max_attempts": attempts, "mode": "standard"}, connect_timeout=20, read_timeout=20
     )
     client = session.create_client("sesv2", region_name="eu-west-1", endpoint_url=url, config=config)
     with pytest.raises(Exception) as caught:

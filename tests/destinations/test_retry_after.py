@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
@@ -230,7 +231,9 @@ async def test_a_tasks_next_attempt_comes_no_sooner(store: str) -> None:
         first, second = (await soon.record()).attempts
         assert first.ended_at is not None
         assert (second.started_at - first.ended_at).total_seconds() >= SOON
-        record = await late.record()
+        async with asyncio.timeout(20):  # Its thread may be the slower one.
+            while (record := await late.record()).error is None:
+                await asyncio.sleep(0.01)
         (only,) = record.attempts
         assert (record.state, only.outcome) == (RunState.PENDING, AttemptOutcome.ERROR)
         assert only.ended_at is not None

@@ -52,15 +52,23 @@ async def test_inline_runs_with_one_key_execute_the_body_once(field: Field, log:
 
 
 async def test_a_second_enqueue_gets_the_live_run_and_is_told_that_it_is_not_new(log: EffectLog) -> None:
-    task = slow.with_options(idempotency_key="k")
+    go_on = asyncio.Event()
+
+    @durable_task(name="lives until it is told")
+    async def lives(what: str) -> str:
+        await go_on.wait()
+        return what
+
+    task = lives.with_options(idempotency_key="k")
     async with log.worker():
-        first = await log.enqueue(task, "a", 0.3)
+        first = await log.enqueue(task, "a")
         while (await first.record()).state is not RunState.RUNNING:
             await asyncio.sleep(0.005)
-        second = await log.enqueue(task, "a", 0.3)
+        second = await log.enqueue(task, "a")
+        go_on.set()
         assert (first.created, second.created, first == second) == (True, False, True)
         assert await second.result(10) == "a"
-    late = await log.enqueue(task, "a", 0.3)
+    late = await log.enqueue(task, "a")
     assert (late.created, await late.result(10)) == (False, "a")
 
 

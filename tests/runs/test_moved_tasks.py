@@ -145,7 +145,7 @@ async def test_the_check_costs_one_read(tmp_path: Path, options: Any, reads: int
 async def test_a_read_that_fails_or_hangs_stops_no_enqueue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trouble: Any, reads: int
 ) -> None:
-    monkeypatch.setattr(moved_tasks, "_PATIENCE", 0.3)
+    monkeypatch.setattr(moved_tasks, "_PATIENCE", 0.3 if isinstance(trouble, asyncio.Event) else 20.0)
     sell, names = declared("new_home"), Names(tmp_path / "runs.db")
     names.trouble = trouble
     async with EffectLog(names) as log:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import sqlite3
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
@@ -101,7 +101,8 @@ async def test_a_purge_that_is_killed_leaves_only_whole_runs(field: Field, log: 
         == 300
     ):
         await asyncio.sleep(0.001)
-    purging.kill()
+    with suppress(ProcessLookupError):  # It has purged all and exited, if this process stood still.
+        purging.kill()
     left = len(await log.list_runs(limit=2000))
     assert left % 20 == 0
     assert _orphans(field.db) == 0
@@ -211,9 +212,13 @@ async def test_workers_that_were_killed_are_cleared_away(field: Field, log: Effe
     while await names() != ["doomed"]:
         await asyncio.sleep(0.01)
     doomed.kill()
+    (left_behind,) = field.db.with_name("runs.db-owners").iterdir()
     async with log.worker(name="next"):
         while await names() != ["next"]:
             await asyncio.sleep(0.01)
+        async with asyncio.timeout(20):
+            while left_behind.exists():  # A dead worker's file is removed after its row.
+                await asyncio.sleep(0.01)
         assert len(list(field.db.with_name("runs.db-owners").iterdir())) == 1
     assert await names() == []
 

@@ -127,17 +127,18 @@ async def test_an_end_is_told_once_it_is_stored_and_not_before(log: EffectLog, s
         run = await log.enqueue(number, 1)
         waiting = asyncio.create_task(run.result())
         await until(lambda: store.looks and Gate.begun)
-        failed = 0
+        failed, is_full = 0, True
 
         def fail(_: object) -> StoreError | None:
             nonlocal failed
             failed += 1
-            return StoreError("the disk is full", transient=True) if failed < 3 else None
+            return StoreError("the disk is full", transient=True) if is_full or failed < 3 else None
 
         store.fail = fail
         Gate.event.set()
         await until(lambda: failed)
         assert not waiting.done()
+        is_full = False
         assert await asyncio.wait_for(waiting, 20) == 1
         assert failed >= 3
 
@@ -151,7 +152,11 @@ async def test_ended_runs_are_read_many_at_a_time(log: EffectLog, store: Watched
     assert await runs[7].result() == 7
     assert [list(look) for look in store.looks] == [[runs[7].id]]
     store.looks.clear()
-    assert await asyncio.gather(*(run.result() for run in runs)) == list(range(300))
+    store.answer.clear()  # Or the count would depend on how often the threads take turns while they come.
+    results = asyncio.gather(*(run.result() for run in runs))
+    await until(lambda: len(waiters(log).waited_for()) == len(runs))
+    store.answer.set()
+    assert await results == list(range(300))
     assert len(store.looks) < 30
     assert not waiters(log)
 

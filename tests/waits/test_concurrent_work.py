@@ -26,11 +26,14 @@ from effectlog import (
     sleep,
 )
 from effectlog.attempt import concurrent_work
+from effectlog.store.sqlite import SqliteStore
 from effectlog.worker import execute_attempt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
     from pathlib import Path
+
+    from effectlog.testing import MovableClock
 
 LONG = 1.1
 """Seconds that park a run, where nothing keeps it."""
@@ -106,7 +109,8 @@ async def in_a_pool() -> None:
 
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(current_attempt().bind(work))
-        await asyncio.sleep(0.05)
+        while not seen:  # A bound call counts once it has begun.
+            await asyncio.sleep(0.01)
         await sleep("nap", LONG)
         await asyncio.wrap_future(future)
 
@@ -134,16 +138,24 @@ async def test_what_sends_effects_is_waited_for(tmp_path: Path, way: str) -> Non
 async def makes_a_client() -> str:
     if not behind:  # As clients do that keep their connections alive.
         behind.add(asyncio.create_task(asyncio.Event().wait(), name="keeper"))
-    await sleep("nap", 2.3)
+    await sleep("nap", 3600.0)
     return "woke"
 
 
 async def test_a_clients_keeper_does_not_hold_a_run_for_ever_and_is_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    movable_clock: MovableClock,
 ) -> None:
     monkeypatch.setattr(concurrent_work, "LEAVE_BEHIND_AFTER", 0.2)
-    async with EffectLog(tmp_path / "runs.db") as log:
-        assert await log.run(makes_a_client) == "woke"
+    async with EffectLog(SqliteStore(tmp_path / "runs.db", clock=movable_clock)) as log:
+        running = asyncio.create_task(log.run(makes_a_client))
+        async with asyncio.timeout(20):
+            while not await log.list_runs(state="waiting"):
+                await asyncio.sleep(0.01)
+        movable_clock.advance(3601.0)
+        assert await running == "woke"
         (run,) = await log.list_runs()
         record = await (await log.get_run(run.id)).record()
     assert [attempt.outcome for attempt in record.attempts] == ["waited", "succeeded"]

@@ -58,9 +58,10 @@ async def parked(log: EffectLog, count: int) -> None:
 
 @pytest.mark.slow
 async def test_two_thousand_that_wait_hold_nothing_of_a_worker(log: EffectLog) -> None:
-    async with log.worker(concurrency=50):
+    async with log.worker(concurrency=50) as worker:
         runs = await log.enqueue_many(waits, [(number,) for number in range(2000)])
         await parked(log, len(runs))
+        assert await worker._executor.wait(20)  # The store shows a park before its attempt hears of it.
         gc.collect()
         attempts = [found for found in gc.get_objects() if type(found) is Attempt]
         alive = sum(found.engine is log.run_service.engine for found in attempts)  # Not another test's.

@@ -31,7 +31,7 @@ from effectlog import (
     sleep,
     sleep_until,
 )
-from effectlog.store.sqlite import SqliteStore
+from effectlog.store.sqlite import SqliteStore, database_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -101,16 +101,26 @@ async def test_a_short_sleep_parks_nothing_and_records_nothing(log: EffectLog) -
 
 @durable_task(name="naps in a thread")
 def naps_in_a_thread() -> int:
-    blocking.sleep("first", LONG)
+    blocking.sleep("first", 3600.0)
     blocking.sleep_until("past", datetime(2020, 1, 1, tzinfo=UTC))
     return threading.active_count()
 
 
-async def test_a_sync_task_sleeps_without_its_thread(log: EffectLog) -> None:
+async def test_a_sync_task_sleeps_without_its_thread(log: EffectLog, store: str) -> None:
     async with log.worker():
         run = await log.enqueue(naps_in_a_thread)
         await in_state(run, RunState.WAITING)
+        for thread in threading.enumerate():
+            if thread.name == "effectlog-naps in a thread":  # It hands its end over first, and then exits.
+                await asyncio.to_thread(thread.join, 20)
         assert not [thread for thread in threading.enumerate() if thread.name == "effectlog-naps in a thread"]
+        assert (await run.record()).state is RunState.WAITING
+        if "://" in store:
+            from effectlog.store.postgres import schema
+
+            await schema.let_time_pass(store, "effectlog", 3600.0)
+        else:
+            database_file.let_time_pass(store, 3600.0)
         await run.result(10)
 
 
@@ -363,11 +373,16 @@ async def test_a_strand_that_sends_effects_is_not_cut_off_by_a_wait_beside_it(lo
 
 @durable_task(name="binds")
 async def binds() -> str:
-    released = threading.Event()
-    call = current_attempt().bind(released.wait)
-    thread = threading.Thread(target=call, args=(20,))
+    begun, released = threading.Event(), threading.Event()
+
+    def stay() -> None:
+        begun.set()
+        released.wait(20)
+
+    thread = threading.Thread(target=current_attempt().bind(stay))
     thread.start()
     try:
+        assert begun.wait(20)  # A bound call counts once it has begun, which is later than its thread.
         await sleep("nap", LONG)
         return "in its place"
     finally:
