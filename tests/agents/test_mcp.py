@@ -43,7 +43,8 @@ class Shop:
         from fastmcp import Client
 
         script = scripted(kind, [(tool, {"order": order})])
-        client = Client(self.server, timeout=0.5 if self.silent else None)
+        # The limit also holds for the handshake and for calls that are answered, on a busy machine too.
+        client = Client(self.server, timeout=2.0 if self.silent else None)
         if kind == "pydantic-ai":
             from pydantic_ai.mcp import MCPToolset
 

@@ -46,9 +46,12 @@ urls: dict[Cell, str] = {}
 pause: Callable[[str], None] = lambda point: None  # noqa: E731 - replaced in the process that is killed
 
 
-def contract_of(kind: str) -> Destination:
-    waits = kind in ("look_up", "late")
-    return KINDS[kind].contract.replace(settle=SETTLE if waits else timedelta(0))
+def contract_of(cell: Cell) -> Destination:
+    contract = KINDS[cell.kind].contract
+    if cell == Cell("late", "look-up"):
+        # Its request lands after the first question, which a busy machine asks late. The second one finds it.
+        return contract.replace(settle=timedelta(seconds=20))
+    return contract.replace(settle=SETTLE if cell.kind in ("look_up", "late") else timedelta(0))
 
 
 def request(cell: Cell, operation: str) -> Any:
@@ -75,7 +78,7 @@ def declare(cell: Cell, *, is_async: bool, retry: Retry | None, approval: str | 
         key="send:{operation}",
         name=f"{cell.kind}/{cell.policy}/{is_async}/{retry is not None}/{approval is not None}",
         approval=approval,
-        destination=contract_of(cell.kind),
+        destination=contract_of(cell),
         in_doubt=(lambda operation: find(cell, operation)) if cell.policy == "look-up" else cell.policy,
         lookup_budget=0.3,
         retry=retry,

@@ -180,8 +180,9 @@ async def test_cancelled_while_its_started_record_is_written_it_was_not_called(l
     assert record.effects[0].requests == 1, "the one that was never made counts for none"
 
 
-@durable_task(timeout=0.1, retry=Retry(max_attempts=2, delay=0))
+@durable_task(timeout=1.0, retry=Retry(max_attempts=2, delay=0))
 async def times_out() -> str:
+    """Its time must not be over before its effect has begun, on a busy machine too."""
     if current_attempt().number == 1:
         await given_up()
     return "second"
@@ -276,12 +277,12 @@ async def test_an_operators_force_is_not_blamed_on_the_process(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The body returns after the lease would have been over, which has nothing to do with its loss."""
-    async with EffectLog(tmp_path / "short.db", lease=0.5) as log:
+    async with EffectLog(tmp_path / "short.db", lease=1.5, heartbeat=0.1) as log:
         async with log.worker():
             run = await log.enqueue(hangs_in_sync_code)
             await asyncio.to_thread(entered.wait, 20)
             await run.cancel(force=True)
-            await asyncio.sleep(0.6)
+            await asyncio.sleep(1.6)
             leave.set()
         assert "cancelled or retried by force" in caplog.text
         assert "stopped" not in caplog.text

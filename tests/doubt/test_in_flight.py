@@ -16,20 +16,27 @@ from effectlog.effects import after_error
 from effectlog.effects.doubt_policy import in_flight_again
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
 
-url = ""
+bank: list[CountingDestination] = []
 
 
 @pytest.fixture
-def destination(monkeypatch: pytest.MonkeyPatch) -> Iterator[CountingDestination]:
+def destination() -> Iterator[CountingDestination]:
     """Its first request takes long, and the client gives up on it early."""
     with CountingDestination("replay") as running:
         running.next_request(Fault(delay_before=60))
-        monkeypatch.setitem(globals(), "url", running.url)
+        bank[:] = [running]
         yield running
 
 
 def request() -> str:
-    return str(send(url, {"operation": "one"}, key=operation_id(), timeout=0.3)["id"])
+    """Only the first one times out, and no other overtakes it on a busy machine."""
+    (running,) = bank
+    timeout = 20.0 if running.requests() else 0.3
+    try:
+        return str(send(running.url, {"operation": "one"}, key=operation_id(), timeout=timeout)["id"])
+    except TimeoutError:
+        running.wait_for_requests(1)
+        raise
 
 
 contract = KINDS["replay"].contract

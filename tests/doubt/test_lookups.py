@@ -27,6 +27,8 @@ from effectlog.store import commands as c
 from effectlog.store.sqlite.liveness import liveness_beside
 
 LostError = ConnectionResetError
+AMPLE = 1.5
+"""Seconds that a test waits out, and that must not be over before its first questions on a busy machine."""
 pytestmark = pytest.mark.paced
 
 
@@ -103,6 +105,8 @@ EFFECTS = {
     "prompt": prompt,
     "patient": patient,
     "settling": settling,
+    "persistent": declare("persistent", budget=AMPLE),
+    "lagging": declare("lagging", settle=AMPLE, budget=30.0),
     "hanging": declare("hanging", in_doubt=hang, budget=0.2),
 }
 
@@ -123,7 +127,7 @@ async def test_unknown_is_asked_again_and_then_found(log: EffectLog) -> None:
 async def test_unknown_past_the_budget_is_held(log: EffectLog, until: Any) -> None:
     story.answers = [Unknown(retry_after=0.05)]
     async with log.worker():
-        run = await log.enqueue(looks_up, "prompt")
+        run = await log.enqueue(looks_up, "persistent")
         record = await until(run, "held")
     assert len(story.sent) == 1
     assert len(story.asked) >= 3
@@ -131,13 +135,16 @@ async def test_unknown_past_the_budget_is_held(log: EffectLog, until: Any) -> No
     assert "could not tell" in record.attempts[0].error.message
 
 
-async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(log: EffectLog) -> None:
+async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Not with the call: what the requests themselves took is no time that the look-up had."""
 
     def slow_miss() -> NotApplied:
         time.sleep(0.6)  # longer than the whole budget
         return NotApplied()
 
+    monkeypatch.setattr("effectlog.effects.doubt._SHORTEST_LOOK_UP", 30.0)  # The slow one must not time out.
     story.loses = 2
     story.answers = [slow_miss, Unknown(retry_after=0.05), Applied("found")]
     async with log.worker():
@@ -208,7 +215,7 @@ async def test_a_miss_counts_only_after_the_settle_time(log: EffectLog) -> None:
     is over."""
     story.answers = [NotApplied(), Applied("found")]
     async with log.worker():
-        run = await log.enqueue(looks_up, "settling")
+        run = await log.enqueue(looks_up, "lagging")
         assert await run.result(timeout=20) == "found"
     assert len(story.sent) == 1
 
@@ -216,24 +223,26 @@ async def test_a_miss_counts_only_after_the_settle_time(log: EffectLog) -> None:
 @pytest.mark.slow
 async def test_a_miss_that_was_asked_before_the_settle_time_does_not_count_after_it(log: EffectLog) -> None:
     def slow_miss() -> NotApplied:
-        time.sleep(0.6)
+        time.sleep(AMPLE + 0.2)
         return NotApplied()
 
     story.answers = [slow_miss, Applied("found")]
     async with log.worker():
-        run = await log.enqueue(looks_up, "settling")
+        run = await log.enqueue(looks_up, "lagging")
         assert await run.result(timeout=20) == "found"
     assert len(story.sent) == 1
 
 
 async def test_a_settled_miss_sends_again_under_the_same_id(log: EffectLog) -> None:
     story.answers = [NotApplied()]
+    began = time.monotonic()
     async with log.worker():
-        run = await log.enqueue(looks_up, "settling")
+        run = await log.enqueue(looks_up, "lagging")
         assert await run.result(timeout=20) == "sent"
     assert len(story.sent) == 2
     assert len(set(story.sent)) == 1
     assert story.asked[-1] - story.asked[0] >= 0.3, "asked anew once the settle time was over"
+    assert story.asked[-1] - began >= AMPLE
 
 
 async def test_a_miss_may_ask_for_a_new_operation(log: EffectLog) -> None:
@@ -280,11 +289,11 @@ async def test_the_settle_time_counts_from_when_a_paused_owner_is_known_dead(
     died: list[float] = []
 
     def index() -> Applied | NotApplied:
-        return Applied("found") if died and time.monotonic() > died[0] + 0.5 else NotApplied()
+        return Applied("found") if died and time.monotonic() > died[0] + AMPLE else NotApplied()
 
     story.answers = [index]
-    run = await log.enqueue(looks_up_again, "settling")
-    await paused(log, run, task="looks-up-again", effect="look-up/settling")
+    run = await log.enqueue(looks_up_again, "lagging")
+    await paused(log, run, task="looks-up-again", effect="look-up/lagging")
     async with log.worker():
         async with asyncio.timeout(20):
             while not story.asked:
@@ -322,14 +331,14 @@ async def test_a_paused_owner_that_sends_while_the_run_is_parked_has_as_long_to_
     sent: list[float] = []
 
     def index() -> Applied | NotApplied:
-        return Applied("found") if sent and time.monotonic() > sent[0] + 0.35 else NotApplied()
+        return Applied("found") if sent and time.monotonic() > sent[0] + AMPLE - 0.05 else NotApplied()
 
     story.answers = [index]
-    run = await log.enqueue(looks_up_again, "settling")
-    ghost = await paused(log, run, task="looks-up-again", effect="look-up/settling")
+    run = await log.enqueue(looks_up_again, "lagging")
+    ghost = await paused(log, run, task="looks-up-again", effect="look-up/lagging")
     async with log.worker():
         await until(run, "waiting")
-    await asyncio.sleep(0.5)  # What the first worker knew to have been sent has settled by now.
+    await asyncio.sleep(AMPLE + 0.1)  # What the first worker knew to have been sent has settled by now.
     sent.append(time.monotonic())
     await ghost.fail("send", c.RequestOutcome.UNKNOWN)
     async with log.worker():

@@ -142,12 +142,14 @@ async def test_a_release_without_the_look_up_does_not_send_it_again(
         effect(key="pay", name="pays-by-release", destination=CHECKOUT_COM, in_doubt=in_doubt)(pay)
         for in_doubt in (ask, None)
     )
-    release[:] = [first]
+
+    def first_then_deploy() -> str:
+        release[:] = [second]  # Before this attempt ends, so the next one can't come too early.
+        return first()
+
+    release[:] = [first_then_deploy]
     async with EffectLog(path, check_store=False) as log, log.worker():
         run = await log.enqueue(buys_by_release)
-        while not (await run.record()).attempts or (await run.record()).state == "running":
-            await asyncio.sleep(0.01)
-        release[:] = [second]
         record = await until(run, "held", "succeeded", "failed")
     assert (record.state, counts(bank)) == ("held", (1, 1))
 

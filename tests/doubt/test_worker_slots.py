@@ -14,6 +14,8 @@ from effectlog.contract import Verdict
 from effectlog.store import commands as c
 
 Until = Any
+AMPLE = 1.5
+"""Seconds that a test waits out, and that must not be over before its first questions on a busy machine."""
 
 answers: list[Any] = []
 asked: list[float] = []
@@ -66,8 +68,8 @@ def declared(name: str, *, settle: float = 0.0, budget: Any = timedelta(days=2),
 
 EFFECTS: dict[str, Callable[..., str]] = {
     "patient": declared("patient"),
-    "brief": declared("brief", budget=0.6),
-    "settling": declared("settling", settle=0.5),
+    "brief": declared("brief", budget=AMPLE),
+    "settling": declared("settling", settle=AMPLE),
 }
 
 
@@ -110,6 +112,7 @@ async def test_the_budget_counts_over_all_attempts(each_store: str, until: Until
     async with EffectLog(each_store, check_store=False) as log, log.worker():
         run = await log.enqueue(pay, "brief")
         record = await until(run, "held")
+    assert time.monotonic() - sent[0] >= AMPLE
     assert asked[-1] - asked[0] >= 0.5
     assert len(record.attempts) >= 3
     assert "could not tell for" in record.attempts[-1].error.message
@@ -181,7 +184,7 @@ async def test_the_settle_time_does_not_begin_anew_with_each_attempt(log: Effect
         assert await run.result(20) == "sent again"
         record = await run.record()
     assert [attempt.outcome for attempt in record.attempts][-2:] == ["waited", "succeeded"]
-    assert sent[1] - sent[0] >= 0.5
+    assert sent[1] - sent[0] >= AMPLE
     assert len(sent) == 2
 
 

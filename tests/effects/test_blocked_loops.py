@@ -11,7 +11,7 @@ import pytest
 
 from effectlog import EffectLog, EffectLogWarning, durable_task, effect
 
-LEASE = 0.6
+LEASE = 1.0
 """Long enough for a busy machine: a third of it, from when the watch has asked, must fit into the shorter
 block."""
 
@@ -29,7 +29,7 @@ async def blocks(seconds: float) -> None:
 @pytest.mark.paced
 @pytest.mark.parametrize("share", [0.8, 2.0])
 async def test_a_blocked_loop_is_told_with_who_and_how_long(tmp_path: Path, share: float) -> None:
-    async with EffectLog(str(tmp_path / "runs.db"), lease=LEASE, check_store=False) as log:
+    async with EffectLog(str(tmp_path / "runs.db"), lease=LEASE, heartbeat=0.1, check_store=False) as log:
         run = await log.enqueue(blocks, LEASE * share)
         with pytest.warns(EffectLogWarning, match="event loop") as caught:
             async with log.worker():

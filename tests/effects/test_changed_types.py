@@ -108,9 +108,11 @@ async def _fail_once(log: EffectLog, run: Run[Any]) -> None:
     await run.retry()
 
 
-async def _run_in_a_script_until_given_back_twice(log: EffectLog, run: Run[Any], task: Any) -> None:
+async def _run_in_a_script_until_warned(log: EffectLog, run: Run[Any], task: Any, warned: Any) -> None:
+    """The run is given back at least twice, and more often if a busy script never had to wait for it."""
     running = asyncio.ensure_future(log.run(task))
-    await _until(log, run, lambda record: len(_given_back(record)) >= 2)
+    async with asyncio.timeout(20):
+        await _until(log, run, lambda record: len(_given_back(record)) >= 2 and len(warned) > 0)
     running.cancel()
     await asyncio.wait({running})
 
@@ -196,8 +198,8 @@ async def test_a_script_is_told_what_it_waits_for(log: EffectLog, monkeypatch: p
     keyed = deploy("sync", int, "").with_options(idempotency_key="a")
     with pytest.warns(
         EffectLogWarning, match="waits for another process: .* is a str, and charge is now declared"
-    ):
-        await _run_in_a_script_until_given_back_twice(log, run, keyed)
+    ) as warned:
+        await _run_in_a_script_until_warned(log, run, keyed, warned)
     deploy("sync", str, "")
     async with log.worker():
         assert await run.result(10) == "paid"

@@ -194,7 +194,7 @@ async def test_without_a_record_the_body_gets_no_result_and_the_store_gets_evide
         return StoreError("away", transient=True) if away.is_set() else None
 
     store.fail = fail
-    async with EffectLog(store, lease=0.5, check_store=False) as log, log.worker():
+    async with EffectLog(store, lease=1.2, heartbeat=0.1, check_store=False) as log, log.worker():
         run = await log.enqueue(task)
         await gate.until_reached()  # The body ends with its lease, while the store is still away.
         away.clear()

@@ -58,17 +58,18 @@ async def test_gathered_in_another_order_each_gets_its_own(log: EffectLog, seed:
 
 @durable_task(retry=Retry(max_attempts=2, delay=0))
 async def the_first_one_wins() -> list[str]:
-    number = current_attempt().number
+    number, followed_up = current_attempt().number, asyncio.Event()
 
     async def racer(name: str, slow: bool) -> str:
-        for _ in range(20 if slow else 0):
-            await asyncio.sleep(0.001)
+        if slow:
+            await followed_up.wait()
         return await part(name)
 
     racers = [asyncio.create_task(racer(name, slow=(name == "b") == (number == 1))) for name in "ab"]
     done, pending = await asyncio.wait(racers, return_when=asyncio.FIRST_COMPLETED)
     winner = done.pop().result()
     follow_up = await part(f"after {winner[-1]}")
+    followed_up.set()
     await asyncio.gather(*pending)
     if number == 1:
         raise Broken

@@ -181,6 +181,9 @@ async def test_a_caller_of_once_waits_for_an_undo_that_takes_a_while(log: Effect
     async with log.worker():
         run = await log.enqueue(keyed)
         await reached(run, "waiting")
+        async with asyncio.timeout(20):
+            while not await log.list_runs(state="held"):  # The caller may park before the undo gets there.
+                await asyncio.sleep(0.01)
         (doubt,) = await log.list_doubts()
         await log.resolve(doubt.run_id, "undo:book:hotel", Applied(None), by="ann")
         assert await run.result(20) == BOTH_UNDONE
