@@ -104,6 +104,8 @@ class ClaimLoop:
         self._context = contextvars.copy_context()
         """The context that attempts inherit, even if an enqueue sent their claim."""
         self._owners: dict[str, str] = {}
+        self._unforgotten: dict[str, str] = {}
+        """Dead owners whose takeover is unfinished. The store stops naming them when it ends."""
         self._owners_changed = True
         self._owners_at = self._leases_at = self._claim_at = 0.0
         self._lapse_at = math.inf
@@ -223,8 +225,11 @@ class ClaimLoop:
             self._leases_at = min(self._leases_at, now + LEASE_INTERVAL, max(self._lapse_at, now + LEAST))
         ended = await self._takeovers.end(gone)
         self._owners_changed |= bool(ended or dead)
-        if not self._takeovers.unfinished:
-            # Forget dead owners only after their runs are taken over, or they would stop counting as dead.
+        # Forget dead owners only after their runs are taken over, or they would stop counting as dead.
+        if self._takeovers.unfinished:
+            self._unforgotten = {owner: self._owners[owner] for owner in dead}
+        else:
+            self._unforgotten = {}
             await forget_owners(self._engine, dead)
         return ended
 
@@ -235,7 +240,7 @@ class ClaimLoop:
         store = self._engine.store
         if self._owners_changed or leases_due:
             self._owners_changed = False
-            self._owners = await store.owners()
+            self._owners = self._unforgotten | await store.owners()
         others = {owner: clock for owner, clock in self._owners.items() if owner != self._executor.owner.id}
         dead = await dead_owners(store, others) if others else frozenset()
         if leases_due:

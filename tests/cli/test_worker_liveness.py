@@ -94,7 +94,9 @@ async def test_a_killed_worker_goes_when_another_takes_its_run_over(there):
                 first.wait()
                 while not begun.exists():
                     await run.record()
-                assert [(row["name"], row["alive"]) for row in _workers(there)] == [("B", True)]
+                deadline = time.monotonic() + 20  # After a slow takeover, the run begins first.
+                while (listed := [(row["name"], row["alive"]) for row in _workers(there)]) != [("B", True)]:
+                    assert time.monotonic() < deadline, listed
         assert [(row["name"], row["alive"]) for row in _workers(there)] == [("B", False)]
     found = there.inside("doctor")
     assert found.code == 1

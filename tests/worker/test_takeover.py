@@ -25,6 +25,7 @@ from effectlog import AttemptOutcome, EffectLog, RunState
 from effectlog.doctor.examination import examine, workers_of
 from effectlog.doctor.run_notes import notes_about
 from effectlog.store.protocol import RunFilter
+from effectlog.worker import takeover
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -80,6 +81,21 @@ async def test_runs_of_the_only_worker_go_on_with_the_next_one(field: Field, log
     field.worker()
     assert await run.result(10) == "a:2"
     assert field.whats() == ["a:1", "a:2"]
+
+
+async def test_a_killed_worker_is_forgotten_after_a_takeover_that_ends_late(
+    field: Field, log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(takeover, "PROMPT", 0.0)
+    engine, doomed = log.run_service.engine, field.worker()
+    run = await log.enqueue(stays_once, "a")
+    await completed(run, 1)
+    async with log.worker(), asyncio.timeout(20):  # The upkeep would forget it only after a minute.
+        await (await log.enqueue(quick, "b")).result()
+        await asyncio.to_thread(doomed.kill)
+        assert await run.result() == "a:2"
+        while [row.pid for row in await engine.read(engine.store.workers())] != [os.getpid()]:
+            await asyncio.sleep(0.01)
 
 
 def _stop_outside_transactions(field: Field, process: Process) -> None:
