@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 
 from effectlog import Destination, Rate, Retry, current_attempt, durable_task, effect
 
 may_return = threading.Event()
+
+
+def say(line: str) -> None:
+    """One write: ``print`` makes several, and another thread's line or a stop may come between them."""
+    os.write(1, f"{line}\n".encode())
 
 
 def by() -> str:
@@ -18,14 +24,14 @@ def by() -> str:
 async def waits_at_a() -> str:
     """Never ends at A."""
     if by() == "A":
-        print("inside", flush=True)
+        say("inside")
         await asyncio.sleep(3600)
     return by()
 
 
 @effect(key="charge", in_doubt="hold")
 def charge() -> str:
-    print("charged", flush=True)
+    say("charged")
     may_return.wait()
     return by()
 

@@ -16,7 +16,7 @@ import threading
 from typing import Any
 
 from asyncpg import Record
-from paused_shop import charges, ends_at_once, may_return, one_at_a_time, posts, waits_at_a
+from paused_shop import charges, ends_at_once, may_return, one_at_a_time, posts, say, waits_at_a
 
 from effectlog import EffectLog
 from effectlog.store.postgres.commits import Transactions
@@ -29,14 +29,17 @@ URL, POINT, LEASE, PATIENCE = *sys.argv[1:3], *map(float, sys.argv[3:])
 NAMES, HOW = POINT.split(":")
 STATEMENTS = NAMES.split("|")
 armed = False
+arming = threading.Lock()
+"""Keeps "stopping" behind "stop done", which a test waits for first."""
 QUERIES = [statements_for("effectlog").get(name) for name in STATEMENTS]
 fetch, run_at_once, round_trip = Batch.fetch, Transactions.run_at_once, Pipeline.round_trip
 
 
 def stop() -> None:
     global armed  # noqa: PLW0603 - a program of its own
-    armed = False
-    print("stopping", flush=True)
+    with arming:
+        armed = False
+        say("stopping")
     # Sent to this very thread, which therefore does nothing more; the others stop with it.
     signal.pthread_kill(threading.get_ident(), signal.SIGSTOP)
 
@@ -88,12 +91,15 @@ async def obey(log: EffectLog) -> None:
     global armed  # noqa: PLW0603 - as above
     while order := (await asyncio.to_thread(sys.stdin.readline)).strip():
         if order == "stop":
-            armed = True
-        elif order == "return":
+            with arming:
+                armed = True
+                say("stop done")
+            continue
+        if order == "return":
             may_return.set()
         elif order == "enqueue":
             await log.enqueue(ends_at_once.with_options(idempotency_key="key"))
-        print(order, "done", flush=True)
+        say(f"{order} done")
 
 
 async def main() -> None:
@@ -104,7 +110,7 @@ async def main() -> None:
     tasks = [waits_at_a, ends_at_once, one_at_a_time, charges, posts]
     store = PostgresStore(URL, patience=PATIENCE)
     async with EffectLog(store, lease=LEASE, check_store=False) as log, log.worker(name="A", tasks=tasks):
-        print("ready", flush=True)
+        say("ready")
         await obey(log)
 
 

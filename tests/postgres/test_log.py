@@ -173,9 +173,10 @@ def server() -> Iterator[Server]:
 @pytest.mark.paced
 async def test_after_a_pause_and_an_outage_in_the_middle_of_its_record(server: Server) -> None:
     """Paused while it records an outcome in time, it wakes after its lease, to a server that is away."""
-    point = "commit_completion:before"
+    # The record has a statement of its own, unless it shares its batch with the worker's status report.
+    point = "commit_completion|save_effect:before"
     async with EffectLog(server.url, lease=LEASE) as log:
-        async with stopping(server.url, point, lease=LEASE, patience=0.5) as a:
+        async with stopping(server.url, point, lease=LEASE, patience=1.0) as a:
             run = await log.enqueue(charges)
             await a.told("charged")
             a.order("stop")
