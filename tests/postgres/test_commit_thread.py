@@ -138,15 +138,19 @@ def other_database(postgres_url: str, postgres_tables: str) -> Any:
         yield url
 
 
-async def test_a_stopped_server_causes_no_unknown_outcome(trips: list[str]) -> None:
+async def test_a_stopped_server_causes_no_unknown_outcome(
+    trips: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     server = await asyncio.to_thread(lambda: Server().start())
-    store = OnThread(server.url, patience=0.1)
+    store = OnThread(server.url)
     await store.open()
     try:
         (fence,) = await running(store)
         await asyncio.to_thread(server.stop)
-        with pytest.raises(StoreError, match="can't be reached") as raised:
-            await do(store, start(fence))
+        with monkeypatch.context() as hasty:  # Only here, because the patience limits connecting too.
+            hasty.setattr(store._users, "patience", 0.1)
+            with pytest.raises(StoreError, match="can't be reached") as raised:
+                await do(store, start(fence))
         assert raised.value.transient
         await asyncio.to_thread(server.start)
         await do(store, start(fence))

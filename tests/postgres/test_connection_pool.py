@@ -65,12 +65,16 @@ async def test_a_cancelled_caller_does_not_cancel_the_commit(store: PostgresStor
 
 
 @pytest.mark.paced
-async def test_an_exhausted_pool_says_so_and_leaves_heartbeats_alone(open_store: OpenStore) -> None:
-    store = await open_store(pool_size=1, patience=0.3)
+async def test_an_exhausted_pool_says_so_and_leaves_heartbeats_alone(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await open_store(pool_size=1)
     (fence,) = await running(store)
     async with store._users.lend():
+        monkeypatch.setattr(store._users, "patience", 0.3)  # No sooner, because it limits connecting too.
         with pytest.raises(StoreError, match="all 1 connections of this process are in use") as caught:
             await store.get(fence.run_id)
+        monkeypatch.undo()
         assert (caught.value.transient, caught.value.reason) == (True, StoreTrouble.POOL_EXHAUSTED)
         renewed = await asyncio.wait_for(do(store, c.Renew("a", 60.0, (fence,))), 20)
         assert renewed.lost == frozenset()
@@ -87,13 +91,19 @@ async def test_a_closed_store_answers_at_once(store: PostgresStore) -> None:
     assert await store.get("a") is None
 
 
-async def test_who_was_alive_in_a_closed_store_is_not_alive_in_it_again(open_store: OpenStore) -> None:
+async def test_who_was_alive_in_a_closed_store_is_not_alive_in_it_again(
+    open_store: OpenStore, postgres_url: str
+) -> None:
     store, other = await open_store(), await open_store()
     await store.liveness.hold("owner")
     (fence,) = await running(store, "owner")
+    assert store._session is not None
+    pid = await store._session.run(lambda connection: connection.fetchval("SELECT pg_backend_pid()"))
     await store.close()
     await store.open()
-    assert store._session is not None
+    async with psql(postgres_url) as server:  # It frees the locks of a closed session in its own time.
+        while await server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid):
+            await asyncio.sleep(0.01)
     assert await store._session.wait_up(5)
     assert isinstance(await do(other, c.CancelRun(fence.run_id)), c.RunMoved)
     assert isinstance(

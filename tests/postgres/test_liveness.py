@@ -167,7 +167,11 @@ async def test_a_lock_that_was_taken_again_begins_a_new_grace(
     owner._session.start()
     assert await owner._session.wait_up(5)
     await asyncio.sleep(0.6)
+    pid = await owner._session.run(lambda connection: connection.fetchval("SELECT pg_backend_pid()"))
     await owner._session.close()
+    async with psql(postgres_url) as server:  # The grace begins when the server has freed the lock.
+        while await server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid):
+            await asyncio.sleep(0.01)
     await _move_to_another_host(postgres_url, postgres_schema)
     assert await store.liveness.dead(OWNER) == frozenset()
     await asyncio.sleep(0.6)

@@ -31,6 +31,17 @@ async def _quiet(store: PostgresStore) -> None:
         await asyncio.sleep(0.05)
 
 
+async def _delivered(sender: PostgresStore, listener: PostgresStore) -> None:
+    """Wait until what the sender announced so far has arrived: it is sent after ``apply`` has returned."""
+    sending = sender._session
+    assert sending is not None
+    await until(lambda: not sending._pending)
+    for session in (sending, listener._session):  # Each answers only after it has dealt with the news.
+        assert session is not None
+        assert await session.wait_up(5)
+        await session.run(lambda connection: connection.execute("SELECT"))
+
+
 async def _noticed(store: PostgresStore, change: Awaitable[object]) -> float:
     await _quiet(store)
     waiting = asyncio.ensure_future(store.changed())
@@ -57,6 +68,7 @@ async def test_what_nobody_waits_for_wakes_nobody(
 ) -> None:
     store, other = await open_store(), await open_store()
     (fence,) = await running(other)
+    await _delivered(other, store)
     await _quiet(store)
     await other.apply([start(fence), c.Renew("a", 60.0, (fence,)), c.ReportWorker("a", "w", "h", 1, 1, None)])
     await other.apply([c.Purge(1e9, (), 10)])

@@ -43,14 +43,17 @@ async def test_the_rest_of_a_batch_goes_on(
 
 @pytest.mark.paced
 async def test_a_command_alone_waits_a_little_and_then_names_its_run(
-    store: PostgresStore, postgres_url: str, postgres_schema: str
+    store: PostgresStore, postgres_url: str, postgres_schema: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (held,) = await running(store)
     async with psql(postgres_url) as somebody:
         await _keep_locked(somebody, postgres_schema, held.run_id)
+        began = time.monotonic()
         with pytest.raises(StoreError, match=f"{held.run_id} is locked by another session") as caught:
             await do(store, start(held))
         assert caught.value.transient
+        assert time.monotonic() - began > 0.2, "it gave up at once"
+        monkeypatch.setattr("effectlog.store.postgres.contention._BLOCKED_FOR", 30.0)  # For a late ROLLBACK.
         waiting = asyncio.ensure_future(do(store, start(held)))
         await asyncio.sleep(0.05)
         await somebody.execute("ROLLBACK")

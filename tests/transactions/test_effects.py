@@ -141,12 +141,13 @@ async def test_a_cancelled_effect_writes_nothing_and_is_not_in_doubt(postgres: s
 async def test_a_cancellation_during_the_commit_waits_for_its_answer(
     postgres: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    inside = asyncio.Event()
+    inside, asked = asyncio.Event(), asyncio.Event()
     commit = PostgresTransaction.commit
 
     async def slow(self: Any) -> None:
         await commit(self)
         inside.set()
+        await asked.wait()
         await asyncio.sleep(0.2)
 
     monkeypatch.setattr(PostgresTransaction, "commit", slow)
@@ -155,6 +156,7 @@ async def test_a_cancellation_during_the_commit_waits_for_its_answer(
         async with log.worker():
             await asyncio.wait_for(inside.wait(), 10)
             await run.cancel()
+            asked.set()
         record = await run.record()
     assert await orders(postgres) == ["a"]
     assert (record.state, record.effects[0].state) == ("cancelled", EffectState.COMPLETED)

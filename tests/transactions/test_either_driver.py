@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import math
 from typing import TYPE_CHECKING, Any
 
+import psycopg
 import pytest
 from support.orders import books, is_awaited, orders
 from support.postgres_commands import psql
@@ -22,7 +24,9 @@ from effectlog import (
     effect,
 )
 from effectlog.store.caller_transactions import without_waiting
+from effectlog.store.postgres import caller_transactions
 from effectlog.store.postgres.store import PostgresStore
+from effectlog.store.postgres.transaction import BlockedError, apply_batch
 from effectlog.testing import run_matrix
 
 if TYPE_CHECKING:
@@ -222,21 +226,29 @@ async def test_an_effects_settings_do_not_reach_the_next(either_url: str) -> Non
 
 
 @pytest.mark.paced
-async def test_the_record_waits_for_a_heartbeat_that_has_locked_the_run(either_url: str) -> None:
-    async with EffectLog(either_url) as log, psql(either_url) as other:
-        await other.execute("SELECT pg_advisory_lock(1)")
-        inside, loop = asyncio.Event(), asyncio.get_running_loop()
-        BEFORE_EACH_STATEMENT.append(lambda _: loop.call_soon_threadsafe(inside.set))
-        running = asyncio.ensure_future(
-            log.run(PLAIN[is_awaited(either_url)], "SELECT pg_advisory_xact_lock(1)")
-        )
-        await inside.wait()
-        await other.execute(
-            "SELECT pg_advisory_unlock(1), pg_sleep(0.1) FROM (SELECT FROM effectlog.runs FOR UPDATE) AS r"
-        )
-        await running
+async def test_the_record_waits_for_a_heartbeat_that_has_locked_the_run(
+    either_url: str, postgres: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The lock lasts 0.1 s by the record's own pauses, so a server that stands still doesn't prolong it."""
+    pauses: list[float] = []
+
+    async def apply_or_unlock(*args: Any, **options: Any) -> Any:
+        try:
+            return await apply_batch(*args, **options)
+        except BlockedError:
+            pauses.append(caller_transactions._PAUSE)
+            if math.fsum(pauses) >= 0.1:
+                other.rollback()
+            raise
+
+    monkeypatch.setattr(caller_transactions, "apply_batch", apply_or_unlock)
+    async with EffectLog(either_url) as log:
+        with psycopg.connect(postgres) as other:
+            BEFORE_EACH_STATEMENT.append(lambda _: other.execute("SELECT FROM effectlog.runs FOR UPDATE"))
+            await log.run(PLAIN[is_awaited(either_url)], "SELECT 1")
         (record,) = await log.list_runs()
     assert outcomes(record) == ["succeeded"]
+    assert pauses, "the record never met the lock"
 
 
 @pytest.mark.parametrize(
