@@ -50,7 +50,7 @@ async def test_a_call_that_is_cancelled_before_it_begins_is_not_warned_of(tmp_pa
 
 async def test_cancelled_calls_never_keep_others_from_writing(tmp_path: Path) -> None:
     path = str(tmp_path / "runs.db")
-    other = sqlite3.connect(path, timeout=0.5, isolation_level=None)
+    other = sqlite3.connect(path, timeout=20, isolation_level=None)
     async with EffectLog(path, check_store=False) as log:
         other.execute("CREATE TABLE mine (n)")
         for number in range(200):

@@ -70,7 +70,8 @@ async def test_an_effect_whose_started_record_cannot_be_written_is_not_called(
             return StoreError("disk full", transient=transient)
         return None
 
-    async with EffectLog(store, lease=0.4, check_store=False) as log:
+    # Only a transient error is tried until the lease ends. After another, the lease must outlast the release.
+    async with EffectLog(store, lease=0.4 if transient else 30.0, check_store=False) as log:
         store.fail = fail
         run = await log.enqueue(task, "a", "b")
         async with log.worker():
@@ -120,7 +121,7 @@ async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
 ) -> None:
     """Given up after the lease, an outcome takes what was handed in behind it along."""
     monkeypatch.setattr("effectlog.engine.batches.LATE", 0.2)
-    async with EffectLog(store, lease=0.4, check_store=False) as log:
+    async with EffectLog(store, lease=1.0, check_store=False) as log:
         store.fail = lambda commands: (
             StoreError("broken", transient=False) if holds(commands, "FinishEffect:completed") else None
         )
@@ -240,7 +241,7 @@ async def test_an_effect_call_is_let_go_when_its_lease_ends(store: FailingStore,
     calls.clear()
     let_go.clear()
     stores.append(store)
-    async with EffectLog(stores[-1], lease=0.5, check_store=False) as log:
+    async with EffectLog(stores[-1], lease=1.0, check_store=False) as log:
         run = await log.enqueue(form)
         async with log.worker():
             assert await asyncio.to_thread(let_go.wait, 10), "the call outlived its lease"

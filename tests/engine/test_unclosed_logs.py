@@ -38,6 +38,11 @@ def gone(before: set[threading.Thread]) -> bool:
     return not ours() - before
 
 
+def let_go(log: EffectLog) -> None:
+    """The thread behind ``log.sync`` holds a result, and the log with it, until its loop's next turn."""
+    log.sync._portal.call(asyncio.sleep(0), "sleep()")
+
+
 @contextmanager
 def collected() -> Iterator[None]:
     """Whatever is dropped inside warns, at the line that made it."""
@@ -59,6 +64,7 @@ def test_it_is_warned_of_where_it_was_made_and_its_threads_end(tmp_path: Path, f
         if face == "sync":
             log.__enter__()
             log.sync.enqueue(task)
+            let_go(log)
         else:
             asyncio.run(log.__aenter__())
 
@@ -73,7 +79,9 @@ def test_it_is_warned_of_where_it_was_made_and_its_threads_end(tmp_path: Path, f
 def test_a_handle_or_a_worker_that_is_still_there_keeps_it_open(tmp_path: Path, kept: str) -> None:
     def made() -> Any:
         log = EffectLog(tmp_path / "o.db").__enter__()
-        return log.sync.enqueue(task) if kept == "run" else log.sync.worker()
+        one = log.sync.enqueue(task) if kept == "run" else log.sync.worker()
+        let_go(log)
+        return one
 
     before = ours()
     held = [made()]

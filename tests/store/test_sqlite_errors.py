@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
+import threading
 from contextlib import closing
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
@@ -86,12 +88,25 @@ async def test_use_after_close_is_an_immediate_error(store: SqliteStore) -> None
     await store.close()
 
 
-async def test_a_cancelled_caller_leaves_no_transaction_open(store: SqliteStore, tmp_path: Path) -> None:
+async def test_a_cancelled_caller_leaves_no_transaction_open(
+    store: SqliteStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    apply = store._apply
+
+    def answer_after(cancelled: threading.Event, connection: sqlite3.Connection, batch: Any) -> object:
+        """However quick the write is, its caller still waits when it is cancelled."""
+        outcomes = apply(connection, batch)
+        cancelled.wait(20)
+        return outcomes
+
     for n in range(50):
+        cancelled = threading.Event()
+        monkeypatch.setattr(store, "_apply", partial(answer_after, cancelled))
         call = asyncio.ensure_future(store.apply([create(f"run-{n}", 50_000)]))
         for _ in range(n % 4):
             await asyncio.sleep(0)
         call.cancel()
+        cancelled.set()
         with pytest.raises(asyncio.CancelledError):
             await call
     await store.apply([create("last")])
