@@ -480,7 +480,7 @@ class FastPath:
     def reopen(self) -> None:
         """Re-enable the fast path after the engine's loop has handled all failures."""
         with self._queue.lock:
-            if not self.is_open and self._store is not None:
+            if not self.is_open and self._store is not None and self._failure is None:
                 self.is_open = True
                 if self._queue.waiting:
                     self.go()

@@ -432,10 +432,12 @@ class Engine:
 
     async def _commit_next(self) -> list[Submission]:
         """Commit one batch, unless the fast path handles it. Return the entries to retry after a delay."""
+        # Read this first: a commit that fails after ``take_failure`` must not be overtaken by later entries.
+        paused = not self._fast.is_open
         failure = self._fast.take_failure()
         if failure is not None:
             again = await self._batches.after(failure)
-        elif self._queue.waiting and not self._fast.is_open:
+        elif self._queue.waiting and paused:
             again = await self._batches.apply(self._queue.take())
         else:
             return []

@@ -3,6 +3,9 @@ and no longer."""
 
 import asyncio
 import contextlib
+import threading
+import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -35,6 +38,38 @@ async def test_the_stores_thread_commits_again_after_a_failure(store: FailingSto
         for text in ("a", "b", "c"):
             await log.enqueue(note, text)
         assert store.on_thread - before == (0 if store.awaited else 3)
+
+
+async def test_a_failure_just_after_the_loop_has_looked_is_not_overtaken(tmp_path: Path) -> None:
+    store = FailingStore(str(tmp_path / "runs.db"))
+    inside, looked = threading.Event(), threading.Event()
+
+    def fail_once(commands: Any) -> Exception | None:
+        if inside.is_set() or c.RemoveWorker("first") not in commands:
+            return None
+        inside.set()
+        looked.wait(20)
+        return StoreError("busy for a moment", transient=True)
+
+    def look_too_early() -> Any:
+        failure = take_failure()
+        if inside.is_set() and not looked.is_set():
+            looked.set()
+            while engine._fast.is_open:
+                time.sleep(0.001)
+        return failure
+
+    async with EffectLog(store, check_store=False) as log:
+        engine, store.fail = log.run_service.engine, fail_once
+        take_failure, engine._fast.take_failure = engine._fast.take_failure, look_too_early
+        how = {"until": time.monotonic() + 20, "chain": c.Chain()}
+        first = engine.submit(c.RemoveWorker("first"), **how)
+        assert await asyncio.to_thread(inside.wait, 20)
+        second = engine.submit(c.RemoveWorker("second"), **how)
+        with engine._queue.lock:
+            engine._signal_soon()  # As a close does, or a submission while the fast path was paused.
+        await asyncio.wait_for(asyncio.gather(first, second), 20)
+    assert [one.owner for one in store.applied if isinstance(one, c.RemoveWorker)] == ["first", "second"]
 
 
 async def test_a_defect_of_ours_leaves_nobody_waiting(
