@@ -153,19 +153,11 @@ def block_for(seconds: float) -> str:
 
 
 @effect(key="greedy")
-def hold_the_interpreter_for(seconds: float) -> str:
-    """As a C extension does that never lets go of the interpreter lock."""
-    send(os.environ["DESTINATION"], {"operation": "greedy"}, key=operation_id())
-    say("blocking")
-    if current_attempt().number == 1:
-        ctypes.PyDLL(None).usleep(int(seconds * 1e6))
-        say("let go")
-    return "greedy"
-
-
-@effect(key="greedy")
 def hold_the_interpreter_until(done: str) -> str:
-    """The same, until a file is there. At each word to go on it lets go for a moment, and looks for that."""
+    """As a C extension does that never lets go of the interpreter lock, until a file is there.
+
+    At each word to go on, it lets go for a moment and looks for that file.
+    """
     send(os.environ["DESTINATION"], {"operation": "greedy"}, key=operation_id())
     say("blocking")
     if current_attempt().number == 1:
@@ -184,14 +176,6 @@ async def blocks_its_loop(seconds: float) -> str:
 @durable_task
 async def holds_the_interpreter_until(done: str) -> str:
     value = hold_the_interpreter_until(done)
-    await asyncio.sleep(0)
-    return value
-
-
-@durable_task
-async def holds_the_interpreter(seconds: float) -> str:
-    """For the tests of released builds, which run with today's apps."""
-    value = hold_the_interpreter_for(seconds)
     await asyncio.sleep(0)
     return value
 

@@ -47,8 +47,23 @@ STEADIED = {
     "test_a_question_that_expires_wakes_a_run_that_is_held_for_another",
     "test_a_run_without_attempts_fails_over_a_mere_question",
     "test_no_peer_runs_a_retry_before_its_due_time",
+    "test_a_lease_lost_to_the_interpreter_lock_is_noticed_and_said",
+    "test_the_lease_survives_and_the_warning_names_who_and_how_long",
+    "test_code_that_holds_the_interpreter_ends_once",
+    "test_many_blocking_threads_of_the_default_pool_do_not_stop_the_heartbeat",
+    "test_runs_of_the_only_worker_go_on_with_the_next_one",
+    "test_workers_that_were_killed_are_cleared_away",
+    "test_a_second_enqueue_gets_the_live_run_and_is_told_that_it_is_not_new",
+    "test_another_winner_takes_another_branch_with_its_own_values",
+    "test_a_blocked_loop_is_told_with_who_and_how_long",
+    "test_a_release_without_the_look_up_does_not_send_it_again",
+    "test_a_lost_answer_holds_the_run",
+    "test_a_read_only_tool_is_resent_and_so_is_one_with_that_rule",
+    "test_it_is_warned_of_where_it_was_made_and_its_threads_end",
+    "test_a_handle_or_a_worker_that_is_still_there_keeps_it_open",
+    "test_an_effect_call_is_let_go_when_its_lease_ends",
 }
-"""Tests whose earlier form fails on a busy machine. Today's form checks the same without the real time."""
+"""Tests whose earlier form fails on a busy machine. Today's form checks the same, with signals or more time."""
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
     "telemetry import guard": "telemetry import settings as guard",
