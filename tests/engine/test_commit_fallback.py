@@ -42,7 +42,7 @@ async def test_the_stores_thread_commits_again_after_a_failure(store: FailingSto
 
 async def test_a_failure_just_after_the_loop_has_looked_is_not_overtaken(tmp_path: Path) -> None:
     store = FailingStore(str(tmp_path / "runs.db"))
-    inside, looked = threading.Event(), threading.Event()
+    inside, looked, open_at_failure = threading.Event(), threading.Event(), []
 
     def fail_once(commands: Any) -> Exception | None:
         if inside.is_set() or c.RemoveWorker("first") not in commands:
@@ -53,7 +53,9 @@ async def test_a_failure_just_after_the_loop_has_looked_is_not_overtaken(tmp_pat
 
     def look_too_early() -> Any:
         failure = take_failure()
-        if inside.is_set() and not looked.is_set():
+        if failure is not None:
+            open_at_failure.append(engine._fast.is_open)
+        elif inside.is_set() and not looked.is_set():
             looked.set()
             while engine._fast.is_open:
                 time.sleep(0.001)
@@ -70,6 +72,7 @@ async def test_a_failure_just_after_the_loop_has_looked_is_not_overtaken(tmp_pat
             engine._signal_soon()  # As a close does, or a submission while the fast path was paused.
         await asyncio.wait_for(asyncio.gather(first, second), 20)
     assert [one.owner for one in store.applied if isinstance(one, c.RemoveWorker)] == ["first", "second"]
+    assert open_at_failure == [False], "the fast path went on before its failure was handled"
 
 
 async def test_a_defect_of_ours_leaves_nobody_waiting(
