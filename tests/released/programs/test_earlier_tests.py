@@ -63,7 +63,7 @@ STEADIED = {
     "test_a_handle_or_a_worker_that_is_still_there_keeps_it_open",
     "test_an_effect_call_is_let_go_when_its_lease_ends",
 }
-"""Tests whose earlier form fails on a busy machine. Today's form checks the same, with signals or more time."""
+"""Tests whose earlier form fails on a busy machine. Today's form checks the same, and waits as needed."""
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
     "telemetry import guard": "telemetry import settings as guard",
