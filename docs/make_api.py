@@ -29,7 +29,8 @@ The public names, with their signatures and docstrings. Each signature shows the
 a number of seconds or a `timedelta`. `P` stands for the parameters of your function, and `R` or `T` for its
 result. `Call` is what calling your function returns: `R`, or a coroutine if the function is async.
 
-To write a store of your own, see [its protocol](store.md).
+A name is public if this page, [Django's settings](django.md) or [the protocol of a store](store.md) shows it;
+every other name, and every path with an underscore, is private and may change in any release.
 """
 
 # Section: import path: names, in the order of the page. "*" stands for the rest of the module's ``__all__``.
@@ -38,10 +39,7 @@ SECTIONS = {
         "effectlog": "durable_task effect operation_id Retry Task fact current_attempt CurrentAttempt "
         "current_log current_transaction",
     },
-    "The log, runs and workers": {
-        "effectlog": "EffectLog Run Worker",
-        "effectlog.runs.within": "Within BlockingWithin",
-    },
+    "The log, runs and workers": {"effectlog": "EffectLog Run Worker Within BlockingWithin"},
     "Waiting": {"effectlog": "sleep sleep_until signal Signal join"},
     "Without an event loop": {
         "effectlog.log": "SyncLog",

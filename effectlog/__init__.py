@@ -114,10 +114,12 @@ if TYPE_CHECKING:
     from effectlog.log import EffectLog, current_log
     from effectlog.retry import Retry
     from effectlog.runs.run import Run, join
+    from effectlog.runs.within import BlockingWithin, Within
     from effectlog.worker.worker import Worker
 
 _LATER = {
     "BlockingSignal": "decorators.waits",
+    "BlockingWithin": "runs.within",
     "Codec": "codec",
     "CurrentAttempt": "context",
     "Destination": "contract",
@@ -128,6 +130,7 @@ _LATER = {
     "Run": "runs.run",
     "Signal": "decorators.waits",
     "Task": "decorators.task",
+    "Within": "runs.within",
     "Worker": "worker.worker",
     "current_attempt": "context",
     "current_log": "log",
@@ -155,6 +158,7 @@ __all__ = [
     "AttemptOver",
     "AttemptRecord",
     "BlockingSignal",
+    "BlockingWithin",
     "Codec",
     "ConfigurationError",
     "CurrentAttempt",
@@ -208,6 +212,7 @@ __all__ = [
     "Task",
     "Unknown",
     "Waiting",
+    "Within",
     "Worker",
     "current_attempt",
     "current_log",

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from released.face.__main__ import all_paths
 from released.face.offered import FOR_PROGRAMS, FOR_STORES, offered
 
 import effectlog
@@ -66,6 +67,13 @@ def test_a_name_is_still_found_where_it_was(path: str, today: dict[str, list[obj
 def test_a_program_begins_with_an_earlier_path(program: str) -> None:
     """Each in a process of its own, since the order of imports matters, and warnings are errors."""
     subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
+
+
+def test_a_release_would_add_no_path_that_is_not_offered() -> None:
+    """Every recorded path stays for good, so none may get there because a public name is defined in it."""
+    added = {path for path, names in all_paths().items() if names != PATHS.get(path)}
+    assert added <= (FOR_PROGRAMS | FOR_STORES).keys()
+    assert not [path for path in FOR_PROGRAMS | FOR_STORES if "._" in path]
 
 
 def test_a_name_that_never_was_is_refused_as_before() -> None:

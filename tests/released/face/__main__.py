@@ -1,7 +1,7 @@
 """Adds what is new to the data beside this file: ``PYTHONPATH=tests python -m released.face [FILE…]``.
 
 Where something is missing or narrower it writes nothing, and says what. ``import_paths`` only grows when it
-is named, for a build that counts as released: from then on its modules can move, but its paths stay.
+is named, for a build that counts as released, and only by the modules that ``offered.py`` lists.
 """
 
 from __future__ import annotations

@@ -1,15 +1,12 @@
-"""What the package offers to programs, and every module from which they can import it."""
+"""What the package offers to programs, and the modules from which they import it."""
 
 from __future__ import annotations
 
 import ast
 import logging
-import pkgutil
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
-
-from effectlog.earlier_paths import TODAY
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -17,6 +14,8 @@ if TYPE_CHECKING:
 
 ALL = ()
 FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
+    # The record of names has each under the first path that offers it, and this path was the first.
+    "effectlog.runs.create.within": ("BlockingWithin", "Within"),
     "effectlog": ALL,
     "effectlog.agents": ALL,
     "effectlog.agents.langchain": ALL,
@@ -40,10 +39,9 @@ FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog.testing.destinations": ALL,
     "effectlog.ui": ALL,
     "effectlog.web": ALL,
-    # What ``log.sync`` and ``log.within`` return: programs name them in annotations.
+    # What ``log.sync`` returns: programs name them in annotations.
     "effectlog.log": ("SyncLog",),
     "effectlog.sync": ("SyncRun", "SyncWithin", "SyncWorker"),
-    "effectlog.runs.create.within": ("BlockingWithin", "Within"),
 }
 """The modules that users' pages name, with the names in them that are for users."""
 FOR_STORES: dict[str, tuple[str, ...]] = {
@@ -61,11 +59,11 @@ FOR_STORES: dict[str, tuple[str, ...]] = {
         "Row",
         "candidates",
     ),
-    "effectlog.store.rules.execute": ("execute",),
+    "effectlog.store.rules.execute": ("execute", "needs"),
     "effectlog.store.rules.rate_limits": ("dealt_at", "put_last_places"),
     "effectlog.store.rules.runs": ("claim",),
-    "effectlog.store.rules.working_set": ("KeyRow", "WorkingSet", "mark_id", "needs"),
     "effectlog.store.sqlite.liveness": ("NoLiveness",),
+    "effectlog.store.working_set": ("KeyRow", "WorkingSet", "mark_id"),
 }
 """What docs/store.md names for stores of one's own, and what its example imports.
 
@@ -82,9 +80,7 @@ def offered(modules: Mapping[str, tuple[str, ...]]) -> dict[str, dict[str, Any]]
 
 
 def public(module: ModuleType) -> list[str]:
-    """Names that the module exports, and those that are written in it, or where it has moved to."""
-    if module.__name__ in TODAY:
-        return [name for place in TODAY[module.__name__].split() for name in public(import_module(place))]
+    """Names that the module exports, and those that are written in it."""
     return sorted({*getattr(module, "__all__", ()), *written(module)})
 
 
@@ -102,20 +98,5 @@ def written(module: ModuleType) -> set[str]:
 
 
 def import_paths() -> dict[str, list[str]]:
-    """Every module of this build, and what it offers: written in it, or exported by it."""
-    values = {
-        (name, id(value))
-        for names in offered(FOR_PROGRAMS | FOR_STORES).values()
-        for name, value in names.items()
-    }
-    package = import_module("effectlog")
-    found = {}
-    for path in ["effectlog", *(m.name for m in pkgutil.walk_packages(package.__path__, "effectlog."))]:
-        if "__main__" in path or path.startswith("effectlog.demo."):  # Processes, which begin when imported.
-            continue
-        if path.startswith("effectlog.django.") and path not in FOR_PROGRAMS:  # They need a project.
-            continue
-        module = import_module(path)
-        if here := [n for n in public(module) if (n, id(getattr(module, n, None))) in values]:
-            found[path] = here
-    return found
+    """The modules that this build offers, with their names. Where a name is defined is no promise."""
+    return {path: sorted(names) for path, names in offered(FOR_PROGRAMS | FOR_STORES).items()}
