@@ -10,14 +10,14 @@ from effectlog.clock import utc
 from effectlog.features.approvals.answers import open_questions
 from effectlog.features.children.tree import aftermath_among
 from effectlog.features.children.wait import any_ring
-from effectlog.features.schedules.rules import is_ahead
 from effectlog.features.undo.request import undos_of
-from effectlog.features.undo.rules import PREFIX
 from effectlog.model import UNREADABLE_HERE, RunState
 from effectlog.printable import counted, moment, sent_by_retry, shell_word, size, span
 from effectlog.runs.records import run_summary
 from effectlog.store.commands import SUSPECT_CRASHES
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.schedules import is_ahead
+from effectlog.store.rules.undo import PREFIX
 from effectlog.worker.maintenance import SILENT_AFTER
 
 if TYPE_CHECKING:

@@ -12,13 +12,13 @@ from effectlog.decorators.registry import effects_named, registered
 from effectlog.decorators.task import call_arguments
 from effectlog.effects.journal import as_answered
 from effectlog.errors import DecodingError
-from effectlog.features.undo.rules import PREFIX, begun_mark
 from effectlog.keys import differing, shown
 from effectlog.model import RunState
 from effectlog.printable import counted, shell_word
 from effectlog.runs.moved_tasks import may_have_moved
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.late_outcomes import is_late_outcome
+from effectlog.store.rules.undo import PREFIX, begun_mark
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterator

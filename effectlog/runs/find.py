@@ -15,7 +15,6 @@ from effectlog.decorators.registry import registered
 from effectlog.decorators.task import spec_of
 from effectlog.error_info import type_name
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
-from effectlog.features.undo.rules import PREFIX
 from effectlog.inputs import BLANKS, QUOTES, plain_dashes, read_id, stray_character, visible
 from effectlog.model import MarkKind, RunRecord, RunState, RunSummary, error_path
 from effectlog.printable import shell_word, shown
@@ -23,6 +22,7 @@ from effectlog.runs.records import run_record, run_summary
 from effectlog.runs.send import not_found
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
+from effectlog.store.rules.undo import PREFIX
 from effectlog.validation import LONGEST_NAME, is_storable
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.decorators.registry import registered
 from effectlog.errors import StoreError
-from effectlog.features.undo.rules import PREFIX
+from effectlog.store.rules.undo import PREFIX
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:

@@ -10,9 +10,9 @@ from effectlog.codec.convert import convert_written, numbers_like
 from effectlog.context import attempt_or_none
 from effectlog.decorators.registry import effects_named
 from effectlog.errors import ActionRefused, ConfigurationError, NotInDoubt
-from effectlog.features.approvals.rules import effect_key_of
 from effectlog.model import Applied, MarkKind, NotApplied
 from effectlog.store import commands as c
+from effectlog.store.rules.approvals import effect_key_of
 from effectlog.validation import is_storable
 
 if TYPE_CHECKING:

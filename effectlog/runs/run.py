@@ -33,13 +33,13 @@ from effectlog.features.undo.request import (
     state_in_words,
     until_cancelled,
 )
-from effectlog.features.undo.rules import PREFIX
 from effectlog.model import RunRecord, RunState
 from effectlog.printable import effect_command
 from effectlog.runs.find import RUN_ID
 from effectlog.runs.send import not_found
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
+from effectlog.store.rules.undo import PREFIX
 from effectlog.user_warnings import users_line, warn, warn_caller
 from effectlog.validation import timeout_seconds
 from effectlog.worker.maintenance import SILENT_AFTER

@@ -11,12 +11,12 @@ from msgspec.structs import replace
 from effectlog import telemetry
 from effectlog.attempt.attempt import StopReason
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
-from effectlog.features.undo.rules import NO_WAY_BACK
 from effectlog.model import RunRecord, RunState
 from effectlog.runs.records import folded, longest_word, run_record
 from effectlog.runs.resolve import check_settled, effect_of, named_effect, settle_command
 from effectlog.runs.send import not_found, signal_command, state_after
 from effectlog.store import commands as c
+from effectlog.store.rules.undo import NO_WAY_BACK
 from effectlog.validation import is_storable
 from effectlog.worker import lease_renewal
 from effectlog.worker.maintenance import purge

@@ -13,8 +13,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from effectlog.errors import EffectLogError
-from effectlog.features.approvals.rules import is_open
 from effectlog.store.optional_reads import OptionalReads
+from effectlog.store.rules.approvals import is_open
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

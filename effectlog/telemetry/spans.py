@@ -24,9 +24,9 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from effectlog.error_info import describe
 from effectlog.errors import EffectLogControl
-from effectlog.features.approvals.rules import effect_key_of, question_of, verdict_of
 from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
+from effectlog.store.rules.approvals import effect_key_of, question_of, verdict_of
 from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.working_set import DECIDED

@@ -20,15 +20,12 @@ from effectlog.errors import StoreClosed
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions, TellsWhoWrites
-from effectlog.store.rules.execute import FEATURES
 from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of, without_ids
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 
     from effectlog.store.protocol import Store
-
-_OF_FEATURES = {command: name for feature in FEATURES for command, name in feature.crash_points.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +90,8 @@ class Boundaries:
                 record = "wait"
             case c.EndAttempt():
                 record, key = "end", ""
-            case _ if type(command) in _OF_FEATURES:
-                record, key = _OF_FEATURES[type(command)], getattr(command, "key", "")
+            case c.Ask():
+                record, key = "asked", command.key
             case _:
                 return None
         return self._passed(command, record, without_ids(key, self._names))

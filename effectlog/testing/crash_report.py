@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from effectlog.error_info import type_name
 from effectlog.errors import EffectConflict
-from effectlog.features.undo.rules import PREFIX
 from effectlog.model import WORKER_LOST, EffectState, Policy, RunState
 from effectlog.printable import awaited
+from effectlog.store.rules.undo import PREFIX
 from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from effectlog.features.once.marks import joined_runs
 from effectlog.features.undo.request import undo_of
-from effectlog.features.undo.rules import begun_mark, is_child
+from effectlog.store.rules.undo import begun_mark, is_child
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

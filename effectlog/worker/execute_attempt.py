@@ -22,10 +22,10 @@ from effectlog.effects import call
 from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.features.children.wait import break_ring
-from effectlog.features.undo.rules import begun_mark
 from effectlog.features.undo.task import is_undo_task, limit_names
 from effectlog.model import RunState
 from effectlog.store import commands as c
+from effectlog.store.rules.undo import begun_mark
 from effectlog.user_warnings import warn
 from effectlog.worker.outcome import (
     BodyResult,

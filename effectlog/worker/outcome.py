@@ -28,7 +28,6 @@ from effectlog.errors import (
     StoreError,
     StoreTrouble,
 )
-from effectlog.features.undo.rules import NO_WAY_BACK, is_child
 from effectlog.features.undo.task import undo_run
 from effectlog.keys import new_run_id
 from effectlog.model import (
@@ -52,6 +51,7 @@ from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
 from effectlog.store.rules.effects import is_decided
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
+from effectlog.store.rules.undo import NO_WAY_BACK, is_child
 from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:

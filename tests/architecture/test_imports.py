@@ -71,7 +71,7 @@ ONLY_IN = {
     "aiosqlite": "effectlog.store.sqlite",
     "asyncpg": "effectlog.store.postgres",
     "psycopg": "effectlog.store.postgres",
-    "cronsim": "effectlog.features.schedules",
+    "cronsim": "effectlog.store.rules.schedules",
     "wrapt": ("effectlog.decorators", "effectlog.clients.stripe_sdk"),
     "opentelemetry": "effectlog.telemetry",
 }
@@ -217,9 +217,15 @@ def test_a_library_is_imported_in_its_one_room(texts: dict[str, str], library: s
 
 def test_pure_modules_wait_for_nothing(texts: dict[str, str]) -> None:
     for name, text in texts.items():
-        if name.startswith(PURE) or name.endswith(".rules"):
+        if name.startswith(PURE):
             assert "async def" not in text, name
             assert not set(imported_by(text)) & {"asyncio", "threading", "time"}, name
+
+
+def test_the_store_knows_no_feature(texts: dict[str, str]) -> None:
+    for name, text in texts.items():
+        if name.startswith("effectlog.store"):
+            assert not any(other.startswith("effectlog.features") for other in imported_by(text)), name
 
 
 def test_product_code_does_not_import_what_tests_use(texts: dict[str, str]) -> None:

@@ -11,13 +11,13 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import astuple, replace
 
-from effectlog.features.approvals.rules import newest, question_of
-from effectlog.features.undo.rules import begun_mark, is_child
 from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, LimitRow, MarkRow, RequestClock, RunRow, StoredRun
 from effectlog.store.rules import runs as run_rules
+from effectlog.store.rules.approvals import newest, question_of
 from effectlog.store.rules.execute import execute
+from effectlog.store.rules.undo import begun_mark, is_child
 from effectlog.store.working_set import KeyRow, WorkingSet, mark_id
 
 RUN = "run"

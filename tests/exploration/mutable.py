@@ -15,16 +15,16 @@ from effectlog.effects import parking as parking_module
 from effectlog.effects import recorded as recorded_module
 from effectlog.effects import waits as waits_module
 from effectlog.features.approvals import ask as ask_module
-from effectlog.features.approvals import rules as approval_rules
-from effectlog.features.limits import rules as limit_rules
 from effectlog.features.limits import slots as rate_limits_module
 from effectlog.features.undo import request as undo_request
-from effectlog.features.undo import rules as undo_rules
 from effectlog.features.undo import task as undo_task
+from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import holds_and_waits as waiting_rules
 from effectlog.store.rules import late_outcomes as evidence_rules
+from effectlog.store.rules import rate_limits as limit_rules
 from effectlog.store.rules import runs as run_rules
+from effectlog.store.rules import undo as undo_rules
 from effectlog.store.working_set import WorkingSet, insert_runs
 from effectlog.worker import outcome as outcome_module
 from effectlog.worker.takeover import expire

@@ -74,7 +74,7 @@ def mutants_of(function: Any, only: Container[str] | None = None) -> Iterator[Mu
 
 
 def name_of(function: Any) -> str:
-    return f"{function.__module__.removesuffix('.rules').rpartition('.')[2]}.{function.__qualname__}"
+    return f"{function.__module__.rpartition('.')[2]}.{function.__qualname__}"
 
 
 def _text(node: ast.AST) -> str:

@@ -28,12 +28,12 @@ from exploration.ledger import (
 )
 from msgspec.structs import astuple, replace
 
-from effectlog.features.approvals.rules import id_of
-from effectlog.features.undo.rules import child_key
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
+from effectlog.store.rules.approvals import id_of
 from effectlog.store.rules.holds_and_waits import FOREVER
+from effectlog.store.rules.undo import child_key
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable

@@ -16,10 +16,10 @@ from exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, RE
 from msgspec.structs import replace
 
 from effectlog.attempt.attempt import StopReason
-from effectlog.features.approvals.rules import id_of, question_of
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
+from effectlog.store.rules.approvals import id_of, question_of
 
 if TYPE_CHECKING:
     from exploration.world import Facts, Game, World

@@ -26,13 +26,13 @@ from effectlog.engine.engine import Runtime
 from effectlog.errors import EffectLogControl
 from effectlog.features.undo import request as request_module
 from effectlog.features.undo import task as task_module
-from effectlog.features.undo.rules import arguments_id
 from effectlog.features.undo.task import undo_run, undo_task
 from effectlog.keys import Seals
 from effectlog.model import EffectState, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
 from effectlog.store.rules.execute import execute
+from effectlog.store.rules.undo import arguments_id
 from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:

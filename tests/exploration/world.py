@@ -29,9 +29,9 @@ from exploration.safety import check_edge, open_question
 from exploration.undo_runs import UndoRuns, stored_cents
 
 from effectlog.attempt.attempt import StopReason
-from effectlog.features.approvals.rules import id_of, question_of, verdict_of
 from effectlog.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
+from effectlog.store.rules.approvals import id_of, question_of, verdict_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from rate_app import most_within
 
-from effectlog.features.limits.rules import count, dealt_at, put_last_places, slow_down
 from effectlog.store import commands as c
+from effectlog.store.rules.rate_limits import count, dealt_at, put_last_places, slow_down
 from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:

@@ -8,8 +8,8 @@ from itertools import islice, takewhile
 import pytest
 from support.clock_changes import CHANGES, Change
 
-from effectlog.features.schedules.rules import due_ticks, next_tick, ticks_after
 from effectlog.store.rows import ScheduleRow
+from effectlog.store.rules.schedules import due_ticks, next_tick, ticks_after
 
 DAY, HOUR = 86_400.0, 3600.0
 LONGER = [change for change in CHANGES if change.after < change.before]

@@ -18,7 +18,6 @@ from msgspec.structs import replace
 
 from effectlog.clock import SystemClock
 from effectlog.errors import StoreError
-from effectlog.features.limits import rules as limits
 from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, RunFilter, WorkerRow
@@ -35,6 +34,7 @@ from effectlog.store.rows import (
     UnsettledEffect,
 )
 from effectlog.store.rules import claims
+from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sqlite.liveness import NoLiveness

@@ -11,19 +11,12 @@ from effectlog import telemetry
 from effectlog.clock import utc
 from effectlog.error_info import type_name
 from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectRejected
-from effectlog.features.approvals.rules import (
-    effect_key_of,
-    id_of,
-    is_open,
-    number_of,
-    question_of,
-    verdict_of,
-)
 from effectlog.model import Answered, MarkKind, QuestionRecord, RunRecord
 from effectlog.printable import ago, effect_command, moment, one_line, printable, quoted
 from effectlog.runs.resolve import refuse_inside
 from effectlog.runs.send import not_found
 from effectlog.store import commands as c
+from effectlog.store.rules.approvals import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
 from effectlog.store.working_set import mark_id
 from effectlog.validation import encode_cursor, is_name, is_storable
 

@@ -16,11 +16,11 @@ from effectlog.effects.sync_or_async import ShieldedCommit
 from effectlog.effects.waits import store_now
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.features.approvals.declared import Asked
-from effectlog.features.approvals.rules import differing, newest, question_of, verdict_of
 from effectlog.keys import OtherSecretError, fingerprints
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import Question
+from effectlog.store.rules.approvals import differing, newest, question_of, verdict_of
 
 if TYPE_CHECKING:
     from effectlog.effects.journal import CallState

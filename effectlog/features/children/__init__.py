@@ -1,5 +1,5 @@
 """Child runs: a task can await other runs without occupying a worker.
 
-``wait`` parks the awaiting run and detects deadlocks, ``rules`` resumes the run, and ``tree`` finds and
-cancels a run's descendants.
+``wait`` parks the awaiting run and detects deadlocks, and ``tree`` finds and cancels a run's descendants.
+``store/rules/children.py`` resumes the run.
 """

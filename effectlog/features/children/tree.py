@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from effectlog.errors import RunNotFound
-from effectlog.features.undo.rules import is_child
 from effectlog.model import EffectState, RunState
 from effectlog.printable import counted, listed
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.undo import is_child
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

@@ -1,5 +1,5 @@
 """Rate limits: all workers together keep to the ``rate=`` of a ``Destination``.
 
-``rules`` counts requests and assigns slots, ``slots`` makes an effect call wait for its slot, and ``upkeep``
-lists and maintains the stored rate limits.
+``slots`` makes an effect call wait for its slot, and ``upkeep`` lists and maintains the stored rate limits.
+``store/rules/rate_limits.py`` counts requests and assigns slots.
 """

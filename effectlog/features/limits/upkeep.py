@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from effectlog.clock import utc
-from effectlog.features.limits.rules import free_at, is_idle, last_use
 from effectlog.model import LimitRecord
 from effectlog.store import commands as c
+from effectlog.store.rules.rate_limits import free_at, is_idle, last_use
 
 if TYPE_CHECKING:
     from effectlog.engine.engine import Engine

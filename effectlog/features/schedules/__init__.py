@@ -1,5 +1,5 @@
 """Schedules: a task with ``every=`` gets one run for each tick.
 
-``declared`` checks the options, ``rules`` computes ticks and lets exactly one worker take each, and
-``ticker`` submits ticks and lists, pauses and resumes schedules.
+``declared`` checks the options, and ``ticker`` submits ticks and lists, pauses and resumes schedules.
+``store/rules/schedules.py`` computes ticks and lets exactly one worker take each.
 """

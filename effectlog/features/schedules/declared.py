@@ -9,9 +9,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError
-from effectlog.features.schedules.rules import interval, next_tick, zone
 from effectlog.inputs import visible
 from effectlog.store.commands import Schedule
+from effectlog.store.rules.schedules import interval, next_tick, zone
 from effectlog.user_warnings import warn_caller
 
 if TYPE_CHECKING:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 from effectlog.clock import utc
 from effectlog.decorators.task import spec_of
 from effectlog.errors import ConfigurationError
-from effectlog.features.schedules.rules import MISSED_AFTER, due_ticks, next_tick, zone
 from effectlog.model import ScheduleRecord
 from effectlog.store import commands as c
+from effectlog.store.rules.schedules import MISSED_AFTER, due_ticks, next_tick, zone
 from effectlog.validation import check_name
 
 if TYPE_CHECKING:

@@ -11,15 +11,6 @@ from effectlog import telemetry
 from effectlog.context import attempt_or_none
 from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
 from effectlog.features.children.tree import aftermath
-from effectlog.features.undo.rules import (
-    PREFIX,
-    applied_after_all,
-    arguments_id,
-    begun_mark,
-    child_key,
-    happened,
-    is_child,
-)
 from effectlog.features.undo.task import undo_run
 from effectlog.model import RunState
 from effectlog.printable import effect_command, listed
@@ -29,6 +20,15 @@ from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.effects import WITHOUT_OUTCOME
 from effectlog.store.rules.late_outcomes import is_late_outcome
+from effectlog.store.rules.undo import (
+    PREFIX,
+    applied_after_all,
+    arguments_id,
+    begun_mark,
+    child_key,
+    happened,
+    is_child,
+)
 from effectlog.store.working_set import mark_id
 from effectlog.validation import is_name
 

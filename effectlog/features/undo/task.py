@@ -34,7 +34,13 @@ from effectlog.errors import (
 from effectlog.features.approvals.declared import Approval
 from effectlog.features.once.marks import joined_runs
 from effectlog.features.undo.declared import undos
-from effectlog.features.undo.rules import (
+from effectlog.keys import fingerprints, is_same_function, new_run_id
+from effectlog.model import EffectState, Policy
+from effectlog.retry import Retry
+from effectlog.store.from_url import store_flag
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import NewRun
+from effectlog.store.rules.undo import (
     PREFIX,
     applied_after_all,
     arguments_id,
@@ -42,12 +48,6 @@ from effectlog.features.undo.rules import (
     happened,
     undoable_of,
 )
-from effectlog.keys import fingerprints, is_same_function, new_run_id
-from effectlog.model import EffectState, Policy
-from effectlog.retry import Retry
-from effectlog.store.from_url import store_flag
-from effectlog.store.protocol import RunFilter
-from effectlog.store.rows import NewRun
 from effectlog.store.working_set import mark_id
 
 if TYPE_CHECKING:

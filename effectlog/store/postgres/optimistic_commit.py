@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from effectlog.features.limits.rules import batch_at_once
 from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.transaction import LEASE_CLOCK
 from effectlog.store.rules.execute import execute, needs
+from effectlog.store.rules.rate_limits import batch_at_once
 from effectlog.store.sql.row_mapping import COLUMNS, effect_completion, effect_insert
 from effectlog.store.sql.statements import columns_in
 from effectlog.store.working_set import RowsNeeded, WorkingSet

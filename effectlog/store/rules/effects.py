@@ -11,12 +11,10 @@ from __future__ import annotations
 from copy import copy
 from typing import TYPE_CHECKING
 
-from effectlog.features.approvals.rules import is_unapproved
-from effectlog.features.limits.rules import count
-from effectlog.features.undo.rules import keep_arguments
 from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow
+from effectlog.store.rules.approvals import is_unapproved
 from effectlog.store.rules.holds_and_waits import resume, resume_if_decided
 from effectlog.store.rules.late_outcomes import (
     add_evidence,
@@ -30,6 +28,8 @@ from effectlog.store.rules.late_outcomes import (
     shortened,
     succeed,
 )
+from effectlog.store.rules.rate_limits import count
+from effectlog.store.rules.undo import keep_arguments
 
 if TYPE_CHECKING:
     from effectlog.store.rows import RunRow

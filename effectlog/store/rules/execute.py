@@ -4,22 +4,24 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.features.approvals import rules as approvals
-from effectlog.features.children import rules as children
-from effectlog.features.limits import rules as limits
-from effectlog.features.schedules import rules as schedules
-from effectlog.features.undo import rules as undo
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
-from effectlog.store.rules import effects, holds_and_waits, runs
+from effectlog.store.rules import (
+    approvals,
+    children,
+    effects,
+    holds_and_waits,
+    rate_limits,
+    runs,
+    schedules,
+    undo,
+)
 from effectlog.store.working_set import MarkId, RowsNeeded
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from effectlog.store.working_set import WorkingSet
-
-FEATURES = (approvals.FEATURE, children.FEATURE, limits.FEATURE, schedules.FEATURE, undo.FEATURE)
 
 _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.StartEffect: effects.start,
@@ -35,7 +37,16 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.Mark: holds_and_waits.mark,
     c.MarkReleasing: runs.mark_releasing,
     c.NoteTrace: runs.note_trace,
-    **{command: rule for feature in FEATURES for command, rule in feature.rules.items()},
+    c.Ask: approvals.ask,
+    c.AnswerQuestion: approvals.answer,
+    c.Wake: children.wake_parent,
+    c.CountLookUp: rate_limits.count_look_up,
+    c.SlowDownAll: rate_limits.slow_down,
+    c.ForgetLimit: rate_limits.forget,
+    c.Tick: schedules.tick,
+    c.PutSchedules: schedules.put,
+    c.PauseSchedule: schedules.pause,
+    c.UndoRun: undo.undo,
 }
 
 
@@ -47,12 +58,12 @@ def execute(working_set: WorkingSet, command: c.Command) -> c.Outcome:
     return rule(working_set, command)
 
 
-def needs(commands: Iterable[c.Command]) -> RowsNeeded:
+def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - a case for each command
     """Return the rows that these commands read or change. The store finds a claim's candidates itself."""
     found = RowsNeeded()
     for command in commands:
         match command:
-            case c.StartEffect() | c.FinishEffect() | c.ReopenEffect():
+            case c.StartEffect() | c.FinishEffect() | c.ReopenEffect() | c.Ask():
                 found.runs.add(command.fence.run_id)
                 found.effects.add((command.fence.run_id, command.key))
                 if isinstance(command, c.StartEffect):
@@ -73,24 +84,43 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:
                     found.marks.update(_awaited_marks(command.run_id, wait))
             case c.MarkReleasing() | c.NoteTrace():
                 found.runs.add(command.fence.run_id)
-            case c.SettleEffect() | c.LookAgain():
+            case c.SettleEffect() | c.LookAgain() | c.AnswerQuestion():
                 found.runs.add(command.run_id)
                 found.effects.add((command.run_id, command.key))
                 found.unsettled_of.add(command.run_id)
+                if isinstance(command, c.AnswerQuestion):
+                    found.woken.add(command.run_id)
             case c.CancelRun() | c.RetryRun():
                 found.runs.add(command.run_id)
                 found.unsettled_of.add(command.run_id)
                 if isinstance(command, c.RetryRun):
                     found.marks.add(undo.begun_id(command.run_id))
-            case _:
-                for feature in FEATURES:
-                    feature.needs(found, command)
+            case c.UndoRun():
+                found.runs.add(command.run_id)
+                found.unsettled_of.add(command.run_id)
+                found.marks.add(undo.begun_id(command.run_id))
+                found.keys.add((command.child.scope or "", command.child.idempotency_key or ""))
+            case c.Wake():
+                found.runs.add(command.run_id)
+                found.awaited_by.add(command.run_id)
+            case c.CountLookUp(limit):
+                rate_limits.need(found, limit)
+            case c.SlowDownAll(name):
+                found.limits[name] = True
+            case c.DealPlaces(name) | c.ForgetLimit(name):
+                found.limits.setdefault(name, False)
+            case c.Tick():
+                found.ticks.add(command.task)
+                for run in command.runs:
+                    runs.need_to_create(found, run)
+            case c.PutSchedules() | c.PauseSchedule():
+                found.schedules = True
     return found
 
 
 def _need_to_start(found: RowsNeeded, command: c.StartEffect) -> None:
     if command.limit is not None:
-        limits.need(found, command.limit)
+        rate_limits.need(found, command.limit)
     if command.undo is not None:
         found.marks.add(undo.arguments_id(command.fence.run_id, command.key))
 

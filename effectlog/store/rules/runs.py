@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.features.approvals.rules import make_void, open_until
-from effectlog.features.undo import rules as undo
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
+from effectlog.store.rules import undo
+from effectlog.store.rules.approvals import make_void, open_until
 from effectlog.store.rules.holds_and_waits import FOREVER, rest, resume
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
 from effectlog.store.working_set import RowsNeeded, insert_runs, move_run

@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from effectlog.features.limits.rules import limit_from
-from effectlog.features.schedules.rules import schedule_from
 from effectlog.model import MarkKind, RunState
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
 from effectlog.store.sql import row_mapping
+from effectlog.store.sql.row_mapping import limit_from, schedule_from
 from effectlog.store.sql.statements import Fetch, count_runs, find_runs
 
 if TYPE_CHECKING:

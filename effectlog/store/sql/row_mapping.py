@@ -10,25 +10,26 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import msgspec
 
 from effectlog.errors import StoreError
-from effectlog.features.approvals.rules import check_mark
 from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.printable import shown
 from effectlog.store import commands as c
 from effectlog.store.rows import (
     AttemptRow,
     EffectRow,
+    LimitRow,
     MarkRow,
     NewRun,
     RequestClock,
     RunEnd,
     RunRow,
+    ScheduleRow,
     StoredDoubt,
     StoredRun,
     StoredSummary,
     UnsettledEffect,
     WaitRow,
 )
-from effectlog.store.rules.execute import FEATURES
+from effectlog.store.rules.approvals import check_mark
 from effectlog.store.working_set import KeyRow
 
 if TYPE_CHECKING:
@@ -353,6 +354,34 @@ def _error_columns(error: ErrorInfo | None) -> Columns:
     return (None, None, None) if error is None else (error.type, error.message, error.traceback)
 
 
+def _limit_columns(limit: LimitRow) -> Columns:
+    rate = (limit.name, limit.interval, limit.burst, limit.since)
+    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
+
+
+def limit_from(row: Sequence[Any]) -> LimitRow:
+    name, interval, burst, since, clock, full_at, paused_until, *places = row
+    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
+
+
+def _schedule_columns(s: ScheduleRow) -> Columns:
+    how = (s.expression, s.timezone, s.missed, s.overlap)
+    aliases = msgspec.json.encode(s.aliases).decode()
+    return (s.task, *how, s.next_at, s.last_at, s.last_run, s.skipped, s.paused, aliases)
+
+
+def schedule_from(row: Sequence[Any]) -> ScheduleRow:
+    """Decode a schedule. The final column holds the state of the schedule's last run."""
+    *columns, paused, stored_aliases, state = row
+    try:
+        aliases = msgspec.json.decode(stored_aliases, type=tuple[str, ...])
+    except ValueError:
+        aliases = ()  # The next worker that starts declares them again.
+    last_state = RunState(state) if state in tuple(RunState) else None
+    values: tuple[Any, ...] = (*columns, bool(paused), aliases, last_state)
+    return ScheduleRow(*values)
+
+
 COLUMNS: Mapping[str, Callable[[Any], Columns]] = {
     "insert_key": _key_insert,
     "insert_run": _run_insert,
@@ -367,7 +396,11 @@ COLUMNS: Mapping[str, Callable[[Any], Columns]] = {
     "save_effect": effect_columns,
     "update_run": _run_update,
     "use_migration": lambda name: (name,),
-    **{statement: convert for feature in FEATURES for statement, convert in feature.columns.items()},
+    "save_limit": _limit_columns,
+    "remove_limit": lambda name: (name,),
+    "insert_schedule": _schedule_columns,
+    "update_schedule": _schedule_columns,
+    "remove_schedule": lambda task: (task,),
 }
 """For each statement that ``WorkingSet.pending`` names, the function that converts a row to its columns."""
 

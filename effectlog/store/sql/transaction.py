@@ -11,14 +11,13 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError
-from effectlog.features.approvals import rules as approvals
-from effectlog.features.limits import rules as limits
-from effectlog.features.schedules.rules import schedule_from
 from effectlog.store import commands as c
-from effectlog.store.rules import claims
+from effectlog.store.rules import approvals, claims
+from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql import row_mapping
+from effectlog.store.sql.row_mapping import limit_from, schedule_from
 from effectlog.store.working_set import mark_id
 
 if TYPE_CHECKING:
@@ -100,7 +99,7 @@ class SqlBatch(ABC):
                 working_set.schedules[row[0]] = schedule_from(row)
         if wanted.limits:
             for row in await self.limit_rows(wanted.limits):
-                working_set.limits[row[0]] = limits.limit_from(row)
+                working_set.limits[row[0]] = limit_from(row)
 
     def _keep_marks(self, rows: Iterable[Columns]) -> None:
         for mark in map(row_mapping.mark_from, rows):

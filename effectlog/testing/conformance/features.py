@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.features.approvals.rules import id_of, verdict_of
-from effectlog.features.undo.rules import child_key, undoable_of
 from effectlog.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rows import Question
+from effectlog.store.rules.approvals import id_of, verdict_of
+from effectlog.store.rules.undo import child_key, undoable_of
 from effectlog.testing.conformance.bench import (
     GuaranteeBroken,
     Topic,

@@ -8,23 +8,20 @@ from __future__ import annotations
 
 import itertools
 from datetime import UTC, datetime, tzinfo
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from msgspec import json
 from msgspec.structs import replace
 
 from effectlog.errors import ConfigurationError
-from effectlog.features import Feature
-from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import ScheduleRow
 from effectlog.store.rules.holds_and_waits import FOREVER
-from effectlog.store.rules.runs import create, need_to_create
+from effectlog.store.rules.runs import create
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator
 
-    from effectlog.store.working_set import RowsNeeded, WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 def put(working_set: WorkingSet, command: c.PutSchedules) -> c.Outcome:
@@ -242,45 +239,3 @@ def _newest(schedule: ScheduleRow, now: float) -> list[float]:
         if len(found) >= MOST or first == schedule.next_at:
             return found[-MOST:]
         span *= _LONGER
-
-
-# --- Storage ------------------------------------------------------------------------------------------------
-
-
-def _needs(rows: RowsNeeded, command: c.Command) -> None:
-    match command:
-        case c.Tick():
-            rows.ticks.add(command.task)
-            for run in command.runs:
-                need_to_create(rows, run)
-        case c.PutSchedules() | c.PauseSchedule():
-            rows.schedules = True
-
-
-def _schedule_columns(s: ScheduleRow) -> tuple[Any, ...]:
-    how = (s.expression, s.timezone, s.missed, s.overlap)
-    aliases = json.encode(s.aliases).decode()
-    return (s.task, *how, s.next_at, s.last_at, s.last_run, s.skipped, s.paused, aliases)
-
-
-def schedule_from(row: Sequence[Any]) -> ScheduleRow:
-    """Decode a schedule. The final column holds the state of the schedule's last run."""
-    *columns, paused, stored_aliases, state = row
-    try:
-        aliases = json.decode(stored_aliases, type=tuple[str, ...])
-    except ValueError:
-        aliases = ()  # The next worker that starts declares them again.
-    last_state = RunState(state) if state in tuple(RunState) else None
-    values: tuple[Any, ...] = (*columns, bool(paused), aliases, last_state)
-    return ScheduleRow(*values)
-
-
-FEATURE = Feature(
-    rules={c.Tick: tick, c.PutSchedules: put, c.PauseSchedule: pause},
-    needs=_needs,
-    columns={
-        "insert_schedule": _schedule_columns,
-        "update_schedule": _schedule_columns,
-        "remove_schedule": lambda task: (task,),
-    },
-)

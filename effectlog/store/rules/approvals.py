@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from effectlog.features import Feature
 from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, Question, Verdict
@@ -23,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from effectlog.store.rows import EffectRow, RunRow
-    from effectlog.store.working_set import MarkId, RowsNeeded, WorkingSet
+    from effectlog.store.working_set import MarkId, WorkingSet
 
 
 def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: EffectRow | None) -> bool:
@@ -291,18 +290,3 @@ def marked_run(command: c.Command) -> str | None:
     if isinstance(command, c.Ask) or (isinstance(command, c.EndAttempt) and command.asks):
         return command.fence.run_id
     return command.run_id if isinstance(command, c.AnswerQuestion) else None
-
-
-def _needs(rows: RowsNeeded, command: c.Command) -> None:
-    match command:
-        case c.Ask(fence, key):
-            rows.runs.add(fence.run_id)
-            rows.effects.add((fence.run_id, key))
-        case c.AnswerQuestion(run_id, key):
-            rows.runs.add(run_id)
-            rows.effects.add((run_id, key))
-            rows.woken.add(run_id)
-            rows.unsettled_of.add(run_id)
-
-
-FEATURE = Feature(rules={c.Ask: ask, c.AnswerQuestion: answer}, needs=_needs, crash_points={c.Ask: "asked"})

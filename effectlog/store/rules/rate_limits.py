@@ -10,14 +10,13 @@ adjusted in a single-machine store.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from effectlog.features import Feature
 from effectlog.store import commands as c
 from effectlog.store.rows import LimitRow
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping
 
     from effectlog.store.working_set import RowsNeeded, WorkingSet
 
@@ -164,30 +163,3 @@ def batch_at_once(requests: Mapping[c.Limit, int]) -> tuple[str, float, int, flo
 def need(rows: RowsNeeded, limit: c.Limit) -> None:
     """Add the rate limit's row to ``rows``. A missing row is created only if the limit has a rate."""
     rows.limits[limit.name] = rows.limits.get(limit.name, False) or limit.interval > 0
-
-
-def _needs(rows: RowsNeeded, command: c.Command) -> None:
-    match command:
-        case c.CountLookUp(limit):
-            need(rows, limit)
-        case c.SlowDownAll(name):
-            rows.limits[name] = True
-        case c.DealPlaces(name) | c.ForgetLimit(name):
-            rows.limits.setdefault(name, False)
-
-
-def _limit_columns(limit: LimitRow) -> tuple[Any, ...]:
-    rate = (limit.name, limit.interval, limit.burst, limit.since)
-    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
-
-
-def limit_from(row: Sequence[Any]) -> LimitRow:
-    name, interval, burst, since, clock, full_at, paused_until, *places = row
-    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
-
-
-FEATURE = Feature(
-    rules={c.CountLookUp: count_look_up, c.SlowDownAll: slow_down, c.ForgetLimit: forget},
-    needs=_needs,
-    columns={"save_limit": _limit_columns, "remove_limit": lambda name: (name,)},
-)

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.features import Feature
 from effectlog.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import resume
 
 if TYPE_CHECKING:
-    from effectlog.store.working_set import RowsNeeded, WorkingSet
+    from effectlog.store.working_set import WorkingSet
 
 
 def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
@@ -39,12 +38,3 @@ def wake_parent(working_set: WorkingSet, command: c.Wake) -> c.Outcome:
         return c.RunMoved(run.state, changed=False)
     resume(working_set, run)
     return c.RunMoved(RunState.PENDING)
-
-
-def _needs(rows: RowsNeeded, command: c.Command) -> None:
-    if isinstance(command, c.Wake):
-        rows.runs.add(command.run_id)
-        rows.awaited_by.add(command.run_id)
-
-
-FEATURE = Feature(rules={c.Wake: wake_parent}, needs=_needs)

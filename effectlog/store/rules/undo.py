@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.features import Feature
 from effectlog.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from effectlog.store.rows import EffectRow, NewRun, RunRow
-    from effectlog.store.working_set import MarkId, RowsNeeded, WorkingSet
+    from effectlog.store.working_set import MarkId, WorkingSet
 
 PREFIX = "undo:"
 """Begins the name of an undo's task, and the key of each of its effects."""
@@ -114,14 +113,3 @@ def undo(working_set: WorkingSet, command: c.UndoRun) -> c.Outcome:
         if any(working_set.unsettled(run.id)):
             return c.Refused(c.Refusal.IN_DOUBT, run.state)
     return c.RunMoved(run.state, changed=begin(working_set, run, command.child, command.by))
-
-
-def _needs(rows: RowsNeeded, command: c.Command) -> None:
-    if isinstance(command, c.UndoRun):
-        rows.runs.add(command.run_id)
-        rows.unsettled_of.add(command.run_id)
-        rows.marks.add(begun_id(command.run_id))
-        rows.keys.add((command.child.scope or "", command.child.idempotency_key or ""))
-
-
-FEATURE = Feature(rules={c.UndoRun: undo}, needs=_needs)

@@ -1,0 +1,1 @@
+from effectlog.store.rules.rate_limits import *

@@ -1,1 +1,0 @@
-from effectlog.features.limits.rules import *
