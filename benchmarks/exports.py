@@ -16,7 +16,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
-from effectlog.keys import operation_id
+from effectlog._core.keys import operation_id
 
 DOUBTS = KNOWN = 300
 BARE = "import csv\nfor row in csv.reader(open('export.csv')): pass"

@@ -21,9 +21,8 @@ from typing import TYPE_CHECKING
 from benchmarks.failure_window.server import server
 from benchmarks.filled import on_postgres, on_sqlite
 from benchmarks.throughput.work import few
-from effectlog import EffectLog
-from effectlog.doctor.examination import examine
-from effectlog.model import AttemptOutcome, RunState
+from effectlog import AttemptOutcome, EffectLog, RunState
+from effectlog._tools.doctor.examination import examine
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from tests.support.postgres_commands import claim, create, do, finish, new_run, start

@@ -48,7 +48,30 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from effectlog.earlier_paths import EarlierPaths
+from effectlog._base.model import (
+    Answered,
+    Applied,
+    AttemptOutcome,
+    AttemptRecord,
+    DoubtChoice,
+    DoubtRecord,
+    EffectRecord,
+    EffectState,
+    ErrorInfo,
+    LimitRecord,
+    MarkKind,
+    MarkRecord,
+    NotApplied,
+    QuestionRecord,
+    RunRecord,
+    RunState,
+    RunSummary,
+    ScheduleRecord,
+    Unknown,
+    Waiting,
+)
+from effectlog._base.version import __version__ as __version__
+from effectlog._compat.earlier_paths import EarlierPaths
 from effectlog.errors import (
     ActionRefused,
     AttemptOver,
@@ -80,69 +103,46 @@ from effectlog.errors import (
     StoreError,
     StoreRefused,
 )
-from effectlog.model import (
-    Answered,
-    Applied,
-    AttemptOutcome,
-    AttemptRecord,
-    DoubtChoice,
-    DoubtRecord,
-    EffectRecord,
-    EffectState,
-    ErrorInfo,
-    LimitRecord,
-    MarkKind,
-    MarkRecord,
-    NotApplied,
-    QuestionRecord,
-    RunRecord,
-    RunState,
-    RunSummary,
-    ScheduleRecord,
-    Unknown,
-    Waiting,
-)
-from effectlog.version import __version__ as __version__
 
 if TYPE_CHECKING:
+    from effectlog._base.contract import Destination, Rate
+    from effectlog._base.retry import Retry
+    from effectlog._core.context import CurrentAttempt, current_attempt, current_transaction, operation_id
+    from effectlog._core.decorators.effect import effect
+    from effectlog._core.decorators.task import Task, durable_task
+    from effectlog._core.decorators.waits import BlockingSignal, Signal, fact, signal, sleep, sleep_until
+    from effectlog._core.runs.run import Run, join
+    from effectlog._core.runs.within import BlockingWithin, Within
+    from effectlog._core.worker.worker import Worker
     from effectlog.codec import Codec, JsonCodec
-    from effectlog.context import CurrentAttempt, current_attempt, current_transaction, operation_id
-    from effectlog.contract import Destination, Rate
-    from effectlog.decorators.effect import effect
-    from effectlog.decorators.task import Task, durable_task
-    from effectlog.decorators.waits import BlockingSignal, Signal, fact, signal, sleep, sleep_until
     from effectlog.log import EffectLog, current_log
-    from effectlog.retry import Retry
-    from effectlog.runs.run import Run, join
-    from effectlog.runs.within import BlockingWithin, Within
-    from effectlog.worker.worker import Worker
 
 _LATER = {
-    "BlockingSignal": "decorators.waits",
-    "BlockingWithin": "runs.within",
+    "BlockingSignal": "_core.decorators.waits",
+    "BlockingWithin": "_core.runs.within",
     "Codec": "codec",
-    "CurrentAttempt": "context",
-    "Destination": "contract",
+    "CurrentAttempt": "_core.context",
+    "Destination": "_base.contract",
     "EffectLog": "log",
     "JsonCodec": "codec",
-    "Rate": "contract",
-    "Retry": "retry",
-    "Run": "runs.run",
-    "Signal": "decorators.waits",
-    "Task": "decorators.task",
-    "Within": "runs.within",
-    "Worker": "worker.worker",
-    "current_attempt": "context",
+    "Rate": "_base.contract",
+    "Retry": "_base.retry",
+    "Run": "_core.runs.run",
+    "Signal": "_core.decorators.waits",
+    "Task": "_core.decorators.task",
+    "Within": "_core.runs.within",
+    "Worker": "_core.worker.worker",
+    "current_attempt": "_core.context",
     "current_log": "log",
-    "current_transaction": "context",
-    "durable_task": "decorators.task",
-    "effect": "decorators.effect",
-    "fact": "decorators.waits",
-    "join": "runs.run",
-    "operation_id": "context",
-    "signal": "decorators.waits",
-    "sleep": "decorators.waits",
-    "sleep_until": "decorators.waits",
+    "current_transaction": "_core.context",
+    "durable_task": "_core.decorators.task",
+    "effect": "_core.decorators.effect",
+    "fact": "_core.decorators.waits",
+    "join": "_core.runs.run",
+    "operation_id": "_core.context",
+    "signal": "_core.decorators.waits",
+    "sleep": "_core.decorators.waits",
+    "sleep_until": "_core.decorators.waits",
 }
 """Maps each lazily imported name to the module that defines it.
 
@@ -230,11 +230,11 @@ __all__ = [
 # Make tracebacks, stored errors and stored values show the public import path, not the defining module.
 for _name in __all__:
     _public = globals().get(_name)
-    if isinstance(_public, type) and _public.__module__ in {"effectlog.errors", "effectlog.model"}:
+    if isinstance(_public, type) and _public.__module__ in {"effectlog.errors", "effectlog._base.model"}:
         _public.__module__ = __name__
 del _name, _public
 
-sys.meta_path.append(EarlierPaths)
+sys.meta_path.insert(0, EarlierPaths)
 
 
 def __getattr__(name: str) -> Any:

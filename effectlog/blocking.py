@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-from effectlog.context import attempt_or_none
-from effectlog.decorators.waits import sleep_blocking as sleep
-from effectlog.decorators.waits import sleep_until_blocking as sleep_until
+from effectlog._core.context import attempt_or_none
+from effectlog._core.decorators.waits import sleep_blocking as sleep
+from effectlog._core.decorators.waits import sleep_until_blocking as sleep_until
 from effectlog.errors import EffectLogError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from effectlog.sync import SyncRun
+    from effectlog._core.sync import SyncRun
 
 R = TypeVar("R")
 
@@ -22,8 +22,8 @@ __all__ = ["join", "sleep", "sleep_until"]
 def join(runs: Iterable[SyncRun[R]]) -> list[R]:
     """Blocking version of ``effectlog.join``, for the runs that ``log.sync`` returns."""
     # Imported lazily, so that a module that only declares tasks does not load the worker code.
-    from effectlog.runs.run import all_of, first_error_or_all, results_in_attempt  # noqa: PLC0415
-    from effectlog.sync import SyncRun  # noqa: PLC0415
+    from effectlog._core.runs.run import all_of, first_error_or_all, results_in_attempt  # noqa: PLC0415
+    from effectlog._core.sync import SyncRun  # noqa: PLC0415
 
     wanted = all_of(SyncRun, runs, "blocking.join")
     if attempt_or_none() is not None:

@@ -12,42 +12,49 @@ from contextlib import aclosing
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
-from effectlog import telemetry
-from effectlog.attempt.calls import running_loop
-from effectlog.attempt.concurrent_work import signals_last
+from effectlog._base.model import RunState
+from effectlog._base.user_warnings import warn_caller
+from effectlog._base.validation import check_name, decode_cursor, seconds, whole
+from effectlog._core import telemetry
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.concurrent_work import signals_last
+from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
+from effectlog._core.engine.engine import Engine, Runtime, Unclosed
+from effectlog._core.features.approvals.answers import answer_command, commit_answer, open_questions
+from effectlog._core.features.children.tree import aftermath_among
+from effectlog._core.features.limits.upkeep import list_limits
+from effectlog._core.features.once.call import OnceCall
+from effectlog._core.features.schedules.ticker import list_schedules, set_paused
+from effectlog._core.keys import seals_of
+from effectlog._core.runs.doubts import compared, doubt_filter, doubt_record, doubts
+from effectlog._core.runs.enqueue import Enqueuer, subscriptions_of
+from effectlog._core.runs.find import (
+    bulk_filter,
+    known_state,
+    listed_runs,
+    run_filter,
+    run_id_by_key,
+    unknown_task,
+)
+from effectlog._core.runs.records import run_summary
+from effectlog._core.runs.resolve import decision
+from effectlog._core.runs.run import Run
+from effectlog._core.runs.run_here import RunHere
+from effectlog._core.runs.service import RunService
+from effectlog._core.runs.within import Within
+from effectlog._core.sync import Portal, SyncRun, SyncWithin, SyncWorker, blocking, refuse_in_coroutine
+from effectlog._core.worker.execute_attempt import RunningAttempts
+from effectlog._core.worker.lease_renewal import Owner, checked_lease
+from effectlog._core.worker.maintenance import ENDED
+from effectlog._core.worker.shutdown import abandon, let_go
+from effectlog._core.worker.worker import Worker
 from effectlog.codec import Codec, JsonCodec
-from effectlog.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
-from effectlog.decorators.registry import registered
-from effectlog.decorators.task import argument_fingerprints, bound, options_of, spec_of
-from effectlog.engine.engine import Engine, Runtime, Unclosed
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
-from effectlog.features.approvals.answers import answer_command, commit_answer, open_questions
-from effectlog.features.children.tree import aftermath_among
-from effectlog.features.limits.upkeep import list_limits
-from effectlog.features.once.call import OnceCall
-from effectlog.features.schedules.ticker import list_schedules, set_paused
-from effectlog.keys import seals_of
-from effectlog.model import RunState
-from effectlog.runs.doubts import compared, doubt_filter, doubt_record, doubts
-from effectlog.runs.enqueue import Enqueuer, subscriptions_of
-from effectlog.runs.find import bulk_filter, known_state, listed_runs, run_filter, run_id_by_key, unknown_task
-from effectlog.runs.records import run_summary
-from effectlog.runs.resolve import decision
-from effectlog.runs.run import Run
-from effectlog.runs.run_here import RunHere
-from effectlog.runs.service import RunService
-from effectlog.runs.within import Within
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp
-from effectlog.sync import Portal, SyncRun, SyncWithin, SyncWorker, blocking, refuse_in_coroutine
-from effectlog.user_warnings import warn_caller
-from effectlog.validation import check_name, decode_cursor, seconds, whole
-from effectlog.worker.execute_attempt import RunningAttempts
-from effectlog.worker.lease_renewal import Owner, checked_lease
-from effectlog.worker.maintenance import ENDED
-from effectlog.worker.shutdown import abandon, let_go
-from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -55,12 +62,8 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
-    from effectlog.attempt.attempt import Attempt
-    from effectlog.clock import Duration
-    from effectlog.contract import Destination
-    from effectlog.decorators.spec import TaskSpec
-    from effectlog.decorators.task import Task
-    from effectlog.model import (
+    from effectlog._base.contract import Destination
+    from effectlog._base.model import (
         Applied,
         DoubtRecord,
         LimitRecord,
@@ -70,7 +73,11 @@ if TYPE_CHECKING:
         RunSummary,
         ScheduleRecord,
     )
-    from effectlog.runs.find import RunFilters
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.decorators.task import Task
+    from effectlog._core.runs.find import RunFilters
+    from effectlog.clock import Duration
     from effectlog.store.protocol import Store
 
 P = ParamSpec("P")

@@ -20,9 +20,8 @@ from fastapi import FastAPI, HTTPException, Request, Response
 from fastapi.security import HTTPBasic
 from pydantic import BaseModel
 
-from effectlog import Applied, EffectLog, NotInDoubt, durable_task, effect, operation_id
+from effectlog import Applied, Destination, EffectLog, NotInDoubt, durable_task, effect, operation_id
 from effectlog.clients.failures import NOT_SENT_HTTPX
-from effectlog.contract import Destination
 from effectlog.ui import asgi
 
 PROVIDER = Destination("corner-bank", on_repeat="ignores", look_up="its webhooks name our reference")

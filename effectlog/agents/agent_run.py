@@ -14,9 +14,11 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, cast
 
-from effectlog.context import attempt_or_none, in_task_body, watched_keys
-from effectlog.decorators.waits import fact
-from effectlog.error_info import text_of, type_name
+from effectlog._base.error_info import text_of, type_name
+from effectlog._base.model import MarkKind
+from effectlog._base.validation import is_storable
+from effectlog._core.context import attempt_or_none, in_task_body, watched_keys
+from effectlog._core.decorators.waits import fact
 from effectlog.errors import (
     ConfigurationError,
     EffectConflict,
@@ -27,13 +29,11 @@ from effectlog.errors import (
     RunCancelled,
     RunFailed,
 )
-from effectlog.model import MarkKind
-from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from effectlog.attempt.attempt import Attempt
+    from effectlog._core.attempt.attempt import Attempt
 
 MAY_HAVE_ACTED = (RunFailed, RunCancelled, TimeoutError)
 """The errors after which a tool may have acted, though this run's journal shows no doubt."""

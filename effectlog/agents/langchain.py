@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from functools import partial, wraps
 from typing import TYPE_CHECKING, Annotated, Any, NotRequired
 
+from effectlog._core.decorators.functions import is_async
 from effectlog.agents.agent_run import AgentRun, Refusal, agent_runs, task_attempt
 from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
-from effectlog.decorators.functions import is_async
 from effectlog.errors import ConfigurationError
 
 try:
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from langchain.agents.middleware.types import ModelRequest
     from langchain.tools.tool_node import ToolCallRequest
 
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog.agents.recording import ToolRule
-    from effectlog.attempt.attempt import Attempt
 
 __all__ = ["EffectlogMiddleware"]
 

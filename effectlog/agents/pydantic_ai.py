@@ -8,9 +8,9 @@ from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from effectlog._core.context import current_attempt
 from effectlog.agents.agent_run import MAY_HAVE_ACTED, AgentRun, Refusal, agent_runs, task_attempt
 from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
-from effectlog.context import current_attempt
 
 try:
     from pydantic_ai import ToolFailed
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from pydantic_ai.capabilities import AbstractCapability
     from pydantic_ai.models import Model
 
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog.agents.recording import ToolRule
-    from effectlog.attempt.attempt import Attempt
 
 __all__ = ["EffectlogDurability"]
 

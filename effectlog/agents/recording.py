@@ -8,17 +8,17 @@ import keyword
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias
 
+from effectlog._base.model import Policy
+from effectlog._core.context import current_attempt, watched_keys
+from effectlog._core.decorators.effect import is_effect
+from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
 from effectlog.agents.agent_run import Refusal, tool_call_key
-from effectlog.context import current_attempt, watched_keys
-from effectlog.decorators.effect import is_effect
-from effectlog.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
 from effectlog.errors import ConfigurationError
-from effectlog.model import Policy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from effectlog.attempt.attempt import Attempt
+    from effectlog._core.attempt.attempt import Attempt
 
 ToolRule: TypeAlias = "Literal['hold', 'resend', 'unrecorded'] | Callable[[Any], Any]"
 """How to call a tool: a doubt policy, ``"unrecorded"``, or ``effect(...)`` with all of its options."""

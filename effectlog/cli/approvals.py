@@ -6,19 +6,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from effectlog._base.printable import one_line, shell_word
+from effectlog._core.features.approvals.answers import question_lines
+from effectlog._core.runs.find import run_id_of
+from effectlog._core.runs.records import dumps
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.options import after_option, id_value, limit_option
 from effectlog.cli.output import echo
-from effectlog.features.approvals.answers import question_lines
-from effectlog.printable import one_line, shell_word
-from effectlog.runs.find import run_id_of
-from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from effectlog._base.model import RunState
     from effectlog.log import EffectLog
-    from effectlog.model import RunState
 
 
 @command

@@ -16,21 +16,21 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from effectlog._base.inputs import stray_character
+from effectlog._base.printable import shell_word
+from effectlog._base.user_warnings import warn
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import spec_of
+from effectlog._core.engine.store_outage import is_unavailable
+from effectlog._core.runs.records import dumps
 from effectlog.cli.options import json_option, store_option
 from effectlog.cli.output import echo, is_terminal, redraw
-from effectlog.decorators.registry import registered
-from effectlog.decorators.task import spec_of
-from effectlog.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, StoreError, StoreRefused
-from effectlog.inputs import stray_character
 from effectlog.log import EffectLog
-from effectlog.printable import shell_word
-from effectlog.runs.records import dumps
 from effectlog.store.from_url import resolve_store, sqlite_path
 from effectlog.store.pending_migrations import lacks_migrations
 from effectlog.store.postgres_url import parse_url
 from effectlog.store.protocol import OpensForReading
-from effectlog.user_warnings import warn
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

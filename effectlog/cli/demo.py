@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from effectlog._core.runs.records import dumps
 from effectlog.cli.options import json_option
 from effectlog.cli.output import Failure, echo
-from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
-    from effectlog.demo.runner import Outcome
+    from effectlog._tools.demo.runner import Outcome
 
 
 @click.command()
 @json_option
 def demo(as_json: bool) -> None:
     """Kill a worker right after a charge is accepted, and show whether it is sent twice. Takes seconds."""
-    from effectlog.demo.runner import play_all  # noqa: PLC0415 - importing it declares tasks
+    from effectlog._tools.demo.runner import play_all  # noqa: PLC0415 - importing it declares tasks
 
     outcomes = asyncio.run(play_all(quiet=as_json))
     if as_json:

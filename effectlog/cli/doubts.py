@@ -8,6 +8,34 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec import Struct
 
+from effectlog._base.model import Applied, NotApplied, Policy, RunState
+from effectlog._base.printable import (
+    ago,
+    counted,
+    effect_command,
+    moment,
+    one_line,
+    printable,
+    shell_word,
+    span,
+)
+from effectlog._base.validation import MOST
+from effectlog._core.decorators.registry import declared_effect
+from effectlog._core.runs.doubts import (
+    DoubtFilter,
+    Kind,
+    compared,
+    count_doubts,
+    doubt_filter,
+    expected,
+    like_earlier,
+    looked_up,
+)
+from effectlog._core.runs.doubts import ask as look_up_again
+from effectlog._core.runs.find import run_id_of
+from effectlog._core.runs.records import dumps
+from effectlog._core.runs.resolve import decision, effect_of
+from effectlog._core.runs.run import served_tasks
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.options import (
     after_option,
@@ -18,33 +46,14 @@ from effectlog.cli.options import (
     time_option,
 )
 from effectlog.cli.output import confirm, echo
-from effectlog.decorators.registry import declared_effect
-from effectlog.model import Applied, NotApplied, Policy, RunState
-from effectlog.printable import ago, counted, effect_command, moment, one_line, printable, shell_word, span
-from effectlog.runs.doubts import (
-    DoubtFilter,
-    Kind,
-    compared,
-    count_doubts,
-    doubt_filter,
-    expected,
-    like_earlier,
-    looked_up,
-)
-from effectlog.runs.doubts import ask as look_up_again
-from effectlog.runs.find import run_id_of
-from effectlog.runs.records import dumps
-from effectlog.runs.resolve import decision, effect_of
-from effectlog.runs.run import served_tasks
-from effectlog.validation import MOST
 
 if TYPE_CHECKING:
     from collections import Counter
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
+    from effectlog._base.model import DoubtChoice, DoubtRecord
+    from effectlog._core.runs.doubts import Asked
     from effectlog.log import EffectLog
-    from effectlog.model import DoubtChoice, DoubtRecord
-    from effectlog.runs.doubts import Asked
 
 
 _destination_option = click.option(

@@ -7,24 +7,24 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 
 import click
 
+from effectlog._base.model import RunState
+from effectlog._base.printable import awaited, one_line, shown
+from effectlog._core.decorators.functions import plain
+from effectlog._core.decorators.task import bound, spec_of
+from effectlog._core.runs.find import check_key, check_signal_key, run_id_of
+from effectlog._core.runs.records import dumps, run_summary
 from effectlog.cli.command import Invocation, command, find_task
 from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
 from effectlog.codec.convert import as_floats, convert_written
-from effectlog.decorators.functions import plain
-from effectlog.decorators.task import bound, spec_of
 from effectlog.errors import DecodingError, IdempotencyConflict
-from effectlog.model import RunState
-from effectlog.printable import awaited, one_line, shown
-from effectlog.runs.find import check_key, check_signal_key, run_id_of
-from effectlog.runs.records import dumps, run_summary
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+    from effectlog._base.model import Waiting
+    from effectlog._core.runs.run import Run
     from effectlog.log import EffectLog
-    from effectlog.model import Waiting
-    from effectlog.runs.run import Run
 
 
 @command

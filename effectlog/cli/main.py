@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.shell_completion import CompletionItem
 
+from effectlog._base.printable import printable
+from effectlog._base.version import __version__
 from effectlog.cli.output import Failure, discard_output
 from effectlog.errors import EffectLogError
-from effectlog.printable import printable
-from effectlog.version import __version__
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

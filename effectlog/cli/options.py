@@ -9,9 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.output import echo
-from effectlog.errors import ConfigurationError
-from effectlog.inputs import (
+from effectlog._base.inputs import (
     age_in,
     marked_encoding,
     open_file,
@@ -20,8 +18,10 @@ from effectlog.inputs import (
     read_json,
     read_moment,
 )
-from effectlog.printable import moment as in_utc
-from effectlog.printable import shown
+from effectlog._base.printable import moment as in_utc
+from effectlog._base.printable import shown
+from effectlog.cli.output import echo
+from effectlog.errors import ConfigurationError
 from effectlog.store.from_url import check_store_name
 
 if TYPE_CHECKING:

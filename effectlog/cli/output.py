@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from effectlog.printable import one_line, printable, shortened
+from effectlog._base.printable import one_line, printable, shortened
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

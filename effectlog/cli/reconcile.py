@@ -12,26 +12,26 @@ from typing import TYPE_CHECKING
 import click
 from click.types import StringParamType
 
+from effectlog._base.inputs import DATE_ORDERS, DECIMAL_MARKS, read_time_with_offset, visible
+from effectlog._base.printable import counted, moment, one_line, shown
+from effectlog._core.runs.doubts import doubt_filter
+from effectlog._core.runs.records import dumps
+from effectlog._tools.reconcile.columns import VALUE_TYPES
+from effectlog._tools.reconcile.export import cell_text
+from effectlog._tools.reconcile.plan import Answer, Match, Wanted, Window
+from effectlog._tools.reconcile.reconcile import make_plan, read_journal, record
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.doubts import nothing_found
 from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ActionRefused
-from effectlog.features.reconcile.columns import VALUE_TYPES
-from effectlog.features.reconcile.export import cell_text
-from effectlog.features.reconcile.plan import Answer, Match, Wanted, Window
-from effectlog.features.reconcile.reconcile import make_plan, read_journal, record
-from effectlog.inputs import DATE_ORDERS, DECIMAL_MARKS, read_time_with_offset, visible
-from effectlog.printable import counted, moment, one_line, shown
-from effectlog.runs.doubts import doubt_filter
-from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from effectlog.features.reconcile.plan import Note, Plan
-    from effectlog.features.reconcile.reconcile import Journal, Recorded
+    from effectlog._tools.reconcile.plan import Note, Plan
+    from effectlog._tools.reconcile.reconcile import Journal, Recorded
     from effectlog.log import EffectLog
 
 

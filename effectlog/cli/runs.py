@@ -10,33 +10,33 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog.cli.command import Invocation, View, command
-from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
-from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
-from effectlog.doctor.run_notes import Notes, notes_about
-from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
-from effectlog.features.children.tree import aftermath_among, aftermath_of, cancel_tree
-from effectlog.features.schedules.ticker import list_schedules
-from effectlog.features.undo.request import (
+from effectlog._base.model import RunState
+from effectlog._base.printable import ago, counted, one_line, shell_word, span
+from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
+from effectlog._core.features.schedules.ticker import list_schedules
+from effectlog._core.features.undo.request import (
     begin_undo,
     check_by,
     check_undoable,
     handled_before,
     until_cancelled,
 )
-from effectlog.model import RunState
-from effectlog.printable import ago, counted, one_line, shell_word, span
-from effectlog.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
-from effectlog.runs.records import dumps, dumps_each, run_summary
-from effectlog.runs.run import served_tasks
+from effectlog._core.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
+from effectlog._core.runs.records import dumps, dumps_each, run_summary
+from effectlog._core.runs.run import served_tasks
+from effectlog._tools.doctor.run_notes import Notes, notes_about
+from effectlog.cli.command import Invocation, View, command
+from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
+from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
+from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator
 
+    from effectlog._base.model import RunRecord
+    from effectlog._core.runs.find import RunFilters
+    from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
-    from effectlog.model import RunRecord
-    from effectlog.runs.find import RunFilters
-    from effectlog.runs.service import RunService
     from effectlog.store.protocol import RunFilter
     from effectlog.store.rows import StoredSummary
 

@@ -6,13 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from effectlog._base.printable import ago, counted, moment, one_line
+from effectlog._core.runs.records import dumps
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.output import Column, echo, short_id, table
-from effectlog.printable import ago, counted, moment, one_line
-from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
-    from effectlog.model import ScheduleRecord
+    from effectlog._base.model import ScheduleRecord
 
 
 _COLUMNS = (

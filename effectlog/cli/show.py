@@ -11,17 +11,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from msgspec import Struct
 
-from effectlog.cli.command import Invocation, View, command, load
-from effectlog.cli.doubts import doubt_lines, suggested
-from effectlog.cli.options import module_option, watch_option
-from effectlog.cli.output import Column, short_id, table, width
-from effectlog.doctor.run_notes import notes_about
-from effectlog.features.approvals.answers import ended_by_rejection, question_lines
-from effectlog.features.children.tree import aftermath_of, below
-from effectlog.features.children.wait import has_acted_on, ring_of
-from effectlog.features.undo.request import progress_of
-from effectlog.model import EffectState, MarkKind, RunState
-from effectlog.printable import (
+from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.printable import (
     ago,
     awaited,
     effect_command,
@@ -35,21 +26,37 @@ from effectlog.printable import (
     span,
     totals,
 )
-from effectlog.runs.doubts import doubt_record
-from effectlog.runs.find import run_id_of
-from effectlog.runs.records import dumps, jsonable, run_summary
-from effectlog.runs.run import failed_runs
+from effectlog._core.features.approvals.answers import ended_by_rejection, question_lines
+from effectlog._core.features.children.tree import aftermath_of, below
+from effectlog._core.features.children.wait import has_acted_on, ring_of
+from effectlog._core.features.undo.request import progress_of
+from effectlog._core.runs.doubts import doubt_record
+from effectlog._core.runs.find import run_id_of
+from effectlog._core.runs.records import dumps, jsonable, run_summary
+from effectlog._core.runs.run import failed_runs
+from effectlog._core.telemetry import trace_id_of
+from effectlog._tools.doctor.run_notes import notes_about
+from effectlog.cli.command import Invocation, View, command, load
+from effectlog.cli.doubts import doubt_lines, suggested
+from effectlog.cli.options import module_option, watch_option
+from effectlog.cli.output import Column, short_id, table, width
 from effectlog.store.rows import StoredDoubt
-from effectlog.telemetry import trace_id_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
+    from effectlog._base.model import (
+        AttemptRecord,
+        DoubtRecord,
+        EffectRecord,
+        ErrorInfo,
+        MarkRecord,
+        RunRecord,
+    )
+    from effectlog._core.features.undo.request import Progress
+    from effectlog._core.runs.service import RunService
     from effectlog.cli.doubts import Suggested
-    from effectlog.features.undo.request import Progress
     from effectlog.log import EffectLog
-    from effectlog.model import AttemptRecord, DoubtRecord, EffectRecord, ErrorInfo, MarkRecord, RunRecord
-    from effectlog.runs.service import RunService
     from effectlog.store.rows import EffectRow, StoredRun
 
 T = TypeVar("T")

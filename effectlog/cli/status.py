@@ -8,19 +8,19 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from effectlog._base.inputs import read_moment
+from effectlog._base.model import RunState
+from effectlog._base.printable import ago, counted, moment, one_line, pace, size
+from effectlog._core.runs.records import dumps
+from effectlog._tools.doctor.examination import examine
+from effectlog._tools.doctor.new_code import compare
 from effectlog.cli.command import Invocation, command, load
 from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
-from effectlog.doctor.examination import examine
-from effectlog.doctor.new_code import compare
-from effectlog.inputs import read_moment
-from effectlog.model import RunState
-from effectlog.printable import ago, counted, moment, one_line, pace, size
-from effectlog.runs.records import dumps
 
 if TYPE_CHECKING:
-    from effectlog.doctor.examination import Health, PendingFacts, WorkerFacts
-    from effectlog.model import LimitRecord
+    from effectlog._base.model import LimitRecord
+    from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts
 
 
 _COMMAND = re.compile(r"'(effectlog [^']+)'")

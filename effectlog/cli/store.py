@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING
 
 import click
 
+from effectlog._base.inputs import in_words, minutes_or_months, path_flaw
+from effectlog._base.model import RunState
+from effectlog._base.printable import counted, one_line
+from effectlog._core.runs.records import dumps
 from effectlog.cli.command import Invocation, check_store_file, command
 from effectlog.cli.options import checked_store, duration, json_option
 from effectlog.cli.output import Failure, echo, progress
-from effectlog.inputs import in_words, minutes_or_months, path_flaw
-from effectlog.model import RunState
-from effectlog.printable import counted, one_line
-from effectlog.runs.records import dumps
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp, RunFilter, TellsMigrations
 
 if TYPE_CHECKING:
     from datetime import timedelta
 
+    from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
-    from effectlog.runs.service import RunService
     from effectlog.store.protocol import Store
 
 

@@ -17,22 +17,23 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.core import ParameterSource
 
-from effectlog import telemetry, user_warnings
+from effectlog._base import user_warnings
+from effectlog._base.error_info import log_text
+from effectlog._base.inputs import in_words, minutes_or_months
+from effectlog._base.printable import printable
+from effectlog._base.user_warnings import warn
+from effectlog._core import telemetry
+from effectlog._core.context import attempt_or_none, current_request
+from effectlog._core.decorators.registry import registered
+from effectlog._core.runs.records import dumps
+from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.cli.command import load, log_on
 from effectlog.cli.options import Seconds, duration, json_option, store_option
 from effectlog.cli.output import echo
 from effectlog.clock import utc
-from effectlog.context import attempt_or_none, current_request
-from effectlog.decorators.registry import registered
-from effectlog.error_info import log_text
 from effectlog.errors import ConfigurationError, StoreError
-from effectlog.inputs import in_words, minutes_or_months
 from effectlog.log import EffectLog
-from effectlog.printable import printable
-from effectlog.runs.records import dumps
 from effectlog.store.from_url import check_store_name, resolve_store
-from effectlog.user_warnings import warn
-from effectlog.worker.health_endpoint import Health, HealthEndpoint
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

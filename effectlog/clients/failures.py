@@ -16,251 +16,28 @@ No ``NOT_SENT`` group matches a failure that can occur after the first byte was 
 a connection reset, a malformed response or an SMTP disconnect.
 """
 
-from __future__ import annotations
-
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
-
-from effectlog.clients.read_errors import NEVER_CONNECTED, is_a, is_first, name_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
-
-    Proof = Callable[[BaseException], bool]
-
-_CHAIN: Final = 8
-_PERMANENT: Final = 500  # RFC 5321: reply codes of 500 and above are permanent failures
-_DATA_REFUSED: Final = 400
-
-
-class _Group(type):
-    """Metaclass whose ``isinstance`` matches an error's class by name, then runs a check on the error."""
-
-    proofs: dict[str, Proof]
-
-    def __instancecheck__(cls, instance: Any) -> bool:
-        if not isinstance(instance, BaseException):
-            return False
-        proofs = (cls.proofs.get(name_of(kind)) for kind in type(instance).__mro__)
-        return any(proves(instance) for proves in proofs if proves is not None)
-
-    def __subclasscheck__(cls, subclass: type) -> bool:
-        return subclass is cls or any(name_of(base) in cls.proofs for base in subclass.__mro__)
-
-    def __call__(cls, *_: Any, **__: Any) -> NoReturn:
-        raise TypeError(f"{cls.__name__} is a group for not_applied= and final=; it can't be raised")
-
-
-def _group(name: str, doc: str, proofs: dict[str, Proof]) -> type[Exception]:
-    """Create a group. ``proofs`` maps each class name to the check that its errors must pass."""
-    group = _Group(name, (Exception,), {"__doc__": doc, "__module__": __name__, "proofs": proofs})
-    return cast("type[Exception]", group)  # Type checkers can't infer that this is an Exception class.
-
-
-_by_httpx: Final = partial(is_first, client="httpx")
-
-NOT_SENT_HTTPX: Final = _group(
-    "NOT_SENT_HTTPX",
-    "httpx or httpx2 could not connect, or never tried to.",
-    {
-        "httpx.ConnectError": _by_httpx,
-        "httpx.ConnectTimeout": _by_httpx,
-        "httpx.PoolTimeout": _by_httpx,
-        "httpx.ProxyError": _by_httpx,
-        "httpx.UnsupportedProtocol": _by_httpx,
-        "httpx.InvalidURL": is_first,
-    },
+from effectlog._core.clients.failures import (
+    CARD_DECLINED_STRIPE,
+    NOT_SENT,
+    NOT_SENT_AIOHTTP,
+    NOT_SENT_BOTOCORE,
+    NOT_SENT_HTTPX,
+    NOT_SENT_REQUESTS,
+    NOT_SENT_SMTP,
+    NOT_SENT_SOCKET,
+    NOT_SENT_STRIPE,
+    REFUSED_SMTP,
 )
 
-_by_aiohttp: Final = partial(is_first, client="aiohttp")
-
-NOT_SENT_AIOHTTP: Final = _group(
-    "NOT_SENT_AIOHTTP",
-    "aiohttp could not connect (DNS, socket, certificate or proxy error) or timed out while connecting.",
-    {
-        "aiohttp.ClientConnectorError": _by_aiohttp,
-        "aiohttp.ConnectionTimeoutError": _by_aiohttp,
-        "aiohttp.InvalidURL": is_first,
-    },
-)
-
-
-def _connection_failed(wrapped: Any) -> bool:
-    """Whether the wrapped error is a failure to connect or to resolve a host name."""
-    while is_a(wrapped, "urllib3.MaxRetryError", "urllib3.ProxyError"):
-        wrapped = getattr(wrapped, "reason", None) or getattr(wrapped, "original_error", None)
-    return is_a(wrapped, *NEVER_CONNECTED, "socket.gaierror") or isinstance(
-        wrapped, (NOT_SENT_HTTPX, NOT_SENT_AIOHTTP)
-    )
-
-
-def _by_requests(error: BaseException) -> bool:
-    wrapped = error.args[0] if error.args else None
-    if not isinstance(wrapped, BaseException):
-        return is_a(error, "requests.ConnectTimeout") and is_first(error, "requests")
-    return _connection_failed(wrapped) and is_first(wrapped) and is_first(error, "requests")
-
-
-NOT_SENT_REQUESTS: Final = _group(
-    "NOT_SENT_REQUESTS",
-    "requests could not connect, or never tried to.",
-    {
-        "requests.ConnectionError": _by_requests,
-        "requests.MissingSchema": is_first,
-        "requests.InvalidSchema": is_first,
-        "requests.InvalidURL": is_first,
-        "requests.InvalidHeader": is_first,
-    },
-)
-
-
-def _by_urllib(error: BaseException) -> bool:
-    reason = getattr(error, "reason", None)
-    return is_a(reason, "builtins.ConnectionRefusedError", "socket.gaierror") and is_first(error, "urllib")
-
-
-NOT_SENT_SOCKET: Final = _group(
-    "NOT_SENT_SOCKET",
-    "The host refused the connection, or its name did not resolve. Also matches urllib's wrapper errors.",
-    {
-        "builtins.ConnectionRefusedError": is_first,
-        "socket.gaierror": is_first,
-        "urllib.URLError": _by_urllib,
-    },
-)
-
-
-def _smtp_data_refused(error: BaseException) -> bool:
-    return _code(error) >= _DATA_REFUSED and is_first(error)
-
-
-def _code(error: BaseException) -> int:
-    code = getattr(error, "smtp_code", getattr(error, "code", None))
-    return code if isinstance(code, int) else 0
-
-
-NOT_SENT_SMTP: Final = _group(
-    "NOT_SENT_SMTP",
-    "The SMTP server refused the message, even temporarily, or was not reached (smtplib, aiosmtplib).\n\n"
-    "Matches if all recipients were refused; a partial refusal raises no exception. A disconnect does not\n"
-    "match, because the server may have accepted the message after the final dot.",
-    {
-        "smtplib.SMTPConnectError": is_first,
-        "smtplib.SMTPHeloError": is_first,
-        "smtplib.SMTPAuthenticationError": is_first,
-        "smtplib.SMTPSenderRefused": is_first,
-        "smtplib.SMTPRecipientsRefused": is_first,
-        "smtplib.SMTPNotSupportedError": is_first,
-        "smtplib.SMTPDataError": _smtp_data_refused,
-        "aiosmtplib.SMTPConnectError": is_first,
-        "aiosmtplib.SMTPHeloError": is_first,
-        "aiosmtplib.SMTPAuthenticationError": is_first,
-        "aiosmtplib.SMTPSenderRefused": is_first,
-        "aiosmtplib.SMTPRecipientsRefused": is_first,
-        "aiosmtplib.SMTPDataError": _smtp_data_refused,
-        "builtins.ConnectionRefusedError": is_first,
-        "socket.gaierror": is_first,
-    },
-)
-
-
-def _smtp_codes(error: BaseException) -> Iterator[int]:
-    if is_a(error, "smtplib.SMTPRecipientsRefused") and isinstance(error.args[0], dict):
-        yield from (answer[0] for answer in error.args[0].values())
-    else:
-        yield _code(error)
-
-
-def _smtp_permanent(error: BaseException) -> bool:
-    codes = list(_smtp_codes(error))
-    return bool(codes) and all(code >= _PERMANENT for code in codes)
-
-
-REFUSED_SMTP: Final = _group(
-    "REFUSED_SMTP",
-    "For ``final=``: the SMTP server permanently refused (5xx) the sender, all recipients or the data.",
-    {
-        "smtplib.SMTPSenderRefused": _smtp_permanent,
-        "smtplib.SMTPRecipientsRefused": _smtp_permanent,
-        "smtplib.SMTPDataError": _smtp_permanent,
-        "aiosmtplib.SMTPDataError": _smtp_permanent,
-    },
-)
-
-
-def _by_botocore(error: BaseException) -> bool:
-    """Whether connecting failed. botocore uses the same classes for other failures, as behind a proxy."""
-    wrapped = getattr(error, "kwargs", {}).get("error")
-    return is_first(error, "botocore") and (wrapped is None or _connection_failed(wrapped))
-
-
-NOT_SENT_BOTOCORE: Final = _group(
-    "NOT_SENT_BOTOCORE",
-    "botocore or aiobotocore could not connect, or had no credentials, region or valid parameters.\n\n"
-    "botocore retries even after a lost response, so an error after a retry proves nothing. Give the client\n"
-    '``Config(retries={"total_max_attempts": 1})`` to leave retries to effectlog.',
-    {
-        "botocore.EndpointConnectionError": _by_botocore,
-        "botocore.ConnectTimeoutError": _by_botocore,
-        "botocore.ProxyConnectionError": _by_botocore,
-        "botocore.NoCredentialsError": is_first,
-        "botocore.PartialCredentialsError": is_first,
-        "botocore.NoRegionError": is_first,
-        "botocore.ParamValidationError": is_first,
-    },
-)
-
-
-def _by_stripe(error: BaseException) -> bool:
-    """Whether Stripe's generic connection error was caused by a failure to connect on the first try."""
-    groups = (NOT_SENT_HTTPX, NOT_SENT_REQUESTS, NOT_SENT_AIOHTTP, NOT_SENT_SOCKET)
-    return is_first(error, "stripe") and any(isinstance(cause, groups) for cause in _causes(error))
-
-
-def _causes(error: BaseException) -> Iterator[BaseException]:
-    cause = error.__cause__
-    for _ in range(_CHAIN):
-        if cause is None:
-            return
-        yield cause
-        cause = cause.__cause__
-
-
-def _always(error: BaseException) -> bool:  # noqa: ARG001 - must match the Proof signature
-    return True
-
-
-NOT_SENT_STRIPE: Final = _group(
-    "NOT_SENT_STRIPE",
-    "Stripe's client could not connect, or its API key was refused.\n\n"
-    "The client retries twice by default, and a connection failure after a retry proves nothing. Set\n"
-    "``stripe.max_network_retries = 0`` to leave retries to effectlog.",
-    {
-        "stripe.AuthenticationError": _always,  # Earlier tries used the same invalid API key.
-        "stripe.APIConnectionError": _by_stripe,
-    },
-)
-
-CARD_DECLINED_STRIPE: Final = _group(
+__all__ = [
     "CARD_DECLINED_STRIPE",
-    "For ``final=``: the card was declined. Resending with the same key returns the same response.",
-    {"stripe.CardError": _always},
-)
-
-NOT_SENT: Final = _group(
     "NOT_SENT",
-    "Any of the ``NOT_SENT`` groups, for code that doesn't know which client it uses.",
-    {
-        name: proof
-        for group in (
-            NOT_SENT_HTTPX,
-            NOT_SENT_AIOHTTP,
-            NOT_SENT_REQUESTS,
-            NOT_SENT_SOCKET,
-            NOT_SENT_SMTP,
-            NOT_SENT_BOTOCORE,
-            NOT_SENT_STRIPE,
-        )
-        for name, proof in cast("_Group", group).proofs.items()
-    },
-)
+    "NOT_SENT_AIOHTTP",
+    "NOT_SENT_BOTOCORE",
+    "NOT_SENT_HTTPX",
+    "NOT_SENT_REQUESTS",
+    "NOT_SENT_SMTP",
+    "NOT_SENT_SOCKET",
+    "NOT_SENT_STRIPE",
+    "REFUSED_SMTP",
+]

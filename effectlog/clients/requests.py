@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from requests.adapters import HTTPAdapter
 
-from effectlog.clients.one_request import Sending, is_token_request, key_header, read_while_sent
+from effectlog._core.clients.one_request import Sending, is_token_request, key_header, read_while_sent
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,10 +17,10 @@ from email.utils import format_datetime, parseaddr
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from effectlog._core.clients.one_request import check_stamped
+from effectlog._core.context import current_request, derived_key, derived_keys
+from effectlog._core.decorators.effect import effect
 from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
-from effectlog.clients.one_request import check_stamped
-from effectlog.context import current_request, derived_key, derived_keys
-from effectlog.decorators.effect import effect
 from effectlog.destinations import SMTP
 
 if TYPE_CHECKING:

@@ -26,6 +26,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from effectlog._compat.class_names import STORED_AS
+from effectlog._compat.earlier_paths import loaded
+
 C = TypeVar("C", bound=type)
 
 _registered: dict[str, type] = {}
@@ -51,7 +54,8 @@ def _raw_name(cls: type) -> str:
     if module == "__main__":
         spec = getattr(sys.modules.get("__main__"), "__spec__", None)
         module = spec.name if spec is not None else module
-    return f"{module}:{cls.__qualname__}"
+    name = f"{module}:{cls.__qualname__}"
+    return STORED_AS.get(name, name)
 
 
 @lru_cache(maxsize=1024)
@@ -84,7 +88,7 @@ def find(name: str, annotation: Any) -> type:
 
 def _imported(name: str) -> type | None:
     module_name, _, qualified = name.partition(":")
-    module = sys.modules.get(module_name)
+    module = loaded(module_name)
     if module is None:
         main = sys.modules.get("__main__")
         spec = getattr(main, "__spec__", None)
@@ -266,10 +270,6 @@ class RefusalError(Exception):
             half = _SHOWN_PARTS // 2
             parts = [*parts[:half], "…", *parts[-half:]]
         return "".join(parts)
-
-
-class OversizedError(Exception):
-    """A value exceeds the size limit. The argument is a lower bound on its size in bytes."""
 
 
 def item(key: object) -> str:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
     RefusalError,
     classes_in,
@@ -256,21 +257,6 @@ def _first_fit(value: object, arms: tuple[Any, ...]) -> Any:
 # replay a stored value identically, because an effect key may contain the value.
 
 
-class _Written(float):
-    """A float that keeps its source text, for numbers such as ``19.90`` whose digits a float would lose."""
-
-    text: str
-
-
-def written(text: str) -> float:
-    """Parse a JSON number into a float that keeps its original digits."""
-    if repr(float(text)) == text:
-        return float(text)
-    number = _Written(text)
-    number.text = text
-    return number
-
-
 def as_floats(value: Any) -> Any:
     """Replace each digit-preserving float in the value with an ordinary float."""
     return numbers_like(value, value)
@@ -295,7 +281,7 @@ def has_digits(value: Any) -> bool:
     """Whether the value contains a float that has kept its original JSON digits."""
     level = [value]
     for _ in range(MAX_DEPTH + 1):
-        if any(type(part) is _Written for part in level):
+        if any(type(part) is Written for part in level):
             return True
         # Deduplicate by id, because a caller's value may contain itself.
         nested = {id(part): part for part in level if type(part) in (list, dict)}.values()
@@ -312,7 +298,7 @@ def _like(value: Any, model: Any, depth: int = MAX_DEPTH, *, same: bool) -> Any:
     """
     if getattr(model, "__pydantic_root_model__", False):
         model = model.root
-    if type(value) is _Written:
+    if type(value) is Written:
         return _number(value, model, same=same)
     if type(value) is list and depth:
         items = cycle(
@@ -326,7 +312,7 @@ def _like(value: Any, model: Any, depth: int = MAX_DEPTH, *, same: bool) -> Any:
     return value
 
 
-def _number(value: _Written, model: Any, *, same: bool) -> float | Decimal:
+def _number(value: Written, model: Any, *, same: bool) -> float | Decimal:
     number = float(value)
     with suppress(ArithmeticError):  # The exponent may be out of range for a Decimal.
         exact = Decimal(value.text)

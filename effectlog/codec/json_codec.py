@@ -45,10 +45,11 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from effectlog._base.model import OwnError
+from effectlog._base.validation import OversizedError
 from effectlog.codec import classes
-from effectlog.codec.classes import OversizedError, RefusalError, item, reason_against, shown, type_name
+from effectlog.codec.classes import RefusalError, item, reason_against, shown, type_name
 from effectlog.errors import DecodingError, EncodingError
-from effectlog.model import OwnError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping

@@ -4,7 +4,8 @@ Each contract is a frozen ``Destination`` with its source and the date it was ch
 ``by_name("stripe/v1")`` finds one, and ``STRIPE.replace(account="live/eu")`` returns a modified copy.
 """
 
-from effectlog.contract import FOREVER, Destination, Verdict
+from effectlog._base.contract import FOREVER, Destination, Verdict
+from effectlog._compat.earlier_paths import keep_as_attributes
 from effectlog.destinations.catalogue import (
     ADYEN,
     ALL,
@@ -35,7 +36,6 @@ from effectlog.destinations.catalogue import (
     by_name,
 )
 from effectlog.destinations.responses import Answer, ByCode, Rule, by_code, read_answer
-from effectlog.earlier_paths import keep_as_attributes
 
 __all__ = [
     "ADYEN",

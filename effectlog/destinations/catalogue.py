@@ -12,7 +12,7 @@ from __future__ import annotations
 from datetime import date, timedelta
 from typing import TYPE_CHECKING, Any, Final
 
-from effectlog.contract import Destination, Verdict
+from effectlog._base.contract import Destination, Verdict
 from effectlog.destinations.responses import by_code, read_answer
 from effectlog.errors import ConfigurationError
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
-from effectlog.contract import Verdict
+from effectlog._base.contract import Verdict
 
 # The fields in which providers put machine-readable codes: type and code at Stripe, name and issue at PayPal,
 # reason at GoCardless, errorCode at Adyen, legacyCode at Braintree, Code at AWS.

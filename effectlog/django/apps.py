@@ -9,7 +9,7 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
-from effectlog.context import hooked_thread, hooks
+from effectlog._core.context import hooked_thread, hooks
 from effectlog.django.project import get_log, open_before_locking
 
 

@@ -8,10 +8,10 @@ from django.conf import settings
 from django.utils.timezone import now
 
 from effectlog import current_attempt, durable_task
+from effectlog._base.error_info import describe
+from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
+from effectlog._base.validation import is_storable
 from effectlog.django.project import enqueue, get_log
-from effectlog.error_info import describe
-from effectlog.model import WORKER_LOST, ErrorInfo, RunRecord
-from effectlog.validation import is_storable
 
 _BACKPORT = django.VERSION < (6,) or "django_tasks" in settings.INSTALLED_APPS
 _base, _backends, _signals, _errors = (

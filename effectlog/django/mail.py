@@ -7,8 +7,8 @@ from typing import Any
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
 
+from effectlog._core.context import in_task_body
 from effectlog.clients.smtp import _send_as_effect
-from effectlog.context import in_task_body
 from effectlog.django.project import setting, under_test
 
 

@@ -9,7 +9,7 @@ from django.conf import settings
 from django.db import connection, transaction
 
 from effectlog import ConfigurationError, EffectLog, Task, current_log
-from effectlog.context import attempt_or_none
+from effectlog._core.context import attempt_or_none
 from effectlog.log import P, keyed_call, opened_for_good
 
 _KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT")

@@ -9,9 +9,9 @@ from typing import Any
 from django.db import connection, connections
 
 from effectlog import EffectLog
-from effectlog.context import hooks
+from effectlog._core.context import hooks
+from effectlog._core.worker.idle import wait_until_idle
 from effectlog.django.project import get_log, setting, test_logs
-from effectlog.worker.idle import wait_until_idle
 
 
 @contextmanager

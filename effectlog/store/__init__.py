@@ -7,6 +7,6 @@ Each dialect loads rows, calls the rules and writes the changes back. ``resolve_
 into a store, and ``prove`` checks at open that the store enforces run ownership.
 """
 
-from effectlog.earlier_paths import keep_as_attributes
+from effectlog._compat.earlier_paths import keep_as_attributes
 
 keep_as_attributes(__name__)

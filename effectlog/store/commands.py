@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from msgspec import Struct, field
 
 if TYPE_CHECKING:
-    from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
+    from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
     from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, StoredRun
 
 

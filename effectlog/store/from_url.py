@@ -7,9 +7,9 @@ import re
 from typing import Any
 from urllib.parse import unquote
 
+from effectlog._base.inputs import BLANKS, QUOTES, check_store_path, stray_character
+from effectlog._base.printable import shell_word
 from effectlog.errors import ConfigurationError
-from effectlog.inputs import BLANKS, QUOTES, check_store_path, stray_character
-from effectlog.printable import shell_word
 from effectlog.store.postgres_url import SCHEMES, parse_url
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.model import ErrorInfo, RunState
 from effectlog.errors import ConfigurationError
-from effectlog.model import ErrorInfo, RunState
 from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter
 
 if TYPE_CHECKING:

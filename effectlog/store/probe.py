@@ -11,8 +11,8 @@ import contextlib
 import uuid
 from typing import TYPE_CHECKING, Protocol, TypeVar, runtime_checkable
 
+from effectlog._base.model import AttemptOutcome, Policy, RunState
 from effectlog.errors import EffectLogError, StoreRefused
-from effectlog.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RemembersProof
 from effectlog.store.rows import NewRun, RequestClock

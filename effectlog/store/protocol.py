@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
     from os import PathLike
 
+    from effectlog._base.model import RunState
     from effectlog.clock import Clock
-    from effectlog.model import RunState
     from effectlog.store.commands import Command, Outcome, Renew, Subscription
     from effectlog.store.rows import (
         EffectRow,

@@ -12,8 +12,8 @@ from itertools import takewhile
 from msgspec import Struct, field, json
 from msgspec.structs import replace
 
+from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.errors import ConfigurationError
-from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 
 
 class RunRow(Struct):

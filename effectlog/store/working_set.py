@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from effectlog.model import MarkKind, RunState
+from effectlog._base.model import MarkKind, RunState
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from effectlog.model import ErrorInfo
+    from effectlog._base.model import ErrorInfo
     from effectlog.store import commands as c
     from effectlog.store.rows import (
         AttemptRow,

@@ -16,8 +16,8 @@ import signal
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from effectlog._base.model import MarkKind
 from effectlog.errors import StoreClosed
-from effectlog.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.protocol import AwaitedTransactions, BlockingTransactions, TellsWhoWrites
 from effectlog.testing.crash_runs import MAIN, is_undo, label, name_of, without_ids

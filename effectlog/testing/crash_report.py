@@ -9,19 +9,19 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, TypeAlias
 
-from effectlog.error_info import type_name
+from effectlog._base.error_info import type_name
+from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunState
+from effectlog._base.printable import awaited
 from effectlog.errors import EffectConflict
-from effectlog.model import WORKER_LOST, EffectState, Policy, RunState
-from effectlog.printable import awaited
 from effectlog.store.rules.undo import PREFIX
 from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from effectlog.context import Request
-    from effectlog.decorators.spec import EffectSpec
-    from effectlog.model import RunRecord
+    from effectlog._base.model import RunRecord
+    from effectlog._core.context import Request
+    from effectlog._core.decorators.spec import EffectSpec
 
     Runs: TypeAlias = Mapping[str, RunRecord]
     """The followed runs of one round, by name."""

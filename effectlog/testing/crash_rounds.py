@@ -30,11 +30,15 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
 from msgspec import structs
 
-from effectlog import context
-from effectlog.attempt.calls import running_loop
-from effectlog.decorators.registry import registered
-from effectlog.decorators.task import spec_of
-from effectlog.engine.batches import ENGINE_THREAD
+from effectlog._base.model import EffectState, RunState
+from effectlog._core import context
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import spec_of
+from effectlog._core.engine.batches import ENGINE_THREAD
+from effectlog._core.features.undo.request import undo_of
+from effectlog._core.features.undo.task import with_undo_tasks
+from effectlog._core.worker.worker import Worker
 from effectlog.errors import (
     ActionRefused,
     ConfigurationError,
@@ -43,10 +47,7 @@ from effectlog.errors import (
     RunHeld,
     StoreError,
 )
-from effectlog.features.undo.request import undo_of
-from effectlog.features.undo.task import with_undo_tasks
 from effectlog.log import EffectLog
-from effectlog.model import EffectState, RunState
 from effectlog.store.from_url import resolve_store, sqlite_path
 from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.sqlite.database_file import let_time_pass
@@ -65,13 +66,12 @@ from effectlog.testing.crash_report import (
     unfinished,
 )
 from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label, without_ids
-from effectlog.worker.worker import Worker
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 
-    from effectlog.decorators.task import Task
-    from effectlog.model import RunRecord
+    from effectlog._base.model import RunRecord
+    from effectlog._core.decorators.task import Task
     from effectlog.store.protocol import Store
     from effectlog.store.rows import StoredSummary
 

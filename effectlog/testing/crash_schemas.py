@@ -6,7 +6,7 @@ import contextlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from effectlog.context import place
+from effectlog._core.context import place
 from effectlog.store.postgres.schema import drop_schema, let_time_pass
 from effectlog.store.postgres.store import PostgresStore
 

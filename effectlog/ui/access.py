@@ -16,12 +16,12 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse
 
+from effectlog._base.inputs import read_json
+from effectlog._base.printable import printable
+from effectlog._base.validation import is_storable
+from effectlog._core.runs.doubts import Kind
+from effectlog._core.runs.send import not_found
 from effectlog.errors import ConfigurationError, RunNotFound
-from effectlog.inputs import read_json
-from effectlog.printable import printable
-from effectlog.runs.doubts import Kind
-from effectlog.runs.send import not_found
-from effectlog.validation import is_storable
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-    from effectlog.runs.service import RunService
+    from effectlog._core.runs.service import RunService
     from effectlog.store.rows import StoredRun
 
 

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from starlette.exceptions import HTTPException
 
+from effectlog._base.model import Applied, NotApplied
+from effectlog._core.keys import operation_id
+from effectlog._core.runs.doubts import compared, doubt_record, expected, like_earlier
+from effectlog._core.runs.resolve import decision, effect_of
 from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInDoubt
-from effectlog.keys import operation_id
-from effectlog.model import Applied, NotApplied
-from effectlog.runs.doubts import compared, doubt_record, expected, like_earlier
-from effectlog.runs.resolve import decision, effect_of
 from effectlog.store.rows import StoredDoubt
 from effectlog.ui.access import (
     WITH_A_VALUE,

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from effectlog.doctor.examination import known_tasks, workers_of
-from effectlog.doctor.run_notes import notes_about
-from effectlog.features.children.tree import above, below
-from effectlog.features.undo.request import progress_of
-from effectlog.model import MarkKind, RunState
-from effectlog.printable import ago, awaited, listed, totals
+from effectlog._base.model import MarkKind, RunState
+from effectlog._base.printable import ago, awaited, listed, totals
+from effectlog._core.features.children.tree import above, below
+from effectlog._core.features.undo.request import progress_of
+from effectlog._tools.doctor.examination import known_tasks, workers_of
+from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.render import page
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
+    from effectlog._base.model import AttemptRecord, EffectRecord, RunRecord
+    from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
-    from effectlog.model import AttemptRecord, EffectRecord, RunRecord
-    from effectlog.runs.service import RunService
     from effectlog.store.rows import StoredSummary
 
 

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 
+from effectlog._base.model import RunState, error_path
+from effectlog._core.runs.records import folded
+from effectlog._tools.doctor.examination import about_unreadable, known_tasks, unreadable, workers_of
 from effectlog.clock import utc
-from effectlog.doctor.examination import about_unreadable, known_tasks, unreadable, workers_of
-from effectlog.model import RunState, error_path
-from effectlog.runs.records import folded
 from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest
 from effectlog.ui.render import page, redirect
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
+    from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
-    from effectlog.runs.service import RunService
 
 
 _DOUBTS = 50

@@ -10,9 +10,9 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from effectlog.keys import operation_id
-from effectlog.printable import ago, awaited, counted, error_text, moment, pace, printable, span
-from effectlog.runs.records import jsonable
+from effectlog._base.printable import ago, awaited, counted, error_text, moment, pace, printable, span
+from effectlog._core.keys import operation_id
+from effectlog._core.runs.records import jsonable
 
 if TYPE_CHECKING:
     from starlette.requests import Request

@@ -11,15 +11,22 @@ from msgspec import Struct
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 
-from effectlog.doctor.run_notes import notes_about
+from effectlog._base.inputs import BLANKS, read_id
+from effectlog._base.model import RunState
+from effectlog._core.features.children.tree import aftermath_of
+from effectlog._core.runs.find import (
+    RUN_ID,
+    bulk_filter,
+    ids_like,
+    may_name_a_run,
+    run_filter,
+    runs_keyed_like,
+)
+from effectlog._core.runs.records import folded, run_summary
+from effectlog._core.runs.resolve import named_effect
+from effectlog._core.runs.service import side_by_side
+from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.errors import ActionRefused, NotInDoubt
-from effectlog.features.children.tree import aftermath_of
-from effectlog.inputs import BLANKS, read_id
-from effectlog.model import RunState
-from effectlog.runs.find import RUN_ID, bulk_filter, ids_like, may_name_a_run, run_filter, runs_keyed_like
-from effectlog.runs.records import folded, run_summary
-from effectlog.runs.resolve import named_effect
-from effectlog.runs.service import side_by_side
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
 from effectlog.ui.overview import MOST, cause_of, count
@@ -31,7 +38,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from effectlog.runs.service import RunService
+    from effectlog._core.runs.service import RunService
     from effectlog.store.rows import StoredSummary
     from effectlog.ui.overview import Cause
 

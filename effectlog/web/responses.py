@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from starlette.responses import JSONResponse
 
 from effectlog import errors
-from effectlog.printable import one_line
-from effectlog.runs.patience import RunUnderWay
-from effectlog.runs.run import is_caused_by
+from effectlog._base.printable import one_line
+from effectlog._core.runs.patience import RunUnderWay
+from effectlog._core.runs.run import is_caused_by
 from effectlog.web.key import HEADER, BadKeyError
 
 if TYPE_CHECKING:

@@ -23,8 +23,8 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.context import place
-from effectlog.features.approvals.answers import open_questions
+from effectlog._core.context import place
+from effectlog._core.features.approvals.answers import open_questions
 from effectlog.log import current_log
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.decorators.registry import _tasks
+from effectlog._core.decorators.registry import _tasks
 from effectlog.store.from_url import resolve_store
 from effectlog.testing.crash_points import Boundary, stopping
 

@@ -13,7 +13,7 @@ import pytest
 from asgiref.sync import async_to_sync
 
 from effectlog import durable_task, effect
-from effectlog.attempt import concurrent_work
+from effectlog._core.attempt import concurrent_work
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -13,8 +13,8 @@ from crash_tasks import pause, say
 from jumping_clock import JumpingClock
 
 from effectlog import EffectLog
-from effectlog.effects.call import Call
-from effectlog.effects.sync_or_async import Invoke
+from effectlog._core.effects.call import Call
+from effectlog._core.effects.sync_or_async import Invoke
 from effectlog.store import commands as c
 from effectlog.store.sqlite import store as sqlite
 

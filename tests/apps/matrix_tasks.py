@@ -13,8 +13,7 @@ from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from effectlog import Applied, NotApplied, Retry, Unknown, durable_task, effect, operation_id
-from effectlog.contract import Destination
+from effectlog import Applied, Destination, NotApplied, Retry, Unknown, durable_task, effect, operation_id
 from effectlog.testing.destinations import KINDS, send
 
 LAG = timedelta(seconds=0.2)

@@ -8,7 +8,7 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog import Destination, EffectLog, Rate, current_attempt, durable_task, effect
-from effectlog.effects import call
+from effectlog._core.effects import call
 
 if TYPE_CHECKING:
     from pathlib import Path

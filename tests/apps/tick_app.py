@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from effectlog import EffectLog, durable_task
-from effectlog.runs.enqueue import Enqueuer
+from effectlog._core.runs.enqueue import Enqueuer
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 

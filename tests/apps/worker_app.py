@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from effectlog import EffectLog, Retry, Run, current_attempt, durable_task, effect, operation_id
+from effectlog._core.worker import maintenance, shutdown
 from effectlog.store import commands
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import destinations
-from effectlog.worker import maintenance, shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

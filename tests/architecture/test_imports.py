@@ -1,6 +1,6 @@
-"""Who may import whom: kept here, so that the flow stays decorators → effects → attempt → engine → store.
+"""Who may import whom: six layers, and an order inside the core and the store.
 
-Every import counts: those for types only, and those inside functions.
+Every import counts: those for types only, those inside functions, and ``import_module`` with a literal name.
 """
 
 from __future__ import annotations
@@ -15,70 +15,69 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from effectlog._compat.earlier_paths import TODAY
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
 PACKAGE = Path(__file__).parents[2] / "effectlog"
 MODULES = sorted(PACKAGE.rglob("*.py"))
+EARLIER = TODAY.keys() - {"effectlog.testing.crash_matrix"}  # Today that is a function.
 
-FLOORS: tuple[tuple[str, ...], ...] = (
-    ("errors", "model", "clock", "printable", "earlier_paths", "version"),
-    ("validation", "user_warnings", "error_info", "codec", "contract", "inputs"),
-    (
-        "store.commands",
-        "store.rows",
-        "store.protocol",
-        "store.working_set",
-    ),
-    ("store.rules",),
-    (
-        "store.sql",
-        "store.probe",
-        "store.caller_transactions",
-        "store.postgres_url",
-    ),
-    ("store.sqlite", "store.postgres"),
-    ("store",),
-    ("keys", "retry", "context", "destinations"),
-    ("decorators", "clients"),
-    ("telemetry",),
-    ("engine",),
-    ("attempt",),
-    ("effects",),
-    ("worker",),
-    ("runs",),
-    ("sync", "blocking"),
-    ("log",),
-    ("",),
-    ("demo", "testing", "doctor"),
-    ("ui", "web", "agents"),
-    ("cli",),
-    ("django",),
-    ("__main__",),
+LAYERS = (
+    "errors clock _base _compat",
+    "store codec destinations",
+    "_core",
+    "__init__ log sync blocking clients telemetry",
+    "ui web agents testing _tools",
+    "cli django __main__",
 )
-"""An import goes down, or stays on its floor: the package's rooms from the ground up. ``""`` is the package
-itself."""
+"""Every module and package at the root, from the ground up. An import goes down, or stays in its layer."""
+MAY_CLIMB = [("effectlog.testing.plugin", "effectlog.django.testing")]
+"""pytest loads one plugin, whose fixture for Django imports the app only when a test asks for it."""
+
+FLOORS = {
+    "store": (
+        "commands rows protocol working_set",
+        "rules",
+        "sql probe caller_transactions postgres_url",
+        "sqlite postgres",
+        "__init__ from_url optional_reads pending_migrations",
+    ),
+    "_core": (
+        "__init__ features keys context",
+        "decorators clients",
+        "telemetry",
+        "engine",
+        "attempt",
+        "effects",
+        "worker",
+        "runs",
+        "sync",
+    ),
+}
+"""The order inside two packages, by the same rule."""
 
 FEATURE_FLOORS = {
     "decorators": r"\w+\.declared",
     "effects": r"approvals\.ask|children\.wait|limits\.slots",
     "worker": r"limits\.upkeep|schedules\.ticker|undo\.task",
-    "runs": r"approvals\.answers|children\.tree|reconcile\.\w+|once\.call|once\.guest|undo\.request",
+    "runs": r"approvals\.answers|children\.tree|once\.call|once\.guest|undo\.request",
 }
-"""A feature's module is on the floor of the package that calls it. All others are on that of the rules."""
+"""A feature's module is on the floor of the package that calls it. All others are on the lowest."""
 
 ONLY_IN = {
     "aiosqlite": "effectlog.store.sqlite",
     "asyncpg": "effectlog.store.postgres",
     "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.store.rules.schedules",
-    "wrapt": ("effectlog.decorators", "effectlog.clients.stripe_sdk"),
-    "opentelemetry": "effectlog.telemetry",
+    "wrapt": ("effectlog._core.decorators", "effectlog._core.clients.stripe_sdk"),
+    "opentelemetry": "effectlog._core.telemetry",
 }
 STRANGERS = (("store.sqlite", "store.postgres"),)
 """Rooms of one floor that never know each other."""
 PURE = (
-    "effectlog.effects.doubt_policy",
+    "effectlog._core.effects.doubt_policy",
     "effectlog.store.rules",
     "effectlog.store.working_set",
 )
@@ -103,6 +102,8 @@ def _imported_by(text: str) -> Iterator[str]:
             assert node.level == 0, "imports are absolute"
             yield node.module
             yield from (f"{node.module}.{alias.name}" for alias in node.names)
+        elif isinstance(node, ast.Call) and ast.unparse(node.func).endswith("import_module"):
+            yield from (name.value for name in node.args[:1] if isinstance(name, ast.Constant))
 
 
 def modules_of(texts: Mapping[str, str]) -> dict[str, set[str]]:
@@ -115,29 +116,30 @@ def modules_of(texts: Mapping[str, str]) -> dict[str, set[str]]:
     return graph
 
 
-def floor_of(name: str) -> int:
-    """The floor of the longest prefix that the law names."""
-    inside = name.removeprefix("effectlog").removeprefix(".")
-    if inside.startswith("features"):
-        callers = (
-            room
-            for room, modules in FEATURE_FLOORS.items()
-            if re.fullmatch(modules, inside.removeprefix("features."))
-        )
-        inside = next(callers, "store.rules")
-    fits = [
-        (len(room), number)
-        for number, rooms in enumerate(FLOORS)
-        for room in rooms
-        if inside == room or (room and inside.startswith(f"{room}."))
-    ]
-    assert fits, f"{name} stands on no floor"
-    return max(fits)[1]
+def level_of(entry: str, levels: Sequence[str]) -> int:
+    found = [number for number, entries in enumerate(levels, 1) if entry in entries.split()]
+    assert found, f"{entry} has no place: give it one in {Path(__file__).name}, and in docs/architecture.md"
+    return found[0]
+
+
+def place_of(name: str) -> tuple[int, str, int]:
+    """The module's layer, its entry at the root, and its floor in there."""
+    _, entry, room, *inside = (*name.split("."), "__init__", "__init__")
+    if (entry, room) == ("_core", "features"):
+        module = ".".join(inside[:2])
+        room = next((by for by, modules in FEATURE_FLOORS.items() if re.fullmatch(modules, module)), room)
+    return level_of(entry, LAYERS), entry, level_of(room, FLOORS[entry]) if entry in FLOORS else 0
 
 
 def climbs(texts: Mapping[str, str]) -> list[tuple[str, str]]:
-    graph = modules_of(texts)
-    return [(a, b) for a, others in graph.items() for b in others if floor_of(b) > floor_of(a)]
+    found = []
+    for name, others in modules_of(texts).items():
+        layer, entry, floor = place_of(name)
+        for other in others:
+            its_layer, its_entry, its_floor = place_of(other)
+            if its_layer > layer or (its_entry == entry and its_floor > floor):
+                found.append((name, other))
+    return found
 
 
 def circles(texts: Mapping[str, str]) -> list[Sequence[str]]:
@@ -163,7 +165,7 @@ def texts() -> dict[str, str]:
 
 
 def test_no_import_climbs(texts: dict[str, str]) -> None:
-    assert climbs(texts) == []
+    assert climbs(texts) == MAY_CLIMB
 
 
 def test_no_modules_import_each_other_in_a_circle(texts: dict[str, str]) -> None:
@@ -173,26 +175,47 @@ def test_no_modules_import_each_other_in_a_circle(texts: dict[str, str]) -> None
 @pytest.mark.parametrize(
     "planted",
     [
-        "if TYPE_CHECKING:\n    from effectlog.worker.worker import Worker\n",
+        "if TYPE_CHECKING:\n    from effectlog._core.worker.worker import Worker\n",
         "def late() -> None:\n    from effectlog.log import EffectLog\n",
-        "from effectlog.engine import engine\n",
+        "from effectlog._core.engine import engine\n",
+        "from effectlog.store.sql import reads\n",
+        "import_module('effectlog.log')\n",
     ],
 )
 def test_a_type_import_or_a_late_import_that_climbs_is_caught(texts: dict[str, str], planted: str) -> None:
     planted_in = "effectlog.store.rules.runs"
-    ((climber, _),) = climbs(texts | {planted_in: f"{texts[planted_in]}\n{planted}"})
+    ((climber, _),) = set(climbs(texts | {planted_in: f"{texts[planted_in]}\n{planted}"})) - set(MAY_CLIMB)
     assert climber == planted_in
 
 
 def test_a_circle_of_type_imports_is_caught(texts: dict[str, str]) -> None:
-    planted = "\nif TYPE_CHECKING:\n    from effectlog.effects import call\n"
-    name = "effectlog.effects.journal"
+    planted = "\nif TYPE_CHECKING:\n    from effectlog._core.effects import call\n"
+    name = "effectlog._core.effects.journal"
     assert circles(texts | {name: texts[name] + planted}) != []
 
 
+def test_the_root_holds_what_the_layers_name_and_no_more() -> None:
+    files = (path for path in PACKAGE.rglob("*.*") if "__pycache__" not in path.parts)  # Which stays behind.
+    entries = {path.relative_to(PACKAGE).parts[0].removesuffix(".py") for path in files}
+    assert entries == {*" ".join(LAYERS).split(), "llms.txt", "py.typed"}
+    assert len(entries) <= 24
+
+
 def test_every_floor_is_lived_on(texts: dict[str, str]) -> None:
-    rooms = {f"effectlog.{room}".rstrip(".") for rooms in FLOORS for room in rooms}
-    assert rooms - texts.keys() == set()
+    rooms = {f"effectlog.{top}.{room}" for top, floors in FLOORS.items() for room in " ".join(floors).split()}
+    assert {room.removesuffix(".__init__") for room in rooms} - texts.keys() == set()
+
+
+def test_the_package_uses_no_earlier_path(texts: dict[str, str]) -> None:
+    """Such an import would work, and the other tests here would not see it."""
+    for name, text in texts.items():
+        assert not EARLIER.intersection(imported_by(text)), name
+
+
+def test_examples_use_neither_a_private_path_nor_an_earlier_one() -> None:
+    for path in (PACKAGE.parent / "examples").rglob("*.py"):
+        imported = imported_by(path.read_text(encoding="utf-8"))
+        assert not [name for name in imported if name.startswith("effectlog._") or name in EARLIER], path
 
 
 def test_neighbours_that_are_strangers_stay_so(texts: dict[str, str]) -> None:
@@ -222,12 +245,6 @@ def test_pure_modules_wait_for_nothing(texts: dict[str, str]) -> None:
             assert not set(imported_by(text)) & {"asyncio", "threading", "time"}, name
 
 
-def test_the_store_knows_no_feature(texts: dict[str, str]) -> None:
-    for name, text in texts.items():
-        if name.startswith("effectlog.store"):
-            assert not any(other.startswith("effectlog.features") for other in imported_by(text)), name
-
-
 def test_product_code_does_not_import_what_tests_use(texts: dict[str, str]) -> None:
     for name, text in texts.items():
         if not name.startswith(("effectlog.testing", "effectlog.cli")):
@@ -255,6 +272,8 @@ def test_importing_loads_no_store_no_telemetry_sdk_and_no_command_line(what: str
 def test_no_sql_outside_the_stores(texts: dict[str, str]) -> None:
     for name, text in texts.items():
         # The simulated destinations keep a file of their own.
-        if not name.startswith(("effectlog.store", "effectlog.testing.destinations", "effectlog.demo")):
+        if not name.startswith(
+            ("effectlog.store", "effectlog.testing.destinations", "effectlog._tools.demo")
+        ):
             for statement in ("SELECT ", "INSERT INTO", "UPDATE effectlog", "DELETE FROM"):
                 assert statement not in text, (name, statement)

@@ -42,10 +42,12 @@ def test_an_error_survives_pickle_and_copy_with_its_fields(cls: type[BaseExcepti
         assert twin.message == "inner"
 
 
-def test_errors_and_records_name_the_path_that_users_import() -> None:
-    for cls in public():
-        if issubclass(cls, BaseException) or cls.__name__ in vars(effectlog.model):
-            assert cls.__module__ == "effectlog", cls
+def test_classes_name_the_path_that_users_import() -> None:
+    assert {cls.__name__: cls.__module__ for cls in public() if cls.__module__ != "effectlog"} == {
+        "Codec": "effectlog.codec.json_codec",
+        "EffectLog": "effectlog.log",
+        "JsonCodec": "effectlog.codec.json_codec",
+    }
     assert pickle.loads(pickle.dumps(effectlog.RunState.HELD)) is effectlog.RunState.HELD
 
 

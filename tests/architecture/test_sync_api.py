@@ -10,9 +10,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from effectlog import ConfigurationError, EffectLog, Run, Worker
+from effectlog import ConfigurationError, EffectLog, Run, Within, Worker
 from effectlog.log import SyncLog
-from effectlog.runs.within import Within
 from effectlog.sync import SyncRun, SyncWithin, SyncWorker
 
 if TYPE_CHECKING:

@@ -9,7 +9,10 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PACKAGE, TESTS = ROOT / "effectlog", ROOT / "tests"
-ROOMS = sorted(path.parent.name for path in PACKAGE.glob("*/__init__.py") if path.parent.name != "features")
+ROOMS = sorted(
+    {path.parent.name for path in (*PACKAGE.glob("*/__init__.py"), *PACKAGE.glob("_*/*/__init__.py"))}
+    - {"_base", "_core", "_tools", "features", "reconcile"}
+)
 BESIDE = {
     "approvals": "what a person is asked, and what the answer allows",
     "apps": "programs that processes of tests run",

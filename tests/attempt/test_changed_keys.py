@@ -16,7 +16,7 @@ import pytest
 from support.on_each_store import asked, log, reached, store
 
 from effectlog import EffectLog, RunFailed
-from effectlog.decorators.registry import _tasks
+from effectlog._core.decorators.registry import _tasks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,7 +28,7 @@ HEAD = """
 import asyncio, dataclasses, enum, typing
 import pydantic
 from effectlog import Retry, codec, current_attempt, durable_task, effect, operation_id
-from effectlog.context import watched_keys
+from effectlog._core.context import watched_keys
 
 def stop():
     if FIRST:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
-from effectlog.context import derived_key, hooks
+from effectlog._core.context import derived_key, hooks
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -30,7 +30,7 @@ from effectlog import (
     signal,
     sleep,
 )
-from effectlog.attempt.attempt import Attempt
+from effectlog._core.attempt.attempt import Attempt
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable

@@ -9,8 +9,8 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
-from effectlog.attempt import attempt
-from effectlog.context import attempt_or_none
+from effectlog._core.attempt import attempt
+from effectlog._core.context import attempt_or_none
 from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ async def replays() -> Counter[str]:
     if current_attempt().number == 1:
         await echo(1)
         raise RuntimeError("once more")
-    with counted("effectlog.attempt") as calls:
+    with counted("effectlog._core.attempt") as calls:
         await echo(1)
     return calls
 
@@ -92,7 +92,7 @@ async def test_the_short_stack_walk_still_finds_wait_for(log: EffectLog) -> None
 
 
 async def test_an_enqueue_builds_no_error_message(log: EffectLog) -> None:
-    with counted("effectlog.validation") as calls:
+    with counted("effectlog._base.validation") as calls:
         await log.enqueue(replays)
     assert "no_attribute" not in calls
 

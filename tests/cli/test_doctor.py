@@ -16,10 +16,10 @@ import pytest
 import shop_app
 
 from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
-from effectlog.effects import journal
-from effectlog.model import UNREADABLE_HERE
+from effectlog._base.model import UNREADABLE_HERE
+from effectlog._core.effects import journal
+from effectlog._core.worker import outcome as stop_reason
 from effectlog.store.commands import EndAttempt
-from effectlog.worker import outcome as stop_reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,7 +14,7 @@ import pytest
 import shop_app
 
 from effectlog import AttemptRecord, EffectRecord, ErrorInfo, RunRecord
-from effectlog.runs.records import Unreadable, dumps, dumps_each, jsonable
+from effectlog._core.runs.records import Unreadable, dumps, dumps_each, jsonable
 
 
 def names(record: type) -> list[str]:

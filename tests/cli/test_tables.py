@@ -9,10 +9,10 @@ from datetime import UTC, datetime, timedelta
 import pytest
 import shop_app
 
+from effectlog._base.model import ErrorInfo
+from effectlog._base.printable import ago, error_text, one_line, printable, size, span
 from effectlog.cli import output
 from effectlog.cli.output import Column, table
-from effectlog.model import ErrorInfo
-from effectlog.printable import ago, error_text, one_line, printable, size, span
 
 COLUMNS = (
     Column("ID"),

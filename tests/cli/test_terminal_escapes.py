@@ -12,7 +12,7 @@ from contextlib import closing
 import pytest
 
 from effectlog import EffectLog, Retry, RunHeld, Unknown, durable_task, effect
-from effectlog.runs.records import dumps
+from effectlog._core.runs.records import dumps
 
 EVIL = "\x1b]0;owned\x07\x1b[2J\x9b2J\r\x08\u202e\x7f'\\$(touch owned)`touch owned`"
 EVIL_ID = "$(touch owned)';touch owned;\x1b]0;id\x07"

@@ -10,7 +10,7 @@ import pytest
 from support.on_each_store import reached
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, sleep
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.ui import asgi
 

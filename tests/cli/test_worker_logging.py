@@ -105,7 +105,7 @@ def test_text_shows_the_applications_lines_from_a_level_on(terminal: Any) -> Non
     assert sum("lines," in line for line in lines) == 2 * 3, (
         "not in message, source and text of each traceback"
     )
-    assert not any("effectlog/effects/" in line for line in lines), "frames of the package itself"
+    assert not any("effectlog/_core/" in line for line in lines), "frames of the package itself"
 
 
 EXPORTER = """

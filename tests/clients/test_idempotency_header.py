@@ -15,13 +15,13 @@ import requests
 from support import peers
 
 from effectlog import EffectConflict
+from effectlog._base.contract import EXAMPLE_OPERATION_ID, Destination
+from effectlog._core.context import Request, place
 from effectlog.clients import httpx2 as for_httpx2
 from effectlog.clients.httpx import AsyncEffectKeyTransport, EffectKeyAuth, EffectKeyTransport
 from effectlog.clients.requests import EffectKeyAdapter, carry_key
 from effectlog.clients.smtp import stamp
 from effectlog.clients.stripe import request_options
-from effectlog.context import Request, place
-from effectlog.contract import EXAMPLE_OPERATION_ID, Destination
 from effectlog.destinations import CHECKOUT_COM, SES, SQUARE, STRIPE
 from effectlog.store.rows import RequestClock
 

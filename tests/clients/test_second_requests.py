@@ -21,12 +21,12 @@ import requests
 from support import peers
 
 from effectlog import Applied, EffectConflict, EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog._base.contract import EXAMPLE_OPERATION_ID
+from effectlog._core.context import Request, place
 from effectlog.clients import httpx as for_httpx
 from effectlog.clients import httpx2 as for_httpx2
 from effectlog.clients.requests import carry_key
 from effectlog.clients.stripe import request_options
-from effectlog.context import Request, place
-from effectlog.contract import EXAMPLE_OPERATION_ID
 from effectlog.destinations import STRIPE
 
 if TYPE_CHECKING:

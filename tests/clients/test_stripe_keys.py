@@ -29,8 +29,8 @@ from effectlog import (
     effect,
     operation_id,
 )
+from effectlog._core.context import Request, place
 from effectlog.clients.stripe import request_options
-from effectlog.context import Request, place
 from effectlog.destinations import STRIPE
 from effectlog.testing import crash_matrix
 

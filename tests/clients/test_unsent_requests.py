@@ -33,6 +33,7 @@ from support import peers
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog import Retry as EffectRetry
+from effectlog._base.contract import Verdict
 from effectlog.clients.failures import (
     NOT_SENT,
     NOT_SENT_AIOHTTP,
@@ -44,7 +45,6 @@ from effectlog.clients.failures import (
     NOT_SENT_STRIPE,
     REFUSED_SMTP,
 )
-from effectlog.contract import Verdict
 from effectlog.destinations import STRIPE
 
 if TYPE_CHECKING:

@@ -24,7 +24,7 @@ PROGRAM = textwrap.dedent("""
     import enum, sys
     from dataclasses import dataclass
     from effectlog.codec import JsonCodec, fingerprint
-    from effectlog.keys import KeyTemplate, operation_id
+    from effectlog._core.keys import KeyTemplate, operation_id
 
     @dataclass(frozen=True)
     class Order:

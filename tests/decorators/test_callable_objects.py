@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, durable_task, effect
-from effectlog.decorators.registry import registered
+from effectlog._core.decorators.registry import registered
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -26,7 +26,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.decorators.registry import _effects, registered
+from effectlog._core.decorators.registry import _effects, registered
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from support.snippets import code_blocks
 
-from effectlog.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
+from effectlog._tools.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
 
 README = Path(__file__).parents[2] / "README.md"
 

@@ -8,13 +8,7 @@ from typing import Any
 
 import pytest
 
-from effectlog.contract import (
-    CAUTIOUS_HORIZON,
-    EXAMPLE_OPERATION_ID,
-    FOREVER,
-    Destination,
-    Verdict,
-)
+from effectlog._base.contract import CAUTIOUS_HORIZON, EXAMPLE_OPERATION_ID, FOREVER, Destination, Verdict
 from effectlog.destinations import ALL, STRIPE, by_name
 from effectlog.errors import ConfigurationError
 

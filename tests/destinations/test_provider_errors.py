@@ -11,8 +11,8 @@ import httpx
 import pytest
 import requests
 
-from effectlog.clients.read_errors import may_be_5xx
-from effectlog.contract import Destination, Verdict
+from effectlog._base.contract import Destination, Verdict
+from effectlog._core.clients.read_errors import may_be_5xx
 from effectlog.destinations import (
     ADYEN,
     ALL,

@@ -14,8 +14,8 @@ import requests
 from support import peers
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunState, durable_task, effect
-from effectlog.clients.read_errors import retry_delay_of
-from effectlog.model import AttemptOutcome
+from effectlog._base.model import AttemptOutcome
+from effectlog._core.clients.read_errors import retry_delay_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog.contract import Verdict
+from effectlog._base.contract import Verdict
 from effectlog.testing.destinations import KINDS, AnswerError, CountingDestination, Fault, send
 from effectlog.testing.destinations.server import Ledger, Receiver, Reply
 

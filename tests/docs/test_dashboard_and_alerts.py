@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 import yaml
 
-from effectlog import EffectLog, Retry, RunHeld, durable_task, effect, telemetry
+from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog._core import telemetry
 from effectlog.destinations import STRIPE
 
 pytest.importorskip("prometheus_client")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+import runpy
 import signal
 import socket
 import subprocess
@@ -118,16 +119,19 @@ def test_ci_runs_the_commands_that_the_readme_shows() -> None:
         assert f"command_after {marker}" in (ROOT / ".ci/run").read_text(encoding="utf-8")
 
 
-def test_the_floors_that_the_page_shows_are_those_of_the_law() -> None:
-    law = (ROOT / "tests/architecture/test_imports.py").read_text(encoding="utf-8")
-    found = re.search(r"^FLOORS[^=]*= (\(.*?^\))", law, re.MULTILINE | re.DOTALL)
-    assert found is not None
-    floors = [{name.split(".")[0] or "effectlog" for name in floor} for floor in eval(found[1])]
-    rooms = [floor for floor, below in zip(floors, [set(), *floors], strict=False) if floor != below]
+def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:
+    law = runpy.run_path(str(ROOT / "tests/architecture/test_imports.py"))
     page = TEXTS[ROOT / "docs" / "architecture.md"]
-    rows = re.findall(r"^\| \d+ \| ([^|]*) \|", page, re.MULTILINE)
-    assert [set(re.findall(r"`(\w+)`", row)) for row in reversed(rows)] == rooms[:-1]
-    assert rooms[-1] == {"__main__"}
+
+    def shown(rows: str, text: str) -> list[set[str]]:
+        return [set(re.findall(r"`(\w+)", row)) for row in reversed(re.findall(rows, text, re.MULTILINE))]
+
+    first_screen = "\n".join(page.splitlines()[:20])
+    assert shown(r"^\| \d \| ([^|]*) \|", first_screen) == [set(layer.split()) for layer in law["LAYERS"]]
+    core = page.partition("## The core")[2].partition("\n## ")[0]
+    assert shown(r"^\| (`[^|]*) \|", core) == [
+        {*one.split()} - {"__init__"} for one in law["FLOORS"]["_core"]
+    ]
 
 
 # A run that waits under the old version of a task ends under the recipe of the page on upgrading.

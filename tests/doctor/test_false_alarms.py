@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
+from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts, problems
 from effectlog.clock import utc
-from effectlog.doctor.examination import Health, PendingFacts, WorkerFacts, problems
 
 NOW = 1_800_000_000.0
 

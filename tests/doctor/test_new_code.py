@@ -16,8 +16,8 @@ from support.on_each_store import store
 from support.terminal import Terminal
 
 from effectlog import EffectLog, durable_task
+from effectlog._tools.doctor import new_code
 from effectlog.codec import JsonCodec
-from effectlog.doctor import new_code
 
 __all__ = ["store"]
 

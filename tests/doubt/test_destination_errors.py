@@ -22,7 +22,7 @@ from effectlog import (
     effect,
     operation_id,
 )
-from effectlog.contract import Destination
+from effectlog._base.contract import Destination
 from effectlog.testing.destinations import KINDS, AnswerError, CountingDestination, Fault, send
 
 FIRST = {"text": "a text", "next_text": "a text", "amount": 1999, "next_amount": 1999}

@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
-from effectlog.context import attempt_or_none
+from effectlog._core.context import attempt_or_none
+from effectlog._core.effects import after_error
+from effectlog._core.effects.doubt_policy import in_flight_again
 from effectlog.destinations import Verdict
-from effectlog.effects import after_error
-from effectlog.effects.doubt_policy import in_flight_again
 from effectlog.testing.destinations import KINDS, CountingDestination, Fault, send
 
 bank: list[CountingDestination] = []
@@ -109,7 +109,7 @@ async def test_what_takes_too_long_is_given_back_and_goes_on_later(
     log: EffectLog, destination: CountingDestination, monkeypatch: pytest.MonkeyPatch, until: Any
 ) -> None:
     monkeypatch.setattr(after_error, "IN_FLIGHT_BUDGET", 0.3)
-    monkeypatch.setattr("effectlog.worker.outcome.GIVE_BACK_DELAY", 0.3)
+    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.3)
     async with log.worker():
         run = await log.enqueue(by_the_run)
         async with asyncio.timeout(20):

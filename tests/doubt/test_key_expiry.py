@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from effectlog import Applied, EffectLog, Retry, Run, durable_task, effect, operation_id
-from effectlog.contract import FOREVER, Destination
+from effectlog._base.contract import FOREVER, Destination
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing.clock import MovableClock

@@ -14,7 +14,7 @@ from matrix_tasks import CELLS, TASKS, Cell
 from support.matrix_harness import Seen, destinations, enqueue, seen, settled, unsafe, wrong
 
 from effectlog import EffectLog, Retry, durable_task, effect, operation_id
-from effectlog.engine import batches
+from effectlog._core.engine import batches
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore

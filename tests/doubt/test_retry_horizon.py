@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect
-from effectlog.contract import Destination
+from effectlog._base.contract import Destination
 from effectlog.destinations import SQS_FIFO
 
 FIVE_MINUTES = SQS_FIFO

@@ -11,9 +11,9 @@ from support.earlier import let_pass
 from support.terminal import Done, Terminal
 
 from effectlog import Applied, EffectLog, Retry, durable_task, effect
-from effectlog.features.reconcile.plan import Wanted
-from effectlog.features.reconcile.reconcile import Recorded, make_plan, read_journal, record
-from effectlog.runs.doubts import DoubtFilter
+from effectlog._core.runs.doubts import DoubtFilter
+from effectlog._tools.reconcile.plan import Wanted
+from effectlog._tools.reconcile.reconcile import Recorded, make_plan, read_journal, record
 
 
 class LostError(Exception):

@@ -19,10 +19,10 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.decorators.registry import _tasks
-from effectlog.model import UNFIT_ANSWER, EffectState, RunState
+from effectlog._base.model import UNFIT_ANSWER, EffectState, RunState
+from effectlog._core.decorators.registry import _tasks
+from effectlog._core.worker import outcome
 from effectlog.store import commands as c
-from effectlog.worker import outcome
 
 sent: list[str] = []
 

@@ -29,10 +29,10 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.decorators.registry import _tasks
-from effectlog.effects import journal
-from effectlog.model import UNREADABLE_HERE
-from effectlog.worker import outcome
+from effectlog._base.model import UNREADABLE_HERE
+from effectlog._core.decorators.registry import _tasks
+from effectlog._core.effects import journal
+from effectlog._core.worker import outcome
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

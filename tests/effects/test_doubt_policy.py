@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 
 from effectlog import Destination, effect
-from effectlog.decorators.registry import declared_effect
-from effectlog.effects.doubt_policy import (
+from effectlog._base.model import Policy
+from effectlog._core.decorators.registry import declared_effect
+from effectlog._core.effects.doubt_policy import (
     DecideLater,
     Decision,
     Hold,
@@ -23,7 +24,6 @@ from effectlog.effects.doubt_policy import (
     in_flight_again,
     look_up_again,
 )
-from effectlog.model import Policy
 from effectlog.store.rows import EffectRow, RequestClock
 
 HOUR = 3600.0

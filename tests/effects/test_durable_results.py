@@ -26,7 +26,7 @@ from effectlog import (
     fact,
     sleep,
 )
-from effectlog.effects import recorded
+from effectlog._core.effects import recorded
 from effectlog.store.sqlite import file_guard
 from effectlog.store.sqlite.store import SqliteStore
 from effectlog.testing import crash_matrix

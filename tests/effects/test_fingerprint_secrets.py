@@ -24,8 +24,8 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog._core.keys import OtherSecretError, Seals
 from effectlog.codec import fingerprint
-from effectlog.keys import OtherSecretError, Seals
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -8,10 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 from effectlog import EffectConflict, effect
-from effectlog.decorators.registry import declared_effect
-from effectlog.decorators.spec import EffectCall
-from effectlog.effects.journal import NextStep, next_step
-from effectlog.model import EffectState, Policy
+from effectlog._base.model import EffectState, Policy
+from effectlog._core.decorators.registry import declared_effect
+from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.effects.journal import NextStep, next_step
 from effectlog.store.rows import EffectRow
 
 STARTED, COMPLETED, FAILED = EffectState.STARTED, EffectState.COMPLETED, EffectState.FAILED

@@ -6,8 +6,8 @@ import pytest
 from support.executing import executed
 
 from effectlog import DecodingError, EffectLog, Retry, RunRecord, current_attempt, durable_task, effect
+from effectlog._base.error_info import describe
 from effectlog.codec import convert
-from effectlog.error_info import describe
 
 TWICE = Retry(max_attempts=2, delay=0.0)
 

@@ -9,7 +9,8 @@ from collections.abc import Iterator
 import pytest
 from support.executing import executed
 
-from effectlog import EffectLog, EffectLogWarning, durable_task, effect, user_warnings
+from effectlog import EffectLog, EffectLogWarning, durable_task, effect
+from effectlog._base import user_warnings
 
 
 @effect(key="same")

@@ -11,7 +11,7 @@ import pytest
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, StoreClosed, durable_task, effect
-from effectlog.engine.engine import ENGINE_THREAD, Engine
+from effectlog._core.engine.engine import ENGINE_THREAD, Engine
 
 
 @durable_task

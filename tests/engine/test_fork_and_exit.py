@@ -302,7 +302,7 @@ def _run(folder: Path, how: str) -> subprocess.CompletedProcess[str]:
 
 FORKS_DURING_A_DELIVERY = """
 import os, signal, sys
-from effectlog.engine import batches
+from effectlog._core.engine import batches
 
 with batches._delivering:
     if os.fork() == 0:

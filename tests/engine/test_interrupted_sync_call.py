@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog.sync import Portal
+from effectlog._core.sync import Portal
 
 if TYPE_CHECKING:
     from types import FrameType

@@ -12,8 +12,8 @@ import pytest
 from support.postgres_server import Server
 
 from effectlog import EffectLog, RunCancelled, StoreError, durable_task
-from effectlog.engine import run_ends
-from effectlog.worker import claim_loop, maintenance
+from effectlog._core.engine import run_ends
+from effectlog._core.worker import claim_loop, maintenance
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -6,7 +6,7 @@ import threading
 import pytest
 from support.dict_store import DictStore
 
-from effectlog.engine.engine import Engine
+from effectlog._core.engine.engine import Engine
 from effectlog.store import commands as c
 
 

@@ -120,7 +120,7 @@ async def test_a_run_does_not_end_over_an_outcome_that_was_never_recorded(
     store: FailingStore, task: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Given up after the lease, an outcome takes what was handed in behind it along."""
-    monkeypatch.setattr("effectlog.engine.batches.LATE", 0.2)
+    monkeypatch.setattr("effectlog._core.engine.batches.LATE", 0.2)
     async with EffectLog(store, lease=1.0, check_store=False) as log:
         store.fail = lambda commands: (
             StoreError("broken", transient=False) if holds(commands, "FinishEffect:completed") else None
@@ -181,7 +181,7 @@ async def test_the_stores_trouble_is_never_the_tasks(
 ) -> None:
     """A body that swallows or wraps the error: the run is given back, no attempt is used, no failure is made
     up."""
-    monkeypatch.setattr("effectlog.worker.outcome.GIVE_BACK_DELAY", 0.05)
+    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.05)
     async with EffectLog(store, check_store=False) as log:
         store.fail = lambda commands: (
             StoreError("broken on purpose", transient=False)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import astuple, replace
 
-from effectlog.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, LimitRow, MarkRow, RequestClock, RunRow, StoredRun
 from effectlog.store.rules import runs as run_rules

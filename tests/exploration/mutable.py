@@ -4,20 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from effectlog.attempt import attempt as marks_module
-from effectlog.attempt import concurrent_work as beside_module
-from effectlog.attempt.attempt import Attempt
-from effectlog.effects import call as call_module
-from effectlog.effects import doubt as doubt_module
-from effectlog.effects import doubt_policy as policy_module
-from effectlog.effects import journal as journal_module
-from effectlog.effects import parking as parking_module
-from effectlog.effects import recorded as recorded_module
-from effectlog.effects import waits as waits_module
-from effectlog.features.approvals import ask as ask_module
-from effectlog.features.limits import slots as rate_limits_module
-from effectlog.features.undo import request as undo_request
-from effectlog.features.undo import task as undo_task
+from effectlog._core.attempt import attempt as marks_module
+from effectlog._core.attempt import concurrent_work as beside_module
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.effects import call as call_module
+from effectlog._core.effects import doubt as doubt_module
+from effectlog._core.effects import doubt_policy as policy_module
+from effectlog._core.effects import journal as journal_module
+from effectlog._core.effects import parking as parking_module
+from effectlog._core.effects import recorded as recorded_module
+from effectlog._core.effects import waits as waits_module
+from effectlog._core.features.approvals import ask as ask_module
+from effectlog._core.features.limits import slots as rate_limits_module
+from effectlog._core.features.undo import request as undo_request
+from effectlog._core.features.undo import task as undo_task
+from effectlog._core.worker import outcome as outcome_module
+from effectlog._core.worker.takeover import expire
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import holds_and_waits as waiting_rules
@@ -26,8 +28,6 @@ from effectlog.store.rules import rate_limits as limit_rules
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules import undo as undo_rules
 from effectlog.store.working_set import WorkingSet, insert_runs
-from effectlog.worker import outcome as outcome_module
-from effectlog.worker.takeover import expire
 
 MUTABLE: list[Any] = [
     WorkingSet.lapsed,

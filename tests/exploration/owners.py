@@ -49,36 +49,42 @@ from effectlog import (
     fact,
     signal,
 )
-from effectlog.attempt import attempt as attempt_module
-from effectlog.attempt import calls as resting_module
-from effectlog.attempt import concurrent_work as concurrent_work_module
-from effectlog.attempt.attempt import Attempt, StopReason
+from effectlog._base.model import RunState
+from effectlog._core.attempt import attempt as attempt_module
+from effectlog._core.attempt import calls as resting_module
+from effectlog._core.attempt import concurrent_work as concurrent_work_module
+from effectlog._core.attempt.attempt import Attempt, StopReason
+from effectlog._core.context import place
+from effectlog._core.decorators.registry import declared_effect
+from effectlog._core.decorators.spec import EffectCall
+from effectlog._core.decorators.task import spec_of
+from effectlog._core.effects import after_error as after_error_module
+from effectlog._core.effects import call as call_module
+from effectlog._core.effects import doubt as waits_in_doubt_module
+from effectlog._core.effects import doubt_policy as doubt_module
+from effectlog._core.effects import recorded as recorded_module
+from effectlog._core.effects import waits as waits_module
+from effectlog._core.effects.call import Call
+from effectlog._core.effects.recorded import Recorded
+from effectlog._core.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
+from effectlog._core.engine.engine import Runtime
+from effectlog._core.engine.store_outage import OwnTransactions
+from effectlog._core.features.approvals import ask as approvals_module
+from effectlog._core.features.limits import slots as rate_limits_module
+from effectlog._core.keys import Seals, fingerprints
+from effectlog._core.worker import outcome as outcome_module
+from effectlog._core.worker.outcome import (
+    BodyResult,
+    crashed_too_often,
+    end_of,
+    has_crashed_too_often,
+    is_control,
+)
+from effectlog._core.worker.takeover import expire
 from effectlog.codec import JsonCodec
-from effectlog.context import place
-from effectlog.decorators.registry import declared_effect
-from effectlog.decorators.spec import EffectCall
-from effectlog.decorators.task import spec_of
 from effectlog.destinations import responses as _responses  # noqa: F401 - else it is loaded within a step
-from effectlog.effects import after_error as after_error_module
-from effectlog.effects import call as call_module
-from effectlog.effects import doubt as waits_in_doubt_module
-from effectlog.effects import doubt_policy as doubt_module
-from effectlog.effects import recorded as recorded_module
-from effectlog.effects import waits as waits_module
-from effectlog.effects.call import Call
-from effectlog.effects.recorded import Recorded
-from effectlog.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
-from effectlog.engine.engine import Runtime
-from effectlog.engine.store_outage import OwnTransactions
 from effectlog.errors import EffectLogControl, StoreError
-from effectlog.features.approvals import ask as approvals_module
-from effectlog.features.limits import slots as rate_limits_module
-from effectlog.keys import Seals, fingerprints
-from effectlog.model import RunState
 from effectlog.store.rows import EffectRow, RunRow, StoredRun
-from effectlog.worker import outcome as outcome_module
-from effectlog.worker.outcome import BodyResult, crashed_too_often, end_of, has_crashed_too_often, is_control
-from effectlog.worker.takeover import expire
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -28,7 +28,7 @@ from exploration.ledger import (
 )
 from msgspec.structs import astuple, replace
 
-from effectlog.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, NewRun
 from effectlog.store.rules.approvals import id_of

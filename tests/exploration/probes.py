@@ -15,8 +15,8 @@ from exploration.undo_runs import keys_undone
 from exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, READY, VANISHED
 from msgspec.structs import replace
 
-from effectlog.attempt.attempt import StopReason
-from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
+from effectlog._core.attempt.attempt import StopReason
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.rules.approvals import id_of, question_of

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import AttemptOutcome, EffectState
+from effectlog._base.model import AttemptOutcome, EffectState
 from effectlog.store import commands as c
 from effectlog.store.rules.late_outcomes import late_outcome_of
 

@@ -10,7 +10,7 @@ from exploration.ledger import PAUSES, Due, Lapse, Later, Purged, Rows, UndoEnds
 from exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 from exploration.undo_promises import undo_changes
 
-from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.approvals import question_of, verdict_of
 from effectlog.store.rules.holds_and_waits import FOREVER

@@ -6,7 +6,7 @@ from __future__ import annotations
 from exploration.owners import Case
 from exploration.world import FORGOTTEN, MISLED, PAUSED, REFUSED, REPEATED, Scope
 
-from effectlog.attempt.attempt import StopReason
+from effectlog._core.attempt.attempt import StopReason
 
 WITHIN = Case("hold", body=("within", "charge"))
 PARKED = Case("hold", body=("charge", "sleep"))

@@ -7,7 +7,7 @@ from exploration.owners import Case
 from exploration.scopes import BESIDE, HOLD, LOOK_UP, LOOKED_UP_BESIDE, RESEND, WAITED_OUT
 from exploration.world import Game, Scope, World
 
-from effectlog.attempt.attempt import StopReason
+from effectlog._core.attempt.attempt import StopReason
 
 CLAIMED = ["p0 claims: attempt 1", "started of attempt 1 lands"]
 TAKEN_OVER = ["the lease of attempt 1 ends", "attempt 1 is taken over", "p1 claims: attempt 2"]

@@ -20,7 +20,7 @@ from exploration.scopes import PLAYED, PLAYED_UNDO
 from exploration.search import Search
 from support.ways import WAYS, OnThread, stored_at_once
 
-from effectlog.model import RunState
+from effectlog._base.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.model import Policy, RunState
+from effectlog._base.model import Policy, RunState
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

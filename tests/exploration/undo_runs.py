@@ -15,20 +15,20 @@ from exploration.ledger import CLOCK, KEY, RUN, Rows
 from exploration.owners import FakeEngine, FakeOwner, standing_still
 from msgspec.structs import replace
 
-from effectlog.attempt.attempt import Attempt
+from effectlog._base.model import EffectState, RunState
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.context import place
+from effectlog._core.decorators.registry import declared_effects
+from effectlog._core.effects.call import Call
+from effectlog._core.effects.recorded import Recorded
+from effectlog._core.effects.sync_or_async import Commit, Invoke
+from effectlog._core.engine.engine import Runtime
+from effectlog._core.features.undo import request as request_module
+from effectlog._core.features.undo import task as task_module
+from effectlog._core.features.undo.task import undo_run, undo_task
+from effectlog._core.keys import Seals
 from effectlog.codec import JsonCodec
-from effectlog.context import place
-from effectlog.decorators.registry import declared_effects
-from effectlog.effects.call import Call
-from effectlog.effects.recorded import Recorded
-from effectlog.effects.sync_or_async import Commit, Invoke
-from effectlog.engine.engine import Runtime
 from effectlog.errors import EffectLogControl
-from effectlog.features.undo import request as request_module
-from effectlog.features.undo import task as task_module
-from effectlog.features.undo.task import undo_run, undo_task
-from effectlog.keys import Seals
-from effectlog.model import EffectState, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
 from effectlog.store.rules.execute import execute
@@ -38,7 +38,7 @@ from effectlog.store.working_set import WorkingSet
 if TYPE_CHECKING:
     from exploration.ledger import Ledger
 
-    from effectlog.decorators.spec import TaskSpec
+    from effectlog._core.decorators.spec import TaskSpec
 
 UNDO = "undo"
 """The id of the undo's run."""

@@ -28,8 +28,8 @@ from exploration.request_promises import told_again
 from exploration.safety import check_edge, open_question
 from exploration.undo_runs import UndoRuns, stored_cents
 
-from effectlog.attempt.attempt import StopReason
-from effectlog.model import EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import EffectState, MarkKind, Policy, RunState
+from effectlog._core.attempt.attempt import StopReason
 from effectlog.store import commands as c
 from effectlog.store.rules.approvals import id_of, question_of, verdict_of
 

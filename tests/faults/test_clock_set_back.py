@@ -10,8 +10,8 @@ import pytest
 from support.postgres_commands import start
 
 from effectlog import EffectLog, Retry, RunFailed, RunState, durable_task, sleep
+from effectlog._base.model import AttemptOutcome, MarkKind
 from effectlog.clock import SystemClock
-from effectlog.model import AttemptOutcome, MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.sqlite.store import SqliteStore

@@ -15,7 +15,7 @@ import pytest
 from support.postgres_server import Server
 
 from effectlog import EffectLog, StoreError, current_attempt, durable_task
-from effectlog.engine import store_outage
+from effectlog._core.engine import store_outage
 from effectlog.errors import StoreTrouble
 from effectlog.store.sqlite.store import SqliteStore
 

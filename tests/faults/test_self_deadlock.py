@@ -19,7 +19,7 @@ import pytest
 from support.callers import BLOCKING, from_sqlite3
 
 from effectlog import EffectLog, Retry, current_attempt, current_log, durable_task, effect
-from effectlog.engine import store_outage
+from effectlog._core.engine import store_outage
 from effectlog.store.sqlite import file_guard
 
 if TYPE_CHECKING:

@@ -146,9 +146,9 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
 
 
 def test_a_process_that_was_late_itself_does_not_blame_the_store() -> None:
-    from effectlog.engine.engine import Runtime
-    from effectlog.keys import Seals
-    from effectlog.worker.lease_renewal import Owner
+    from effectlog._core.engine.engine import Runtime
+    from effectlog._core.keys import Seals
+    from effectlog._core.worker.lease_renewal import Owner
 
     engine: Any = None  # Never asked for anything.
     owner = Owner(Runtime(engine, JsonCodec(), Seals(), 100, lease=0.3, heartbeat=0.1), "w")

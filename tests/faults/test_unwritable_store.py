@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, EffectState, NotApplied, Retry, RunState, StoreError, durable_task, effect
-from effectlog.engine import batches
+from effectlog._core.engine import batches
 from effectlog.store.sqlite.store import SqliteStore
 
 if TYPE_CHECKING:
@@ -86,7 +86,7 @@ def _fresh(monkeypatch: pytest.MonkeyPatch) -> None:
     scene.__init__()  # type: ignore[misc]
     scene.second_may_begin.set()
     # So that what could not be written is offered again at once.
-    monkeypatch.setattr("effectlog.worker.outcome.GIVE_BACK_DELAY", 0.1)
+    monkeypatch.setattr("effectlog._core.worker.outcome.GIVE_BACK_DELAY", 0.1)
 
 
 @effect(key="first")

@@ -24,9 +24,9 @@ from hypothesis import strategies as st
 from support import APPS
 
 from effectlog import EffectLog
+from effectlog._core.keys import KeyTemplate
 from effectlog.cli.main import command_line
 from effectlog.errors import KeyTemplateError
-from effectlog.keys import KeyTemplate
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -14,8 +14,8 @@ from decimal import Decimal
 import pytest
 from support.outage import CENTS, DAY, RETURNED, Outage
 
-from effectlog.features.reconcile.export import LARGEST, Export
-from effectlog.keys import operation_id
+from effectlog._core.keys import operation_id
+from effectlog._tools.reconcile.export import LARGEST, Export
 
 HEADER = "id;reference;amount;status\n"
 BOTH = {2: "tr_2", 4: "tr_4"}

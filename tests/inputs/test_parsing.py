@@ -12,8 +12,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from effectlog import ConfigurationError
+from effectlog._base.inputs import amounts, dates, read_duration, read_json, read_moment
 from effectlog.codec.convert import convert_written
-from effectlog.inputs import amounts, dates, read_duration, read_json, read_moment
 
 NOW = datetime(2026, 11, 2, 12, 10, tzinfo=UTC)
 

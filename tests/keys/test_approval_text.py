@@ -15,8 +15,8 @@ import msgspec
 import pydantic
 import pytest
 
+from effectlog._core.features.approvals.declared import QuestionText
 from effectlog.errors import KeyTemplateError
-from effectlog.features.approvals.declared import QuestionText
 
 
 class Currency(enum.StrEnum):

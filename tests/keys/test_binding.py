@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from effectlog._core.keys import Binder
 from effectlog.errors import ConfigurationError
-from effectlog.keys import Binder
 
 
 def keyword_only(*, a): ...

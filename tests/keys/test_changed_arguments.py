@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from effectlog._core.keys import Binder, differing, fingerprints, new_run_id, operation_id
+from effectlog._core.keys.identity import _NAMESPACE
 from effectlog.errors import EncodingError
-from effectlog.keys import Binder, differing, fingerprints, new_run_id, operation_id
-from effectlog.keys.identity import _NAMESPACE
 
 NONE: frozenset[str] = frozenset()
 

@@ -17,8 +17,8 @@ import pytest
 from codec_samples import Address, Colour, Event, Item, Level, Size
 
 from effectlog import ConfigurationError, KeyTemplateError, NotInAttempt
-from effectlog.error_info import describe
-from effectlog.keys import Binder, KeyTemplate
+from effectlog._base.error_info import describe
+from effectlog._core.keys import Binder, KeyTemplate
 
 if TYPE_CHECKING:
     from collections.abc import Callable

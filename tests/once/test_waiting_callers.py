@@ -114,7 +114,7 @@ async def test_a_guest_takes_no_slot_of_the_worker(log: EffectLog) -> None:
 
 
 async def test_endless_work_beside_it_does_not_keep_the_slot(log: EffectLog, monkeypatch: Any) -> None:
-    monkeypatch.setattr("effectlog.features.children.wait.LONGEST_REST", 4.0)
+    monkeypatch.setattr("effectlog._core.features.children.wait.LONGEST_REST", 4.0)
 
     @durable_task(name="waiting.busy", concurrency=1)
     async def busy(outer: bool) -> str:
@@ -295,7 +295,7 @@ async def test_a_body_that_goes_on_still_retries_a_run_that_its_worker_lacks(
         await send("next")
         return await calling
 
-    monkeypatch.setattr("effectlog.features.once.call._LONGEST_UNATTENDED", 0.05)
+    monkeypatch.setattr("effectlog._core.features.once.call._LONGEST_UNATTENDED", 0.05)
     async with log.worker(tasks=[hasty]):
         assert await (await log.enqueue(hasty)).result(20) == 1
 

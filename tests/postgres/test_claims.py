@@ -10,7 +10,7 @@ import psycopg
 import pytest
 from support.postgres_commands import create, do, new_run
 
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.protocol import RunFilter

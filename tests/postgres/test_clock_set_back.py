@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support.postgres_commands import claim, create, do, new_run, psql, start
 
-from effectlog.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import pytest
 from support.postgres_commands import claim, create, do, new_run, psql, running
 
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.connection import ServerClock
 

@@ -20,7 +20,7 @@ from support.proxy import Proxy
 from support.ways import OnThread
 
 from effectlog import EffectLog, StoreError, durable_task, effect
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store import postgres
 from effectlog.store.postgres import commit_thread, pipeline

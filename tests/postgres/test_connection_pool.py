@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import pytest
 from support.postgres_commands import create, do, new_run, psql, running, start
 
+from effectlog._base.model import RunState
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
-from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 

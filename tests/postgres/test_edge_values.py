@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 from support.postgres_commands import create, do, finish, new_run, running, start
 
+from effectlog._base.model import AttemptOutcome, ErrorInfo, RunState
 from effectlog.errors import StoreError
-from effectlog.model import AttemptOutcome, ErrorInfo, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 

@@ -13,8 +13,8 @@ import pytest
 from support.postgres_commands import create, do, finish, new_run, running, start
 from support.postgres_server import Server
 
+from effectlog._base.model import EffectState
 from effectlog.errors import StoreError, StoreTrouble
-from effectlog.model import EffectState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import RunFilter

@@ -18,9 +18,9 @@ from support.postgres_commands import claim, do, psql, running, start, until
 from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task
-from effectlog.doctor.examination import examine, workers_of
+from effectlog._base.model import AttemptOutcome, RunState
+from effectlog._tools.doctor.examination import examine, workers_of
 from effectlog.errors import StoreError
-from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.schema import claim_lock_key
 from effectlog.store.postgres.store import PostgresStore

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from support.postgres_commands import finish, psql, running, start
 from support.ways import stored_at_once
 
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

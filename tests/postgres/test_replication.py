@@ -17,7 +17,7 @@ from support.postgres_commands import claim, create, do, new_run, psql, start
 from support.postgres_server import Server
 
 from effectlog import EffectLog, StoreError, durable_task, effect
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 

@@ -13,8 +13,8 @@ import pytest
 from support.postgres_commands import create, do, new_run, psql, running
 from support.postgres_server import Server, free_port
 
+from effectlog._base.model import RunState
 from effectlog.errors import ConfigurationError, EffectLogWarning, StoreRefused
-from effectlog.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.store import PostgresStore
 

@@ -11,7 +11,7 @@ from support.postgres_commands import claim, create, do, finish, new_run, psql, 
 from support.postgres_server import Server
 from support.ways import stored_at_once
 
-from effectlog.model import AttemptOutcome, EffectState, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.optimistic_commit import KnownRuns
 from effectlog.store.rows import Question

@@ -16,8 +16,8 @@ from sqlalchemy.orm import Session
 from sqlalchemy.pool import NullPool
 from support.postgres_commands import create, do, new_run, psql, running, start
 
+from effectlog._base.model import EffectState
 from effectlog.errors import ConfigurationError
-from effectlog.model import EffectState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from importlib import import_module
@@ -9,16 +10,15 @@ from pathlib import Path
 
 import pytest
 import yaml
+from hatchling.builders.wheel import WheelBuilder
 from released.face.__main__ import all_paths
 from released.face.offered import FOR_PROGRAMS, FOR_STORES, offered
 
 import effectlog
-from effectlog.earlier_paths import TODAY
 
 PATHS = yaml.safe_load(
     Path(__file__).with_name("face").joinpath("import_paths.yaml").read_text(encoding="utf-8")
 )
-STUBS = Path(__file__).parents[2] / "effectlog" / "earlier_stubs"
 
 
 @pytest.fixture(scope="module")
@@ -36,16 +36,15 @@ def test_a_name_is_still_found_where_it_was(path: str, today: dict[str, list[obj
     try:
         module = import_module(path)
     except ModuleNotFoundError:
-        pytest.fail(f"{path} has moved: add a row for it to TODAY in effectlog/earlier_paths.py")
+        pytest.fail(f"{path} has moved: add a row for it to TODAY in effectlog/_compat/earlier_paths.py")
     gone = [name for name in PATHS[path] if not hasattr(module, name)]
     assert not gone, f"{path} no longer has {gone}: import them there from where they are now"
     others = [
         name for name in PATHS[path] if not any(getattr(module, name) is value for value in today[name])
     ]
     assert not others, f"{path} has {others}, but not the ones that effectlog offers today"
-    if path in TODAY:  # Else it hides a function of its name from the other tests.
-        parent, _, name = path.rpartition(".")
-        delattr(import_module(parent), name)
+    if path == "effectlog.testing.crash_matrix":  # Else it hides the function from the other tests.
+        del effectlog.testing.crash_matrix
 
 
 @pytest.mark.parametrize(
@@ -59,6 +58,9 @@ def test_a_name_is_still_found_where_it_was(path: str, today: dict[str, list[obj
         "from effectlog.effects import effect; import effectlog; assert effect is effectlog.effect",
         "from effectlog.worker import Worker; import effectlog; assert Worker is effectlog.Worker",
         "from effectlog.sync import SyncLog; import effectlog.log; assert SyncLog is effectlog.log.SyncLog",
+        "import effectlog; assert effectlog.decorators.task.Task is effectlog.Task",
+        "import effectlog.worker; assert effectlog.worker.worker.Worker is effectlog.worker.Worker",
+        "from effectlog import telemetry; assert telemetry.settings.configure is telemetry.configure",
         "from effectlog.codec.jsoncodec import *; JsonCodec()",
         "import effectlog.testing.crash_matrix; from effectlog.testing import crash_matrix as c; assert callable(c)",
         "import pickle; assert pickle.loads(b'ceffectlog.run\\nRun\\n.').__name__ == 'Run'",
@@ -82,15 +84,15 @@ def test_a_name_that_never_was_is_refused_as_before() -> None:
         import_module("effectlog.taskz")
 
 
-def test_type_checkers_know_the_same_paths() -> None:
-    """They see no import hook, but they read stubs: one for each row of the table."""
-    for path, today in TODAY.items():
-        place = STUBS.joinpath(*path.split(".")[1:])
-        stub = place / "__init__.pyi" if place.is_dir() else place.with_suffix(".pyi")
-        wanted = "".join(f"from {place} import *\n" for place in today.split())
-        assert stub.is_file(), f"write {wanted!r} to {stub}"
-        assert stub.read_text(encoding="utf-8") == wanted, stub
-    assert len([*STUBS.rglob("*.pyi")]) == len(TODAY)
+@pytest.mark.slow
+def test_every_recorded_path_works_from_a_wheel(tmp_path: Path) -> None:
+    """The wheel also has one top-level package. The process finds nothing of the checkout."""
+    wheel = next(WheelBuilder(str(Path(__file__).parents[2])).build(directory=str(tmp_path)))
+    shutil.unpack_archive(wheel, site := tmp_path / "site", "zip")
+    assert [path.name for path in site.iterdir() if path.suffix != ".dist-info"] == ["effectlog"]
+    program = [f"from {path} import {', '.join(names)}" for path, names in PATHS.items()]
+    program += [f"import effectlog; assert effectlog.__file__.startswith({str(site)!r})"]
+    subprocess.run([sys.executable, "-W", "error", "-c", "\n".join(program)], check=True, cwd=site)
 
 
 def test_star_imports_bring_no_new_name_that_shadows_a_users_own() -> None:

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, Retry, RunFailed, durable_task
-from effectlog.runs.records import folded
+from effectlog._core.runs.records import folded
 from effectlog.store.protocol import RunFilter, SumsUpRuns
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
     from pathlib import Path
 
-    from effectlog.runs.run import Run
+    from effectlog._core.runs.run import Run
 
 
 class GatewayError(Exception):

@@ -24,8 +24,8 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.runs import find
-from effectlog.runs.records import dumps, jsonable
+from effectlog._core.runs import find
+from effectlog._core.runs.records import dumps, jsonable
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -8,7 +8,7 @@ import pytest
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLogError, IdempotencyConflict, durable_task, effect
-from effectlog.printable import shown
+from effectlog._base.printable import shown
 
 if TYPE_CHECKING:
     from effectlog import EffectLog

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, EffectLogWarning, durable_task
-from effectlog.runs import run as unserved
+from effectlog._core.runs import run as unserved
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

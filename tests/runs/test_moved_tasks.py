@@ -12,9 +12,9 @@ import pytest
 from support.on_each_store import log, store
 
 from effectlog import EffectLog, EffectLogWarning, durable_task
-from effectlog.decorators.registry import _tasks
+from effectlog._core.decorators.registry import _tasks
+from effectlog._core.runs import moved_tasks
 from effectlog.errors import StoreError
-from effectlog.runs import moved_tasks
 from effectlog.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:

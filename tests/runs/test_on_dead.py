@@ -15,8 +15,8 @@ import httpx
 import pytest
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, durable_task, effect
-from effectlog.doctor.examination import examine
-from effectlog.features.children.tree import aftermath
+from effectlog._core.features.children.tree import aftermath
+from effectlog._tools.doctor.examination import examine
 from effectlog.ui import asgi
 
 if TYPE_CHECKING:

@@ -13,9 +13,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from effectlog import ConfigurationError
-from effectlog.features.reconcile.columns import Columns, Payment
-from effectlog.features.reconcile.export import Export
-from effectlog.features.reconcile.plan import Case, Known, Match, Plan, Wanted, Window, plan
+from effectlog._tools.reconcile.columns import Columns, Payment
+from effectlog._tools.reconcile.export import Export
+from effectlog._tools.reconcile.plan import Case, Known, Match, Plan, Wanted, Window, plan
 
 DOUBT = "0b9dd3a1-7c1e-5b7c-9d3e-3f0f5a6b7c81"
 SECOND = "5e1f0c22-1111-5aaa-8bbb-0123456789ab"

@@ -13,7 +13,7 @@ import pytest
 from support.failing_store import FailingStore
 
 from effectlog import EffectLog, Retry, RunCancelled, RunFailed, RunNotFound, StoreError, durable_task
-from effectlog.engine import run_ends
+from effectlog._core.engine import run_ends
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.sqlite.store import SqliteStore
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
     from pathlib import Path
 
-    from effectlog.engine.run_ends import Waiters
+    from effectlog._core.engine.run_ends import Waiters
     from effectlog.store.protocol import Store
     from effectlog.store.rows import RunEnd
 

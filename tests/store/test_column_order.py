@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.store.rows import EffectRow, RequestClock, RunRow, WaitRow
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.statements import columns_in

@@ -11,8 +11,8 @@ import pytest
 from support import damage
 
 from effectlog import EffectLog
-from effectlog.model import Policy
-from effectlog.runs.records import dumps
+from effectlog._base.model import Policy
+from effectlog._core.runs.records import dumps
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun, RequestClock

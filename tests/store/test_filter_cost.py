@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import asyncpg
 import pytest
 
-from effectlog.model import RunState
+from effectlog._base.model import RunState
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.postgres.store import PostgresStore
 from effectlog.store.protocol import RunFilter

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from effectlog import ConfigurationError, EffectLog, RunFailed, durable_task, effect
-from effectlog.keys import check_name
+from effectlog._core.keys import check_name
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -13,8 +13,8 @@ import pytest
 from click.testing import CliRunner
 
 from effectlog import EffectLog, Retry, durable_task, effect
+from effectlog._core.runs import find
 from effectlog.cli.main import command_line
-from effectlog.runs import find
 
 if TYPE_CHECKING:
     from collections.abc import Callable

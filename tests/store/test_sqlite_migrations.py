@@ -125,7 +125,7 @@ async def test_a_failing_migration_leaves_everything_as_it_was(
 async def test_the_database_refuses_what_wrong_code_could_write(tmp_path: Path, wrong: str) -> None:
     import uuid
 
-    from effectlog.model import AttemptOutcome, Policy, RunState
+    from effectlog._base.model import AttemptOutcome, Policy, RunState
     from effectlog.store.rows import RequestClock
 
     path = tmp_path / "effectlog.db"

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import EffectState, Policy, RunState
+from effectlog._base.model import EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from support.dict_store import Database, DictStore

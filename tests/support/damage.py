@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from effectlog import EffectLog, Retry, StoreError, durable_task, effect
+from effectlog._base.model import AttemptOutcome, Policy, RunState
+from effectlog._core.keys import operation_id
 from effectlog.codec import JsonCodec
-from effectlog.keys import operation_id
-from effectlog.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 from effectlog.store.sqlite.store import SqliteStore

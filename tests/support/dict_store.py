@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog.clock import SystemClock
 from effectlog.errors import StoreError
-from effectlog.model import EffectState, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, RunFilter, WorkerRow
 from effectlog.store.rows import (

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from effectlog.model import AttemptOutcome, EffectState, Policy, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 from effectlog.store.sql.reads import load_whole

@@ -14,7 +14,7 @@ import matrix_tasks
 from matrix_tasks import LAG, TASKS, Cell
 
 from effectlog import EffectLog, Run, RunFailed, RunHeld
-from effectlog.features.approvals.answers import open_questions
+from effectlog._core.features.approvals.answers import open_questions
 from effectlog.testing.destinations import CountingDestination
 from support.crash_harness import stop_between_writes
 from support.forked import prepared

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog.decorators.registry import _tasks, registered
+from effectlog._core.decorators.registry import _tasks, registered
 
 if TYPE_CHECKING:
     from collections.abc import Generator

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import asyncpg
 
-from effectlog.model import Policy
+from effectlog._base.model import Policy
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 

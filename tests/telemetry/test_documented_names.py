@@ -23,8 +23,8 @@ from effectlog import (
     sleep,
     telemetry,
 )
+from effectlog._core.telemetry.meters import GAUGES
 from effectlog.store import commands as c
-from effectlog.telemetry.meters import GAUGES
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from effectlog._core.telemetry import attributes
 from effectlog.store.postgres_url import parse_url
-from effectlog.telemetry import attributes
 
 
 @pytest.mark.parametrize("hosts", ["db1:5432,db2:5433", "[::1]:5432,[::2]:5433", "db1,[::1]:5432", "db1,db2"])

@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, Sp
 from opentelemetry.trace import INVALID_SPAN_CONTEXT, NonRecordingSpan, NoOpTracer, NoOpTracerProvider
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, telemetry
-from effectlog.telemetry import settings
+from effectlog._core.telemetry import settings
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

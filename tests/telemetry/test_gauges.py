@@ -13,8 +13,8 @@ from support.dict_store import DictStore
 from support.on_each_store import store  # noqa: F401 - a fixture, instead of this folder's
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, durable_task, effect
+from effectlog._core.telemetry.open_stores import watched
 from effectlog.store.protocol import TellsBacklog
-from effectlog.telemetry.open_stores import watched
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from opentelemetry import trace
 
-from effectlog import EffectLog, Retry, RunFailed, durable_task, effect, telemetry
+from effectlog import EffectLog, Retry, RunFailed, durable_task, effect
+from effectlog._core import telemetry
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from opentelemetry import trace
 
-from effectlog import EffectLog, durable_task, effect, telemetry
+from effectlog import EffectLog, durable_task, effect
+from effectlog._core import telemetry
 
 if TYPE_CHECKING:
     import pytest

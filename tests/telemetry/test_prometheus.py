@@ -10,15 +10,16 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from effectlog import EffectLog, Retry, durable_task, effect, telemetry
+from effectlog import EffectLog, Retry, durable_task, effect
+from effectlog._core import telemetry
 from effectlog.destinations import STRIPE
 
 pytest.importorskip("prometheus_client")
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from effectlog.telemetry import meters, open_stores, prometheus
-from effectlog.telemetry.meters import COUNTERS, GAUGES, HISTOGRAMS
+from effectlog._core.telemetry import meters, open_stores, prometheus
+from effectlog._core.telemetry.meters import COUNTERS, GAUGES, HISTOGRAMS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -161,7 +162,7 @@ async def test_a_store_that_does_not_answer_keeps_nobody_waiting_for_long(
 
 
 def test_without_its_library_nothing_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(sys.modules, "effectlog.telemetry.prometheus")
+    monkeypatch.delitem(sys.modules, "effectlog._core.telemetry.prometheus")
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     assert telemetry.scrape("orders.db") is None
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from support.telemetry_seen import attributes, events
 
 from effectlog import EffectLog, Retry, durable_task, effect, sleep, telemetry
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
+from effectlog._core.telemetry import spans
 from effectlog.store.rows import AttemptRow, RunRow, StoredRun
-from effectlog.telemetry import spans
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen

@@ -7,7 +7,7 @@ import itertools
 from typing import TYPE_CHECKING
 
 from effectlog import Destination, Retry, durable_task, effect
-from effectlog.model import RunState
+from effectlog._base.model import RunState
 from effectlog.testing import crash_matrix
 from effectlog.testing.crash_report import CrashReport, CrashResult
 

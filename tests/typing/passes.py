@@ -4,8 +4,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Any, TypeVar, assert_type
 
-from effectlog.tasks import Task as TaskOfTheFirstBuild
-
 from effectlog import (
     Destination,
     EffectLog,
@@ -244,7 +242,3 @@ async def in_methods(log: EffectLog) -> None:
     found = service.last
     if found is not None:
         assert_type(await found.result(), str)
-
-
-def by_an_earlier_path(task: TaskOfTheFirstBuild[[int], object, object]) -> Task[[int], object, object]:
-    return task

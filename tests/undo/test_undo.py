@@ -211,7 +211,7 @@ async def test_a_caller_that_leaves_once_does_not_overtake_the_undo(
         if leaves_by == "going on":
             await calling
 
-    monkeypatch.setattr("effectlog.features.once.call._LONGEST_UNATTENDED", 0.05)
+    monkeypatch.setattr("effectlog._core.features.once.call._LONGEST_UNATTENDED", 0.05)
     trouble["car"] = RefusedError("sold out")
     if by == "log.run":
         await log.run(agent)

@@ -298,7 +298,8 @@ async def refused_waits(what: str) -> None:
 
 
 def label_of_sync_run(run: Run[str]) -> Any:
-    from effectlog.sync import Portal, SyncRun
+    from effectlog._core.sync import Portal
+    from effectlog.sync import SyncRun
 
     return SyncRun(run, Portal())
 

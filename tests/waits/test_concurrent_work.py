@@ -25,9 +25,9 @@ from effectlog import (
     effect,
     sleep,
 )
-from effectlog.attempt import concurrent_work
+from effectlog._core.attempt import concurrent_work
+from effectlog._core.worker import execute_attempt
 from effectlog.store.sqlite import SqliteStore
-from effectlog.worker import execute_attempt
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine

@@ -14,12 +14,12 @@ import pytest
 from support.forked import outcome
 
 from effectlog import EffectLog, MarkKind, Run, durable_task, effect, signal, sleep
-from effectlog.attempt.attempt import Attempt
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.worker.claim_loop import ClaimLoop
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.rows import NewRun
-from effectlog.worker.claim_loop import ClaimLoop
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -86,7 +86,7 @@ async def test_a_worker_does_not_wait_for_those_that_wait(log: EffectLog) -> Non
 @pytest.fixture
 def no_polls(monkeypatch: pytest.MonkeyPatch) -> None:
     """An idle worker doesn't look for work by itself, so only a timer or a notification wakes a run."""
-    monkeypatch.setattr("effectlog.worker.claim_loop.IDLE_INTERVAL", 600.0)
+    monkeypatch.setattr("effectlog._core.worker.claim_loop.IDLE_INTERVAL", 600.0)
 
 
 @pytest.mark.paced

@@ -10,10 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from effectlog import EffectLog, Retry, RunFailed, RunState, current_log, durable_task
+from effectlog._core.features.children import wait
+from effectlog._core.worker import execute_attempt
+from effectlog._tools.doctor.examination import examine
 from effectlog.cli.main import command_line
-from effectlog.doctor.examination import examine
-from effectlog.features.children import wait
-from effectlog.worker import execute_attempt
 
 if TYPE_CHECKING:
     from pathlib import Path

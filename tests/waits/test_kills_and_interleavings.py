@@ -18,7 +18,7 @@ from support.forked import prepared
 from wait_app import delivered, follow_up, store_at
 
 from effectlog import EffectLog, MarkKind
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.postgres import schema as postgres_throw_away

@@ -29,7 +29,7 @@ from effectlog import (
     operation_id,
     sleep,
 )
-from effectlog.runs import patience
+from effectlog._core.runs import patience
 from effectlog.web import IdempotencyKey, answer_errors
 
 __all__ = ["store"]

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from effectlog import EffectFailed, JsonCodec, LeaseLost, Retry, StoreError
-from effectlog.attempt.attempt import StopReason
-from effectlog.attempt.calls import Resting, Waits
-from effectlog.engine.engine import Runtime
-from effectlog.keys import Seals
-from effectlog.model import AttemptOutcome, RunState
+from effectlog._base.model import AttemptOutcome, RunState
+from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.calls import Resting, Waits
+from effectlog._core.engine.engine import Runtime
+from effectlog._core.keys import Seals
+from effectlog._core.worker.outcome import BodyResult, end_of
 from effectlog.store.commands import EndAttempt, Fence
 from effectlog.store.rows import RunRow, StoredRun
-from effectlog.worker.outcome import BodyResult, end_of
 
 OVER, LOST, CANCELLED, RELEASED = StopReason.OVER, StopReason.LOST, StopReason.CANCELLED, StopReason.RELEASED
 TIMED_OUT, HELD, UNABLE = StopReason.TIMED_OUT, StopReason.HELD, StopReason.UNABLE

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
-from effectlog.decorators.registry import _tasks
+from effectlog._core.decorators.registry import _tasks
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 

@@ -14,9 +14,9 @@ from support.dict_store import DictStore
 from support.failing_store import FailingStore, holds
 
 from effectlog import EffectLog, RunCancelled, StoreError, Worker, durable_task
+from effectlog._core.worker.lease_renewal import attempts_at
 from effectlog.errors import StoreTrouble
 from effectlog.store.commands import CancelRun
-from effectlog.worker.lease_renewal import attempts_at
 
 SHARED = ["CreateRuns", "Claim"]
 request_id = contextvars.ContextVar("request_id", default="unset")
@@ -58,7 +58,7 @@ async def log(store: Any) -> AsyncIterator[EffectLog]:
 
 @pytest.fixture(autouse=True)
 def _no_periodic_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog.worker.claim_loop.IDLE_INTERVAL", 600.0)
+    monkeypatch.setattr("effectlog._core.worker.claim_loop.IDLE_INTERVAL", 600.0)
 
 
 @pytest.fixture
@@ -224,8 +224,8 @@ def calls_of(log: EffectLog, read: str) -> AsyncMock:
 
 
 async def test_the_end_of_a_short_run_is_not_read(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog.engine.run_ends.OWN_END_WITHIN", 600.0)
-    monkeypatch.setattr("effectlog.engine.engine.OWN_END_WITHIN", 600.0)
+    monkeypatch.setattr("effectlog._core.engine.run_ends.OWN_END_WITHIN", 600.0)
+    monkeypatch.setattr("effectlog._core.engine.engine.OWN_END_WITHIN", 600.0)
     ends = calls_of(log, "ends")
     async with idle(log):
         await (await log.enqueue(short, 1)).result()
@@ -258,7 +258,7 @@ async def test_short_polls_see_an_end_by_another_process(log: EffectLog) -> None
 
 
 async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("effectlog.worker.claim_loop._NEXT_LOOK", 600.0)
+    monkeypatch.setattr("effectlog._core.worker.claim_loop._NEXT_LOOK", 600.0)
     gates.update({n: asyncio.Event() for n in range(10)})
     runs = await log.enqueue_many(short, [(n,) for n in gates])
     async with idle(log) as worker:
@@ -274,7 +274,7 @@ async def test_the_end_of_a_run_costs_one_poll(log: EffectLog, monkeypatch: pyte
 async def test_another_process_s_run_is_claimed_before_owners_are_read(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog.worker.claim_loop.LIVENESS_INTERVAL", 600.0)
+    monkeypatch.setattr("effectlog._core.worker.claim_loop.LIVENESS_INTERVAL", 600.0)
     async with idle(log) as worker, EffectLog(log._engine.store.name, check_store=False) as other:
         owners = calls_of(log, "owners")
         worker._claim_loop._owners_at -= 600.0

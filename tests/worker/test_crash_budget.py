@@ -13,10 +13,10 @@ from support.on_each_store import reached
 from worker_app import crawls, gets_stuck
 
 from effectlog import EffectLog, Retry, RunState, durable_task
-from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy
+from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy
+from effectlog._core.worker.outcome import crashes_without_progress
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun
-from effectlog.worker.outcome import crashes_without_progress
 
 if TYPE_CHECKING:
     from support.worker_processes import Field

@@ -17,7 +17,7 @@ import pytest
 from worker_app import idle, idle_on_a_thread, slow
 
 from effectlog import AttemptOutcome, ConfigurationError, EffectLog, RunState, durable_task
-from effectlog.worker import shutdown
+from effectlog._core.worker import shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -132,7 +132,7 @@ async def test_what_is_no_duration_is_refused_where_it_is_given(tmp_path: Path) 
 AFTERWARDS = """
 import asyncio, os, signal, sys, time
 from effectlog import EffectLog
-from effectlog.worker import shutdown
+from effectlog._core.worker import shutdown
 
 shutdown.LEAVE_WITHIN = 0.1
 

@@ -22,7 +22,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.error_info import log_text
+from effectlog._base.error_info import log_text
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

@@ -22,8 +22,8 @@ from support.postgres_server import Server
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog
-from effectlog.worker import health_endpoint
-from effectlog.worker.health_endpoint import Health, HealthEndpoint
+from effectlog._core.worker import health_endpoint
+from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 
 if TYPE_CHECKING:
     import subprocess

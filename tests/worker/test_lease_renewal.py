@@ -9,8 +9,8 @@ from support.failing_store import FailingAwaited, FailingStore, holds
 from support.new_store import new_store
 
 from effectlog import ConfigurationError, EffectLog, durable_task
-from effectlog.attempt.lease import trusted_until
-from effectlog.context import attempt_or_none
+from effectlog._core.attempt.lease import trusted_until
+from effectlog._core.context import attempt_or_none
 
 LEASE = 30.0
 

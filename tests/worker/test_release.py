@@ -34,11 +34,11 @@ from effectlog import (
     effect,
     sleep,
 )
-from effectlog.attempt import concurrent_work
+from effectlog._core.attempt import concurrent_work
+from effectlog._core.worker import execute_attempt, shutdown
 from effectlog.destinations import Verdict
 from effectlog.errors import StoreClosed, StoreError
 from effectlog.store import commands as c
-from effectlog.worker import execute_attempt, shutdown
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator

@@ -12,7 +12,7 @@ import pytest
 from worker_app import quick
 
 from effectlog import AttemptOutcome, EffectLog, RunState, durable_task
-from effectlog.model import ErrorInfo
+from effectlog._base.model import ErrorInfo
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from support.worker_processes import completed
 from worker_app import TIMEOUT, timed, timed_effect, timed_thread, two
 
 from effectlog import AttemptOutcome, RunFailed, RunState, clock
-from effectlog.attempt import lease as pauses
-from effectlog.attempt.lease import PauseDetector
+from effectlog._core.attempt import lease as pauses
+from effectlog._core.attempt.lease import PauseDetector
 
 if TYPE_CHECKING:
     from support.worker_processes import Field, Process

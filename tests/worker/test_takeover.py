@@ -22,18 +22,18 @@ from support.worker_processes import completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
-from effectlog.doctor.examination import examine, workers_of
-from effectlog.doctor.run_notes import notes_about
+from effectlog._core.worker import takeover
+from effectlog._tools.doctor.examination import examine, workers_of
+from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.store.protocol import RunFilter
-from effectlog.worker import takeover
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 
     from support.worker_processes import Field, Process
 
-    from effectlog.doctor.examination import Health
-    from effectlog.runs.service import RunService
+    from effectlog._core.runs.service import RunService
+    from effectlog._tools.doctor.examination import Health
 
 
 @pytest.mark.timed

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog
-from effectlog.keys import is_same_function
+from effectlog._core.keys import is_same_function
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -17,7 +17,7 @@ from effectlog import (
     durable_task,
     effect,
 )
-from effectlog.context import attempt_or_none
+from effectlog._core.context import attempt_or_none
 
 if TYPE_CHECKING:
     from support.worker_processes import Field

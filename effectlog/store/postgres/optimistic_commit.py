@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from effectlog.model import RunState
+from effectlog._base.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.transaction import LEASE_CLOCK
 from effectlog.store.rules.execute import execute, needs

@@ -14,6 +14,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from effectlog._base.validation import seconds
 from effectlog.errors import ConfigurationError, StoreClosed
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
 from effectlog.store.postgres import caller_transactions
@@ -41,7 +42,6 @@ from effectlog.store.postgres_url import checked_schema, parse_url
 from effectlog.store.probe import DryRunStore
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.reads import SqlReads, health_counts, load_whole
-from effectlog.validation import seconds
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Sequence

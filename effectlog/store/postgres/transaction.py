@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import MarkKind, RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.connection import LostRaceError, is_unstorable
 from effectlog.store.postgres.schema import claim_lock_key, lock_key

@@ -21,6 +21,6 @@ A ``started`` effect that no attempt is executing is *in doubt* and needs a rese
 An outcome that arrives too late to settle the effect is kept as evidence.
 """
 
-from effectlog.earlier_paths import keep_as_attributes
+from effectlog._compat.earlier_paths import keep_as_attributes
 
 keep_as_attributes(__name__)

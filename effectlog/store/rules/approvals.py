@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 from msgspec.structs import replace
 
-from effectlog.model import MarkKind
+from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, Question, Verdict
 from effectlog.store.rules.holds_and_waits import resume_if_decided

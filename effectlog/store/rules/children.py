@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.model import MarkKind, RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import resume
 

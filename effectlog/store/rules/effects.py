@@ -11,7 +11,7 @@ from __future__ import annotations
 from copy import copy
 from typing import TYPE_CHECKING
 
-from effectlog.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import EffectRow, MarkRow
 from effectlog.store.rules.approvals import is_unapproved

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.model import MarkKind
+from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
 from effectlog.store.rules import (
     approvals,

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
+from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, WaitRow
 from effectlog.store.working_set import move_run

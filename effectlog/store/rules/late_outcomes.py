@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.model import EffectState, RunState
+from effectlog._base.model import EffectState, RunState
 
 if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, RunRow, UnsettledEffect

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow
 from effectlog.store.rules import undo
@@ -18,7 +18,7 @@ from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
 from effectlog.store.working_set import RowsNeeded, insert_runs, move_run
 
 if TYPE_CHECKING:
-    from effectlog.model import ErrorInfo
+    from effectlog._base.model import ErrorInfo
     from effectlog.store.rows import RunRow
     from effectlog.store.working_set import WorkingSet
 

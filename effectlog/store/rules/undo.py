@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from effectlog.model import EffectState, MarkKind, Policy, RunState
+from effectlog._base.model import EffectState, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
 from effectlog.store.working_set import insert_runs

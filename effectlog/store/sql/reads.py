@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from effectlog.model import MarkKind, RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
 from effectlog.store.sql import row_mapping

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 
+from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.printable import shown
 from effectlog.errors import StoreError
-from effectlog.model import AttemptOutcome, EffectState, ErrorInfo, MarkKind, Policy, RunState
-from effectlog.printable import shown
 from effectlog.store import commands as c
 from effectlog.store.rows import (
     AttemptRow,

@@ -14,6 +14,7 @@ import sqlite3
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from effectlog._base.validation import seconds
 from effectlog.clock import Clock, SystemClock, TellsOfMoves
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError, StoreRefused
 from effectlog.store import commands as c
@@ -34,7 +35,6 @@ from effectlog.store.sqlite.database_file import when_unlocked
 from effectlog.store.sqlite.file_guard import FileGuard, real_path
 from effectlog.store.sqlite.liveness import NoLiveness, liveness_beside, share_folder
 from effectlog.store.sqlite.transaction import SQL, Batch, RunningRuns, apply_batch, fetch_rows, read_on
-from effectlog.validation import seconds
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterator, Sequence

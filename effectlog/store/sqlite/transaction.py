@@ -16,9 +16,9 @@ from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from effectlog._base.model import RunState
 from effectlog.clock import WALL_CLOCK
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
-from effectlog.model import RunState
 from effectlog.store.caller_transactions import (
     is_stale,
     no_transaction,

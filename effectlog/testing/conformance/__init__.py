@@ -14,7 +14,7 @@ import inspect
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from effectlog.earlier_paths import keep_as_attributes
+from effectlog._compat.earlier_paths import keep_as_attributes
 from effectlog.testing.conformance import claims, effects, features, reads, runs, waits
 from effectlog.testing.conformance.bench import SOON, Bench
 

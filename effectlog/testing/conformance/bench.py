@@ -7,7 +7,7 @@ import uuid
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
-from effectlog.model import AttemptOutcome, Policy, RunState
+from effectlog._base.model import AttemptOutcome, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun, RequestClock
 

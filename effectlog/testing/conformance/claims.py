@@ -6,8 +6,8 @@ import asyncio
 import time
 from typing import TYPE_CHECKING
 
+from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.errors import StoreError
-from effectlog.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
 from effectlog.testing.conformance.bench import LEASE, Topic, accepted, equal, expect
 

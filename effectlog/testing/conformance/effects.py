@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import UNFIT_ANSWER, AttemptOutcome, EffectState, ErrorInfo, Policy, RunState
+from effectlog._base.model import UNFIT_ANSWER, AttemptOutcome, EffectState, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import RequestClock
 from effectlog.testing.conformance.bench import Topic, accepted, equal, expect

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rows import Question

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog.model import AttemptOutcome, ErrorInfo, Policy, RunState
+from effectlog._base.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import Due, ListsDoubts, ListsNames, ListsOutcomes, ListsWholeRuns, RunFilter
 from effectlog.store.rows import RunEnd, StoredSummary, UnsettledEffect

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from effectlog._base.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.errors import StoreError
-from effectlog.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.testing.conformance.bench import ENDED, Topic, accepted, equal, expect, expect_refused
 

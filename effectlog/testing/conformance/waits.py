@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.model import UNFIT_SIGNAL, AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
+from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import name_of_signal
 from effectlog.testing.conformance.bench import Topic, accepted, equal

@@ -11,7 +11,7 @@
 Product code never imports this package.
 """
 
-from effectlog.earlier_paths import keep_as_attributes
+from effectlog._compat.earlier_paths import keep_as_attributes
 from effectlog.testing.destinations.client import AnswerError, CountingDestination, send
 from effectlog.testing.destinations.server import (
     KINDS,

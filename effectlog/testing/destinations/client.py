@@ -31,8 +31,8 @@ from effectlog.testing.destinations.server import (
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from effectlog._base.contract import Destination
     from effectlog.clock import Duration
-    from effectlog.contract import Destination
 
 _FIRST_ERROR: Final = 400
 _TIMED_OUT: Final = 408

@@ -16,8 +16,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
+from effectlog._base.contract import Destination, Verdict
 from effectlog.clock import as_timedelta, in_seconds
-from effectlog.contract import Destination, Verdict
 from effectlog.destinations.responses import by_code, read_answer
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ import pytest
 from support.on_each_store import _asked, _reached, log, store
 from support.side_by_side import nothing_sent
 
-from effectlog.attempt import concurrent_work
+from effectlog._core.attempt import concurrent_work
 
 FOLDER = Path(__file__).parent
 

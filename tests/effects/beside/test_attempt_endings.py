@@ -171,7 +171,9 @@ async def test_an_error_beside_a_question_asks_nobody_twice(log: EffectLog, aske
 async def test_a_run_without_attempts_fails_over_a_mere_question(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)  # The mistake comes first.
+    monkeypatch.setattr(
+        "effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON
+    )  # The mistake comes first.
     async with log.worker():
         run = await log.enqueue(fails_beside, "gather", "question", 99)
         with pytest.raises(RunFailed, match="a mistake beside the payment"):
@@ -185,8 +187,8 @@ async def test_a_run_without_attempts_fails_over_a_mere_question(
 async def test_an_error_just_before_a_waiting_call_looks_fails_the_run(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch, turns: int
 ) -> None:
-    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)
-    monkeypatch.setattr("effectlog.attempt.calls.Resting.is_time_to_look", lambda _: False)
+    monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON)
+    monkeypatch.setattr("effectlog._core.attempt.calls.Resting.is_time_to_look", lambda _: False)
     question_is_open = asyncio.Event()
 
     async def fails() -> None:
@@ -213,9 +215,11 @@ async def test_an_error_that_the_hold_hides_is_logged(
     log: EffectLog, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, way: str
 ) -> None:
     """A pool and a task group wait for the payment, so the body raises only when the run is held."""
-    monkeypatch.setattr("effectlog.attempt.concurrent_work.STALLED_AFTER", SOON)
+    monkeypatch.setattr("effectlog._core.attempt.concurrent_work.STALLED_AFTER", SOON)
     payment_waits = threading.Event()
-    monkeypatch.setattr("effectlog.attempt.calls.Resting.is_time_to_look", lambda _: payment_waits.set())
+    monkeypatch.setattr(
+        "effectlog._core.attempt.calls.Resting.is_time_to_look", lambda _: payment_waits.set()
+    )
 
     def fails() -> None:
         assert payment_waits.wait(SOON)

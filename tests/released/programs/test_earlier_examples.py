@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import runpy
 import subprocess
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -44,6 +45,7 @@ PROMISES = [
 
 That of the trace is left out on purpose: it wants a killed attempt to be missing, and today it has a span.
 """
+TYPES_ARE_KEPT = "tests/typing/test_decorators.py::test_right_calls_pass_and_wrong_ones_are_flagged"
 AN_EXAMPLE_RUNS = "tests/examples/test_examples.py::test_it_runs_from_a_clean_folder_and_counts_what_it_says"
 
 
@@ -78,13 +80,22 @@ def test_a_program_of_a_page_runs(commit: str, page: str, tmp_path: Path) -> Non
         pytest.skip(f"{commit} itself fails {outdated}")
 
 
+@cache
+def programs_and_tests(commit: str) -> Path:
+    """Lay out the commit without its package. Type checkers see no earlier path, and get the public one."""
+    folder = laid_out(commit, ":!effectlog")
+    typed = folder / "tests" / "typing" / "passes.py"
+    text = typed.read_text(encoding="utf-8")
+    typed.write_text(text.replace("from effectlog.tasks import", "from effectlog import"), encoding="utf-8")
+    return folder
+
+
 def failures(
     commit: str, tests: list[str], folder: Path, environment: dict[str, str] | None = None
 ) -> set[str]:
     """Run tests of the commit, and return the names of those that fail."""
     options = ["--noconftest", "-n0", "-m", "", "-o", "pythonpath=examples tests tests/apps tests/telemetry"]
-    where = laid_out(commit, "examples", "tests", "pyproject.toml")
-    return failed_tests(where, [*options, f"--basetemp={folder}", *tests], environment)
+    return failed_tests(programs_and_tests(commit), [*options, f"--basetemp={folder}", *tests], environment)
 
 
 def check(commit: str, tests: list[str], folder: Path) -> None:
@@ -105,18 +116,17 @@ def test_a_program_does_what_its_own_tests_say(commit: str, test: str, tmp_path:
 @pytest.mark.timeout(600)
 def test_a_program_that_has_changed_since_does_what_it_did(tmp_path: Path) -> None:
     """Most programs of the latest release are still today's, and today's tests run those."""
-    differing = ["git", "diff", "--name-only", "--no-renames", THIRD, "--", "examples", "tests/typing"]
-    then, tests = laid_out(THIRD, "examples", "tests", "pyproject.toml"), set()
+    differing = ["git", "diff", "--name-only", "--no-renames", THIRD, "--", "examples"]
+    then, tests = programs_and_tests(THIRD), {TYPES_ARE_KEPT}
     for name in subprocess.check_output(differing, cwd=ROOT, text=True).split():
-        if not (then / name).exists() or name.startswith("tests/typing/test_"):
+        if not (then / name).exists():
             continue
-        if name.startswith("tests/typing"):
-            tests.add("tests/typing/test_decorators.py")
-        elif name.count("/") == 1 and "web_shop" not in name:
+        if name == "examples/web_shop.py":
+            tests.add("tests/examples/test_webhook.py")
+        elif name.count("/") == 1:
             tests.add(f"{AN_EXAMPLE_RUNS}[{Path(name).stem}]")
         else:
             tests.add("tests/examples")
-    assert tests
     check(THIRD, sorted(tests), tmp_path)
 
 

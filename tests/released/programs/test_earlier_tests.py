@@ -66,7 +66,15 @@ STEADIED = {
 """Tests whose earlier form fails on a busy machine. Today's form checks the same, and waits as needed."""
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
-    "telemetry import guard": "telemetry import settings as guard",
+    **{
+        f'setattr("effectlog.{room}.': f'setattr("effectlog._core.{room}.'
+        for room in ("attempt", "effects", "engine", "features", "worker")
+    },
+    "effectlog.telemetry import guard": "effectlog._core.telemetry import settings as guard",
+    "effectlog.telemetry import prometheus": "effectlog._core.telemetry import prometheus, scrape",
+    "telemetry.scrape(": "scrape(",
+    "effectlog.telemetry.meters": "effectlog._core.telemetry.meters",
+    "effectlog.telemetry.prometheus": "effectlog._core.telemetry.prometheus",
     'guard, "_told"': 'guard, "_logged"',
     " are: billing": " tasks: billing",
     "'~' stands for nothing here": "'~' is not expanded automatically",

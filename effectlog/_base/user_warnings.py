@@ -1,0 +1,212 @@
+"""Issues warnings and sanitizes effectlog's log records.
+
+Invariants: ``warn`` never raises, however the user has configured logging and warning filters. Untrusted text
+in a warning (a destination's error, a key, a name) can't control a terminal or forge a log line.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import os
+import sys
+import traceback
+import warnings
+from pathlib import Path
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from effectlog._base.error_info import log_text
+from effectlog._base.printable import one_line, printable
+from effectlog.errors import EffectLogWarning
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from types import FrameType
+
+logger = logging.getLogger("effectlog")
+logger.addHandler(logging.NullHandler())  # Print nothing unless the application configures logging.
+by_log = False
+"""Whether warnings go to the logger instead of the ``warnings`` module, as they do in the CLI worker."""
+show_effect_keys = True
+"""Whether log lines show effect keys and idempotency keys. Set by ``telemetry.configure(effect_keys=…)``."""
+_KEYS = "_effect_keys"
+"""The ``extra`` field for a function that returns the keys a log line may contain. Handlers never see it."""
+HIDDEN = "(hidden)"
+
+
+def line_about(
+    run_id: str,
+    task: str,
+    attempt: int,
+    *,
+    idempotency_key: str | None = None,
+    correlation_id: str | None = None,
+    trace_id: str | None = None,
+    effect_keys: Callable[[], Iterable[str]] = tuple,
+) -> dict[str, Any]:
+    """Return the ``extra`` for a log line about a run. ``effect_keys()`` lists keys the line may contain.
+
+    Pass ``trace_id`` only for a line that is logged outside the run's spans.
+    """
+    line = {"run_id": run_id, "task": task, "attempt": attempt}
+    keys = {"idempotency_key": idempotency_key, "correlation_id": correlation_id, "trace_id": trace_id}
+    own = () if idempotency_key is None else (idempotency_key,)
+    named = {name: key for name, key in keys.items() if key is not None}
+    return {**line, **named, _KEYS: lambda: {*effect_keys(), *own}}
+
+
+def _handle(record: logging.LogRecord) -> None:
+    """Sanitize and emit a record. A failing filter or handler must not end a heartbeat or attempt."""
+    try:
+        _hide_effect_keys(record)
+        _make_printable(record)
+        logging.Logger.handle(logger, record)
+    except Exception:
+        _print_error()
+
+
+def _print_error() -> None:
+    """Print the current exception, as ``logging`` does when a handler fails."""
+    if logging.raiseExceptions:
+        traceback.print_exc()
+
+
+def _make_record(*about: Any) -> logging.LogRecord:
+    """Create a record with effectlog's fields, even if a custom record factory sets the same names."""
+    *most, extra, stack = about
+    make: Any = logging.Logger.makeRecord
+    plain: Any = logging.LogRecord
+    try:
+        record: logging.LogRecord = make(logger, *most, None, stack)
+    except Exception:  # The application's record factory may need a web request, which a worker lacks.
+        _print_error()
+        record = plain(*most, stack)
+    vars(record).update(extra or {})
+    return record
+
+
+def _hide_effect_keys(record: logging.LogRecord) -> None:
+    keys: Callable[[], Iterable[str]] = vars(record).pop(_KEYS, tuple)
+    if show_effect_keys:
+        return
+    for name in ("effect_key", "idempotency_key"):
+        vars(record).pop(name, None)
+    message = record.getMessage()
+    traced = _traceback(record)
+    for shown in sorted(map(repr, keys()), key=len, reverse=True):
+        message, traced = message.replace(shown, HIDDEN), traced.replace(shown, HIDDEN)
+    record.msg, record.args = message.replace("%", "%%"), ()
+    if traced:
+        record.exc_text = traced
+
+
+def _make_printable(record: logging.LogRecord) -> None:
+    message = record.getMessage()
+    if not message.isprintable():
+        record.msg, record.args = one_line(message), ()
+    for name, field in list(
+        vars(record).items()
+    ):  # A log format may also print fields such as the run, the task and the effect.
+        if isinstance(field, str) and not field.isprintable():
+            setattr(record, name, one_line(field))
+    if traced := record.exc_text or _traceback(record):
+        # The standard formatters print ``exc_text``, if it is set, instead of formatting the traceback.
+        record.exc_text = printable(traced)
+
+
+def _traceback(record: logging.LogRecord) -> str:
+    error = record.exc_info[1] if record.exc_info else None
+    return "" if error is None else log_text(error)
+
+
+def guard_logger() -> None:
+    """Install the sanitizing hooks on effectlog's logger. Called whenever a log is opened; idempotent.
+
+    All effectlog modules use the same logger, so the hooks cover all their records.
+    """
+    logger.handle = _handle  # type: ignore[method-assign]  # too late to set the logger's class
+    logger.makeRecord = _make_record  # type: ignore[method-assign, assignment]
+
+
+_PACKAGE = f"{Path(__file__).parents[1]}{os.sep}"
+
+
+def users_level() -> int:
+    """Return the ``stacklevel`` that makes the calling function's warning point to the user's code."""
+    return _users_frame()[1] - 1
+
+
+def users_frame() -> FrameType:
+    """Return the nearest calling frame outside effectlog."""
+    return _users_frame()[0]
+
+
+def users_line() -> tuple[str, int]:
+    """Return the file and line of the nearest caller outside effectlog."""
+    frame = _users_frame()[0]
+    return frame.f_code.co_filename, frame.f_lineno
+
+
+def _users_frame() -> tuple[FrameType, int]:
+    level = 2
+    frame = sys._getframe(2)  # noqa: SLF001 - warnings has skip_file_prefixes only since Python 3.12
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
+        frame, level = frame.f_back, level + 1
+    return frame, level
+
+
+_shown: dict[Any, Any] = {}
+"""The registry that ``warnings`` uses to show each warning only once.
+
+Python's default registry is never cleared and would grow without bound, because many warnings name a run.
+"""
+_SHOWN_AT_MOST = 1000
+
+About: TypeAlias = "Callable[..., Any] | tuple[str, int] | None"
+"""The source location of a warning: a user's function, or a file and a line."""
+
+
+def warn(message: str, about: About = None, **extra: Any) -> None:
+    """Warn when no caller could handle an exception. If a filter makes the warning an error, log it."""
+    try:
+        warn_caller(message, extra, about)
+    except EffectLogWarning:
+        _log(message, extra)
+
+
+def warn_caller(message: str, extra: Mapping[str, Any], about: About = None) -> None:
+    """Warn through the logger or ``warnings``. The warning points to ``about`` or the caller's line."""
+    if by_log:
+        _log(message, extra)
+        return
+    function = inspect.unwrap(about) if callable(about) else None
+    if isinstance(about, tuple):
+        warnings.warn_explicit(one_line(message), EffectLogWarning, *about)
+        return
+    if isinstance(function, FunctionType):
+        module, code = function.__module__, function.__code__
+        place = code.co_filename, code.co_firstlineno
+    else:
+        frame = users_frame()
+        module = frame.f_globals.get("__name__", "<string>")
+        place = frame.f_code.co_filename, frame.f_lineno
+    if len(_shown) > _SHOWN_AT_MOST:
+        _shown.clear()
+    warnings.warn_explicit(one_line(message), EffectLogWarning, *place, module=module, registry=_shown)
+
+
+def warn_if_silenced(about: About) -> None:
+    """Warn if the application has disabled effectlog's logger, because failed runs would go unnoticed."""
+    if logger.disabled:
+        warn(
+            "the logger 'effectlog' is disabled, so nothing is logged when a run fails or is held. "
+            "logging.config.dictConfig and fileConfig disable all existing loggers by default: set "
+            "disable_existing_loggers to False there",
+            about,
+        )
+
+
+def _log(message: str, extra: Mapping[str, Any]) -> None:
+    guard_logger()
+    logger.warning("effectlog: %s", message, extra=extra)

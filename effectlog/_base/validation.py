@@ -1,0 +1,292 @@
+"""Validates the values and options that callers pass in, and suggests corrections.
+
+Invariant: every store can save and compare a valid value, and a valid duration can be added to a timestamp.
+"""
+
+from __future__ import annotations
+
+import inspect
+import reprlib
+from contextlib import suppress
+from datetime import timedelta
+from functools import wraps
+from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar, cast
+
+from effectlog._base.printable import shown
+from effectlog._base.user_warnings import users_frame
+from effectlog.errors import ConfigurationError, EncodingError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from effectlog.clock import Duration
+
+
+F = TypeVar("F", bound="Callable[..., Any]")
+
+CENTURY = 100 * 365.25 * 86_400.0
+"""The longest allowed duration, in seconds. The cap keeps every computed timestamp storable."""
+
+MOST = 2**31 - 1
+"""The largest integer that every store accepts."""
+
+
+def seconds(given: Any, what: str, *, positive: bool = False, more: str = "") -> float:
+    """Validate a duration, given as a number or a timedelta, and return it in seconds.
+
+    Raises ConfigurationError if the value is non-numeric, negative, NaN or more than a century. With
+    ``positive``, 0 is refused too. The error message starts with ``what``, such as ``"purge(older_than"``,
+    and ends with ``more``.
+    """
+    number = given.total_seconds() if isinstance(given, timedelta) else given
+    if isinstance(number, int | float) and not isinstance(number, bool):
+        least_met = number > 0 if positive else number >= 0
+        if least_met and number <= CENTURY:
+            return float(number)
+    least = "greater than 0" if positive else "from 0 onwards"
+    raise ConfigurationError(
+        f"{what}={given!r}): give seconds {least}, as a number or a timedelta, and at most a century{more}"
+    )
+
+
+def timeout_seconds(given: Duration | None, what: str) -> float | None:
+    """Return a timeout in seconds, or None for no timeout. A negative timeout is treated as 0."""
+    if given is None:
+        return None
+    number = given.total_seconds() if isinstance(given, timedelta) else given
+    return seconds(max(number, 0) if isinstance(number, int | float) else number, what)
+
+
+class OversizedError(Exception):
+    """A value exceeds the size limit. The argument is a lower bound on its size in bytes."""
+
+
+def encoded_within(encode: Callable[[int], bytes], most: int, what: str, *, path: str, value: Any) -> bytes:
+    """Return ``encode(most)``, or raise EncodingError (prefixed with ``what``) if it exceeds ``most``."""
+    try:
+        if len(data := encode(most)) <= most:
+            return data
+        size = str(len(data))
+    except OversizedError as error:
+        size = f"at least {error}"
+    raise EncodingError(
+        f"{what} {size} bytes and {most} are allowed; store the data elsewhere and use its "
+        "address instead, or raise EffectLog(max_value_bytes=)",
+        path=path,
+        type_name=type(value).__qualname__,
+    )
+
+
+def whole(given: Any, what: str, *, least: int = 0, most: float = MOST) -> int:
+    """Return ``given`` if it is an integer from ``least`` to ``most``. Otherwise raise ConfigurationError."""
+    if isinstance(given, int) and not isinstance(given, bool) and least <= given <= most:
+        return given
+    raise ConfigurationError(f"{what}={given!r}): give a whole number from {least} onwards")
+
+
+def error_types(given: Any, what: str) -> tuple[type[BaseException], ...]:
+    """Return one or more exception types as a tuple. Raise ConfigurationError for any other value."""
+    types = tuple(given) if isinstance(given, tuple | list) else (given,)
+    for kind in types:
+        if not isinstance(kind, type) or BaseException not in kind.__mro__:
+            raise ConfigurationError(
+                f"{what}: {kind!r} is not an exception type; give a class such as ValueError, or a tuple of "
+                "classes"
+            )
+    return types
+
+
+def texts(given: Any, what: str) -> tuple[str, ...]:
+    """Return one or more strings as a tuple. Raise ConfigurationError for any other value."""
+    found = (given,) if isinstance(given, str) else given
+    if isinstance(found, tuple | list | set | frozenset) and all(isinstance(text, str) for text in found):
+        return tuple(found)
+    raise ConfigurationError(f"{what}{given!r}; give a string or a tuple of strings")
+
+
+LONGEST_NAME = 512
+"""The maximum length of a key or name, in characters."""
+
+
+def check_name(what: str, text: object) -> str:
+    """Return ``text`` if it is a storable name, or raise ConfigurationError prefixed with ``what``."""
+    if not isinstance(text, str) or not 0 < len(text) <= LONGEST_NAME:
+        raise ConfigurationError(
+            f"{what} must be a string of 1 to {LONGEST_NAME} characters, not {shown(text)}"
+        )
+    if not is_storable(text):
+        raise ConfigurationError(
+            f"{what} has a NUL or a lone surrogate, which no database stores: {shown(text)}"
+        )
+    return text
+
+
+def is_storable(text: str) -> bool:
+    """Whether the text is free of NULs (which PostgreSQL forbids) and lone surrogates (invalid in UTF-8)."""
+    if "\x00" in text:
+        return False
+    try:
+        return text.isascii() or bool(text.encode())
+    except UnicodeEncodeError:
+        return False
+
+
+def is_name(by: object) -> TypeGuard[str]:
+    """Whether the value can be stored as the name of whoever decides."""
+    return isinstance(by, str) and bool(by.strip()) and is_storable(by)
+
+
+def refuse_options(what: str, given: Iterable[str], known: Iterable[str], words: Mapping[str, str]) -> None:
+    """Raise ConfigurationError for an unknown option, suggesting the option that was probably meant."""
+    for option in given:
+        if option not in known:
+            remedy = words.get(option) or f"it has {', '.join(f'{one}=' for one in known)}"
+            raise ConfigurationError(f"{what} has no option {option}=; {remedy}")
+
+
+def answers(what: str, words: Mapping[str, str]) -> Callable[[F], F]:
+    """Return a decorator that checks a function's keyword arguments with ``refuse_options``."""
+
+    def decorate(function: F) -> F:
+        code = function.__code__
+        known = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        known = tuple(name for name in known if name != "self")
+
+        @wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            refuse_options(what, kwargs, known, words)
+            return function(*args, **kwargs)
+
+        return cast("F", call)
+
+    return decorate
+
+
+# --- Advice for common mistakes -----------------------------------------------------------------------------
+# Callers often use another library's option or method. The errors name the effectlog equivalent.
+
+_TRIES = ("retries", "max_retries", "max_attempts", "attempts", "tries", "stop", "count", "times")
+_PAUSES = (
+    *("delay", "retry_delay", "default_retry_delay", "retry_delay_seconds", "wait", "backoff", "max_delay"),
+    *("retry_backoff", "retry_backoff_max", "retry_jitter", "jitter", "min_backoff", "max_backoff"),
+    *("retry_policy", "autoretry_for", "initial_interval", "interval_seconds", "backoff_factor"),
+)
+_KEYS = ("idempotency_key", "key", "id", "task_id", "job_id", "workflow_id", "unique_key", "deduplication_id")
+_LATER = ("countdown", "wait", "schedule_in", "defer_by", "schedule_to_start_timeout")
+_THEN = ("eta", "run_at", "schedule_at", "scheduled_at", "start_time")
+_LIMITS = ("time_limit", "soft_time_limit", "timeout_seconds", "execution_timeout", "start_to_close_timeout")
+
+_RETRY = "write retry=Retry(max_attempts=3), which includes the first attempt"
+_RETRY_PAUSES = "write retry=Retry(delay=1.0, backoff=2.0, max_delay=60.0)"
+_EVERY = "write every='30 2 * * *', or every=timedelta(minutes=5)"
+_CALL_KEY = "set it per call, as in log.enqueue(task.with_options(idempotency_key=...), ...)"
+_CALL_DUE = "set it per call, as in log.enqueue(task.with_options(delay=60), ...)"
+
+OF_TASKS = {
+    **dict.fromkeys(("at", *_THEN, *_LATER), _CALL_DUE),
+    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),  # On a task, "wait" means a retry delay.
+    **dict.fromkeys(_TRIES, _RETRY),
+    **dict.fromkeys(_KEYS, _CALL_KEY),
+    **dict.fromkeys(_LIMITS, "write timeout=30"),
+    **dict.fromkeys(("event", "events", "trigger"), "write on='order.placed'"),
+    **dict.fromkeys(("cron", "crontab", "schedule", "interval", "periodic", "run_every"), _EVERY),
+    **dict.fromkeys(("max_concurrency", "concurrency_limit", "limit"), "write concurrency=10"),
+}
+OF_EFFECTS = {
+    **dict.fromkeys(_PAUSES, _RETRY_PAUSES),
+    **dict.fromkeys(_TRIES, _RETRY),
+    **dict.fromkeys(_LIMITS, "write timeout=30"),
+    **dict.fromkeys(_KEYS, "write key='charge:{order_id}'; the key for the destination is operation_id()"),
+}
+OF_CALLS = {
+    **dict.fromkeys(_KEYS, "write idempotency_key='order:A-42'"),
+    **dict.fromkeys(_LATER, "write delay=60"),
+    **dict.fromkeys(_THEN, "write at=datetime(..., tzinfo=UTC)"),
+}
+_CALLS = (
+    *("delay", "apply_async", "apply", "s", "si", "send", "send_with_options", "submit", "enqueue", "kiq"),
+    *("defer", "defer_async", "spawn", "schedule", "push", "start", "run"),
+)
+"""The names of the methods that start a task in other libraries."""
+
+
+def no_attribute(name: str, call: str, attribute: str, error: AttributeError) -> AttributeError:
+    """Return the AttributeError for a task, with advice if the caller tried another library's API."""
+    if attribute not in _CALLS:
+        return error
+    return AttributeError(
+        f"task {name} has no {attribute!r}; 'await log.enqueue({call}, ...)' stores a run for a worker, and "
+        f"'await log.run({call}, ...)' executes one here (log.sync.enqueue and log.sync.run without await). "
+        f"Set per-call options with {call}.with_options(idempotency_key=, delay=, at=)"
+    )
+
+
+def no_task(given: Any) -> ConfigurationError:
+    """Return the error for an argument that is not a task, typically a task's coroutine or its name."""
+    if inspect.iscoroutine(given):
+        given.close()  # Avoid an additional "never awaited" warning from Python.
+        call = given.__qualname__
+        return ConfigurationError(
+            f"{call}(...) was called before it could be stored; give the task and its arguments separately, "
+            f"as in log.enqueue({call}, ...)"
+        )
+    if not callable(given):
+        return ConfigurationError(
+            f"a durable task is needed here, not {type(given).__name__} {reprlib.repr(given)}; give the "
+            "task itself, followed by its arguments, as in log.enqueue(fulfil, 'A-42')"
+        )
+    name = getattr(given, "__qualname__", given)
+    if hasattr(given, "_self_caller"):  # Only an effect's wrapper has this attribute.
+        return ConfigurationError(
+            f"{name!r} is an effect, which a task calls; pass a @durable_task function that calls the "
+            "effect, or put @durable_task above its @effect"
+        )
+    return ConfigurationError(f"{name!r} is not a durable task; decorate the function with @durable_task")
+
+
+def hint_for_call(call: str, given: Iterable[str], parameters: Iterable[str], options: Iterable[str]) -> str:
+    """Return a hint to append to the TypeError if the caller passed a call option as a task argument."""
+    given = [name for name in given if name not in parameters]
+    missing = [name for name in given if name in options]
+    if missing:
+        named = ", ".join(f"{name}=..." for name in missing)
+        return f"; options of a call go into {call}.with_options({named})"
+    meant = next((OF_CALLS[name] for name in given if name in OF_CALLS), None)
+    return f"; options of a call go into {call}.with_options(...): {meant}" if meant else ""
+
+
+def refuse_bare(decorator: str, key: Any) -> None:
+    """Raise ConfigurationError for a decorator that needs a key and was given the function instead."""
+    function = inspect.unwrap(getattr(key, "__func__", key))
+    name, code = getattr(function, "__name__", ""), getattr(function, "__code__", None)
+    if code is None or name == "<lambda>":
+        return
+    frame = users_frame()
+    # If the calling code defined the function but has not yet bound it to a name, it is being decorated.
+    made_here = any(code is constant for constant in frame.f_code.co_consts)
+    if not made_here or any(key is named for named in frame.f_locals.values()):
+        return
+    first = next((one for one in inspect.signature(function).parameters if one not in ("self", "cls")), None)
+    example = name if first is None else f"{name}:{{{first}}}"
+    raise ConfigurationError(
+        f"{decorator} needs a key that names the operation within its run; write "
+        f'{decorator}(key="{example}") above {name}'
+    )
+
+
+# --- Pagination cursors -------------------------------------------------------------------------------------
+
+
+def encode_cursor(place: tuple[float, str, str]) -> str:
+    since, run_id, key = place
+    return f"{since!r} {run_id} {key}"
+
+
+def decode_cursor(text: str | None, action: str) -> tuple[float, str, str] | None:
+    """Parse a cursor that a caller passed to ``action``. Raises ConfigurationError if it is invalid."""
+    if text is None:
+        return None
+    with suppress(ValueError, AttributeError):
+        since, run_id, key = text.split(" ", 2)
+        return float(since), run_id, key
+    raise ConfigurationError(f"{action}(after={text!r}): give the place of one that was listed")

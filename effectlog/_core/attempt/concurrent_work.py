@@ -1,0 +1,368 @@
+"""Effect calls that run concurrently in one attempt, in other asyncio tasks or threads."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import contextlib
+import gc
+import logging
+import sys
+import time
+import weakref
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from effectlog._core.attempt.calls import contained, retrieve_exception, running_loop
+from effectlog._core.context import Request, place
+from effectlog.errors import EffectLogControl
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterator
+    from concurrent.futures import Future
+    from contextlib import AbstractContextManager
+
+    from effectlog._core.attempt.attempt import Attempt
+
+T = TypeVar("T")
+logger = logging.getLogger("effectlog")
+
+# --- Work that prevents parking -----------------------------------------------------------------------------
+# Parking must not interrupt any work. A wait parks the run only from the body's own asyncio task or thread,
+# and only while no effect, bound call or other asyncio task of the attempt is active. Calls that wait in the
+# worker for a decision or a look-up end the attempt once its other work stops progressing.
+
+LEAVE_BEHIND_AFTER = 60.0
+"""Seconds for which asyncio tasks that have called no effect can delay parking the run."""
+STALLED_AFTER = 5.0
+"""An attempt counts as stalled after this many seconds without an effect call starting or ending. Its
+remaining work either calls no effects or needs a lock or pool slot that a waiting call holds."""
+LONGEST_REQUEST = 60.0
+"""Replaces ``STALLED_AFTER`` while an effect is running, since the effect may also be blocked on a lock."""
+_POOL_DELAY = 0.05
+"""Seconds to allow for a pool to start its next queued call."""
+
+
+class Parking:
+    """Decides whether a wait may park its run. The wait polls ``blocked_by`` until parking is allowed."""
+
+    def __init__(self, attempt: Attempt, own_calls: int = 0) -> None:
+        self._attempt = attempt
+        self._own_calls = own_calls
+        """How many of the active effect calls belong to the wait itself."""
+        self._since = time.monotonic()
+        self.logged_at = 0.0
+        """When the reason for not parking the run was last logged (monotonic)."""
+
+    def blocked_by(self) -> str:
+        """Return why the run can't be parked now, or an empty string if it can."""
+        waits = self._attempt.waits
+        if self._own_calls and not waits.in_body:
+            return self._blocked_beside()
+        if self._attempt.under_way > self._own_calls:
+            return "an effect is under way"
+        if waits.bound_calls:
+            return "a bound call is under way"
+        if not waits.in_body:
+            return "it waits beside the body"
+        others = _tasks_beside(self._attempt, running_loop())
+        callers = [task for task in others if waits.has_called(task)]
+        if callers or (others and time.monotonic() - self._since < LEAVE_BEHIND_AFTER):
+            return f"task {(callers or others)[0].get_name()} is at work"
+        return ""
+
+    def _blocked_beside(self) -> str:
+        """Like ``blocked_by``, for an effect that waits outside the body's own asyncio task or thread."""
+        resting = self._attempt.resting
+        if others_progressing(self._attempt):
+            return "other work in the run is making progress"
+        return "a person is needed first" if resting.needs_person else ""
+
+    def left_behind(self) -> list[str]:
+        """Return the names of the asyncio tasks that would keep running after the run is parked."""
+        return [task.get_name() for task in _tasks_beside(self._attempt, running_loop())]
+
+
+def others_progressing(attempt: Attempt) -> bool:
+    """Whether the attempt has work in progress that is not blocked by its waiting calls."""
+    callers = attempt.resting.callers()
+    if attempt.under_way > len(callers):
+        return not is_stuck(attempt)
+    idle = _idle_for(attempt)
+    if idle < _POOL_DELAY and not attempt.waits.in_body:
+        return True
+    return idle < STALLED_AFTER and _others_at_work(attempt, callers)
+
+
+def is_stuck(attempt: Attempt) -> bool:
+    """Whether the active effect calls may be deadlocked, on each other or on a lock that the body holds."""
+    return _idle_for(attempt) >= LONGEST_REQUEST
+
+
+def _idle_for(attempt: Attempt) -> float:
+    """Return the seconds since an effect call of the attempt last started or ended."""
+    return (time.monotonic() - attempt.moved_at) / attempt.runtime.patience
+
+
+def _others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -> bool:
+    if attempt.waits.bound_calls > callers.count(None):
+        return True
+    known = attempt.resting.at_work()
+    if known is not None and not known.done() and known not in callers:
+        return True  # Avoid a scan: every waiting call polls this, and a loop may have thousands of tasks.
+    body = attempt.waits.body
+    loop = body.get_loop() if isinstance(body, asyncio.Task) else running_loop()
+    at_rest = set(callers)
+    found = next((task for task in _tasks_beside(attempt, loop) if task not in at_rest), None)
+    if found is not None:
+        attempt.resting.at_work = weakref.ref(found)
+    return found is not None
+
+
+def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> list[asyncio.Task[Any]]:
+    """Return the attempt's asyncio tasks on this loop, except the task that runs the body."""
+    if loop is None:
+        return []
+    here: object = attempt
+    body = attempt.waits.body_here
+    return [
+        task for task in asyncio.all_tasks(loop) if task is not body and _context_of(task).get(place) == here
+    ]
+
+
+def _context_of(task: asyncio.Task[Any]) -> Context:
+    if sys.version_info >= (3, 12):
+        return task.get_context()
+    # Python 3.11 doesn't expose a task's context, so find it through the garbage collector.
+    return next((found for found in gc.get_referents(task) if isinstance(found, Context)), _NOWHERE)
+
+
+_NOWHERE = Context()
+
+# --- Delaying control signals -------------------------------------------------------------------------------
+# A body may run several effects concurrently. An exception makes a task group cancel its other tasks, and
+# makes ``with`` blocks close their clients. Either would interrupt a request and leave its effect in doubt.
+
+
+def until_quiet_blocking(attempt: Attempt) -> None:
+    """Block this thread until the attempt has no active effect calls.
+
+    Return immediately if the thread runs an event loop, because blocking would deadlock the loop's calls.
+    """
+    if running_loop() is None:
+        for other in _active_calls(attempt):
+            concurrent.futures.wait([other], timeout=1.0)
+
+
+async def until_quiet(attempt: Attempt) -> None:
+    """Wait for the active effect calls, even if the body's timeout or task group cancels the caller.
+
+    The control signal then replaces the cancellation, so ``except TimeoutError`` can't run a fallback.
+    """
+    cancelled = 0
+    for other in _active_calls(attempt):
+        try:
+            await asyncio.wait([asyncio.wrap_future(other)], timeout=1.0)
+        except asyncio.CancelledError:
+            cancelled += 1
+            if attempt.interrupted or cancelled > 1:  # The attempt or a closing loop cancelled it.
+                raise
+
+
+def _active_calls(attempt: Attempt) -> Iterator[Future[None]]:
+    """Yield the completion future of an active call, until no calls remain or they appear deadlocked.
+
+    A request may need a lock that the caller holds. During shutdown, the worker limits the wait instead.
+    """
+    while (other := attempt.any_call) and (attempt.drained or not is_stuck(attempt)):
+        yield other.over()
+
+
+async def signals_last(operation: Coroutine[object, object, T]) -> T:
+    """Await an operation that isn't an effect. Delay any control signal until active effects finish."""
+    try:
+        return await operation
+    except EffectLogControl:
+        here = place.get()
+        if not isinstance(here, Request | None):  # An effect's function would wait for itself.
+            await until_quiet(cast("Attempt", here))
+        raise
+
+
+# --- Requests outlive their callers -------------------------------------------------------------------------
+# Task groups, timeouts and frameworks may cancel a caller after its request has been sent. The response may
+# be the only evidence of the outcome, so the request runs in a separate task that only the attempt cancels.
+
+
+class CallerLeft(BaseException):
+    """The caller was cancelled. Its request is still running or has just returned."""
+
+    def __init__(self, request: asyncio.Task[Any], cancelled: BaseException) -> None:
+        super().__init__()
+        self.request = request
+        self.cancelled = cancelled
+
+
+async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, Any]) -> Any:
+    """Run the effect's function in a task that the attempt owns. Raise CallerLeft on cancellation.
+
+    A cancelled caller waits until the request returns or times out, because unwinding would close the client
+    that the request uses. A caller that was cancelled by a timeout does not wait.
+    """
+    loop, function = asyncio.get_running_loop(), contained(function, "effect")
+    on_own_loop = isinstance(attempt.waits.body, int)
+    request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
+    attempt.own_request(key, request)
+    over = Waiter()
+    request.add_done_callback(over.request_done)
+    try:
+        await over
+    except asyncio.CancelledError as cancelled:
+        if attempt.interrupted:
+            request.cancel()
+        elif request.done() and not request.cancelled() and request.exception() is None:
+            if (instead := instead_of(attempt, cancelled, over)) is None:
+                defer(cancelled)
+                return request.result()
+            attempt.leave_behind(key)
+            raise CallerLeft(request, instead) from None
+        if not over.in_time_limit:
+            await _until_returned(attempt, key, request)
+        if not attempt.interrupted:
+            attempt.leave_behind(key)
+            raise CallerLeft(request, cancelled) from None
+    return await request
+
+
+class _OutlivesMain(asyncio.Task[Any]):
+    """A request on an event loop that a sync body started, for example with ``asyncio.run``.
+
+    When its main task ends, such a loop cancels and awaits all other tasks. This task defers that
+    cancellation until the request's deadline.
+    """
+
+    def __init__(
+        self, attempt: Attempt, key: str, function: Coroutine[Any, Any, Any], loop: asyncio.AbstractEventLoop
+    ) -> None:
+        super().__init__(function, loop=loop)
+        self._due_at = partial(_due_at, attempt, key)
+
+    def cancel(self, msg: Any | None = None) -> bool:
+        if not _called_by(_ENDS_LOOP):
+            return super().cancel(msg)
+        self.get_loop().call_later(self._due_at() - time.monotonic(), super().cancel, msg)
+        return True
+
+
+class Waiter(asyncio.Future[None]):
+    """The future that an effect's caller awaits. It records what cancelled it."""
+
+    in_time_limit = False
+    passed_on_by: asyncio.Task[Any] | None = None
+    """The task that cancelled the caller while it was handling a cancellation of its own."""
+
+    def request_done(self, request: asyncio.Task[Any]) -> None:
+        retrieve_exception(request)  # The caller may have been cancelled.
+        if not self.done():
+            self.set_result(None)
+
+    def cancel(self, msg: Any | None = None) -> bool:
+        self.in_time_limit |= _called_by(_TIME_LIMITS)
+        if isinstance(sys.exception(), asyncio.CancelledError):
+            self.passed_on_by = asyncio.current_task(self.get_loop())
+        return super().cancel(msg)
+
+
+_TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
+"""The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
+_ENDS_LOOP = frozenset({"_cancel_all_tasks"})
+"""The function that cancels the remaining tasks when ``asyncio.run`` ends."""
+
+
+def _called_by(names: frozenset[str]) -> bool:
+    frame = sys._getframe(2)  # noqa: SLF001 - only the stack shows the source of a cancellation
+    while frame.f_back is not None:
+        if frame.f_code.co_name in names:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def _due_at(attempt: Attempt, key: str) -> float:
+    """Return a request's monotonic deadline, from its ``timeout=`` or else one lease period from now."""
+    return attempt.due_at(key, time.monotonic() + attempt.runtime.lease)
+
+
+async def _until_returned(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> None:
+    """Wait until the request returns or reaches its deadline, even if the caller is cancelled again."""
+    due_at = _due_at(attempt, key)
+    with shielded_from_anyio():
+        while not request.done() and (attempt.interrupted or time.monotonic() < due_at):
+            try:
+                await asyncio.wait({request}, timeout=0.1)
+            except asyncio.CancelledError:
+                if attempt.interrupted:
+                    request.cancel()
+
+
+def shielded_from_anyio() -> AbstractContextManager[object]:
+    """Return a shielding scope if anyio is imported, because anyio repeats a cancellation until exit."""
+    anyio = sys.modules.get("anyio")
+    return contextlib.nullcontext() if anyio is None else anyio.CancelScope(shield=True)
+
+
+# --- Cancellations after a call has returned ----------------------------------------------------------------
+# After a timeout, the caller must not conclude that the call failed: it could pay in another way. Handing it
+# the result is not enough, because a timeout around ``gather`` or a task group would still raise. So the run
+# is released, and the next attempt replays the call. Any other cancellation must not repeat the body, which
+# may have an error to report or have picked the winner of a race. That caller gets its result, and is
+# cancelled again at its next effect or ``await``.
+
+_deferred: ContextVar[tuple[asyncio.Task[Any], int] | None] = ContextVar("effectlog_cancelled", default=None)
+"""A cancelled task and its count of cancellations. Threads and tasks that it still starts inherit this."""
+
+
+def instead_of(attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter) -> BaseException | None:
+    """Return what to raise in a caller whose call has returned, or None if it gets its result first."""
+    if attempt.interrupted or attempt.body_is_over:
+        return cancelled  # No effect starts any more.
+    # A timeout around a task group cancels the body, which passes that on.
+    by_body = waiter.passed_on_by is not None and waiter.passed_on_by is attempt.waits.body_here
+    timed_out = by_body or (waiter.in_time_limit and waiter.passed_on_by is None)
+    return release_for_replay(attempt) if timed_out else None
+
+
+def release_for_replay(attempt: Attempt) -> EffectLogControl:
+    """Release the run without using up an attempt. Return the control signal to raise."""
+    logger.info(
+        "effectlog: a caller in run %s timed out just after its effect returned, so the run is released, and "
+        "its next attempt gets the recorded result",
+        attempt.run_id,
+        extra=attempt.extra,
+    )
+    attempt.refuse("")  # Without a reason, the run is due again at once.
+    return attempt.signal()
+
+
+def defer(cancelled: asyncio.CancelledError) -> None:
+    """Cancel the running task again at its next effect or ``await``."""
+    task = asyncio.current_task()
+    assert task is not None  # noqa: S101 - it was cancelled
+    _deferred.set((task, task.cancelling()))
+    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=_context_of(task))
+
+
+def _cancel_again(task: asyncio.Task[Any], message: object = None) -> None:
+    if take_cancellation():
+        task.uncancel()  # It is still one cancellation.
+        task.cancel(message)
+
+
+def take_cancellation() -> bool:
+    """Whether the calling code has a deferred cancellation, which the caller must now deliver."""
+    if (deferred := _deferred.get()) is None:
+        return False
+    _deferred.set(None)
+    task, count = deferred
+    return task.cancelling() >= count  # A task group withdraws its cancellation when its block ends.

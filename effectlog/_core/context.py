@@ -1,0 +1,476 @@
+"""Tracks which attempt and which effect request the running code belongs to.
+
+The context variable and its accessors only report state. They must not make decisions.
+"""
+
+from __future__ import annotations
+
+import atexit
+import contextlib
+import contextvars
+import hashlib
+import itertools
+import json
+import os
+import sys
+import tempfile
+import threading
+import uuid
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
+
+from msgspec import Struct
+
+from effectlog._base.user_warnings import warn
+from effectlog._compat.class_names import shown_in
+from effectlog.clock import utc
+from effectlog.errors import ConfigurationError, EffectConflict, EffectHeld, NotInAttempt
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+    from concurrent.futures import Executor, Future
+    from contextlib import AbstractContextManager
+    from datetime import datetime
+
+    from effectlog._base.contract import Destination
+    from effectlog.store.commands import Chain, Fence
+    from effectlog.store.rows import RequestClock, StoredRun
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class RunningAttempt(Protocol):
+    """The interface of an attempt for the code that runs inside it. A higher layer implements it."""
+
+    run: StoredRun
+    fence: Fence
+    chain: Chain
+    """The attempt's ordered writes. A run that the attempt creates must not be committed before them."""
+    lease_until: float
+    view: CurrentAttempt
+    runtime: Any
+    """The ``Runtime`` of the attempt's log. Typed as ``Any`` because a higher layer defines the class."""
+
+    @property
+    def waits(self) -> BoundCalls: ...
+
+    @property
+    def run_id(self) -> str: ...
+
+    @property
+    def trace(self) -> str | None:
+        """The attempt's serialized span context, which is stored with the runs that the attempt creates."""
+        ...
+
+    def check_way(self) -> None:
+        """Raise the matching ``EffectLogControl`` exception if the task body may no longer start work."""
+        ...
+
+    def call_effect(self, call: Any) -> Any:
+        """Execute an effect call or a wait. Return its result if it is sync, or a coroutine if async."""
+        ...
+
+
+class BoundCalls(Protocol):
+    """What an attempt tracks about its body's calls."""
+
+    bound_calls: int
+    """The active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
+    body: Any
+    """The asyncio task that runs the body, or the ident of the body's thread."""
+    derived: set[str] | None
+    """The keys that ``derived_key`` has given the body."""
+
+
+class Request(Struct):
+    """An effect request that is being executed, inside or outside an attempt."""
+
+    attempt: RunningAttempt | None
+    key: str = ""
+    destination: Destination | None = None
+    first_request: RequestClock | None = None
+    _operation_id: str | None = None
+    keyed: bool = False
+    """Whether the operation id was read, and so may have been sent, or a client sent a caller's own key."""
+    transaction: Any = None
+    """The connection that holds the open transaction while a transactional effect runs."""
+    spec: Any = None
+    """The ``EffectSpec``, set only inside an attempt. Typed as ``Any`` because a higher layer defines it."""
+    sends_once: bool = True
+    """Whether clients refuse a second request with this operation id. A look-up may send many requests."""
+    first_sent: Any = None
+    """The client's record of the first request that it sent with this operation id."""
+    stamped: tuple[str, bytes] | None = None
+    """Identifies the email that was given this operation's ``Message-ID``."""
+    status: int | None = None
+    """The status of the destination's latest response, if a client recorded it."""
+    refused: EffectConflict | EffectHeld | None = None
+    """The error with which a client refused a request that could not be deduplicated correctly."""
+    derived: set[str] | None = None
+    """The keys that ``derived_key`` has given out during this request."""
+    follows_unkeyed: bool = False
+    """Whether a request in doubt may have been sent under a key that Stripe's SDK invented."""
+    unanswered: dict[int, list[str]] = {}
+    """The derived keys of Stripe requests that got no definite response, by the hash of the request."""
+
+    @property
+    def first_request_at(self) -> datetime | None:
+        """When the operation's first request was made, in UTC; None outside an attempt."""
+        return None if self.first_request is None else utc(self.first_request.wall)
+
+    @property
+    def operation_id(self) -> str:
+        """The operation id. Inside an attempt it is stable; outside, each call gets one new UUID."""
+        self.keyed = True
+        if self._operation_id is None:
+            self._operation_id = str(uuid.uuid4())
+        return self._operation_id
+
+    def is_own_key(self, key: object) -> bool:
+        """Whether ``key`` is this request's operation id rather than a key that the caller chose."""
+        return self._operation_id is not None and key == self._operation_id
+
+
+@shown_in("effectlog")
+@dataclass(frozen=True, slots=True)
+class CurrentAttempt:
+    """Information about the current attempt, for task and effect code."""
+
+    run_id: str
+    number: int
+    task: str
+    worker: str
+    deadline: datetime | None
+    """When the attempt times out, in UTC; None without a ``timeout``. Suspending the process delays it."""
+
+    def bind(self, function: Callable[P, R]) -> Callable[P, R]:
+        """Wrap ``function`` so that it runs in this attempt on any thread, such as in your own thread pool.
+
+        Every call runs in a fresh copy of the context that ``bind`` was called in.
+        """
+        context = contextvars.copy_context()
+        attempt = attempt_or_none()
+
+        def bound(*args: P.args, **kwargs: P.kwargs) -> R:
+            _count_bound_calls(attempt, 1)
+            try:
+                if attempt is None or attempt.waits.body == threading.get_ident():
+                    return context.copy().run(function, *args, **kwargs)
+                with entered(hooks.around_thread):
+                    return context.copy().run(function, *args, **kwargs)
+            finally:
+                _count_bound_calls(attempt, -1)
+
+        return bound
+
+
+_counting = threading.Lock()
+
+
+def _count_bound_calls(attempt: RunningAttempt | None, change: int) -> None:
+    if attempt is not None:
+        with _counting:
+            attempt.waits.bound_calls += change
+
+
+place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.ContextVar(
+    "effectlog_place", default=None
+)
+"""The current attempt (in a task body), the current request (in an effect function), or None."""
+watched_keys: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar(
+    "effectlog_watched_keys", default=None
+)
+"""Collects the keys of the effects that the current code calls, for a caller that needs their outcomes."""
+running_attempts = 0
+"""The number of attempts running in this process. Used to warn about effects called outside them."""
+
+
+def operation_id() -> str:
+    """Return the current operation's id. Send it to the destination as the idempotency key.
+
+    The id is the same in every attempt, on every worker and after every crash. An effect that is called
+    outside any attempt gets a new UUID for each call. Raises NotInAttempt outside an effect.
+    """
+    here = place.get()
+    if isinstance(here, Request):
+        return here.operation_id
+    raise NotInAttempt(
+        "operation_id() was called outside an effect: call it inside a function decorated with @effect. In "
+        "a thread of your own, wrap that function with current_attempt().bind(...)"
+    )
+
+
+def current_request() -> Request | None:
+    """Return the current request, so that a client can send its operation id; None outside an effect."""
+    here = place.get()
+    return here if isinstance(here, Request) else None
+
+
+def current_transaction() -> Any:
+    """Return the connection that a transactional effect uses to write to the store's database.
+
+    The connection has an open transaction, so your writes commit atomically with the effect's completed
+    record. The transaction commits when the function returns and rolls back when the function raises. On
+    PostgreSQL, an ``async def`` effect gets an ``asyncpg.Connection``, and a ``def`` effect gets a
+    ``psycopg.Connection``. On SQLite, the effect gets a ``sqlite3.Connection``. Raises NotInAttempt outside a
+    transactional effect, or if the effect was called outside any attempt.
+    """
+    here = place.get()
+    if isinstance(here, Request) and here.transaction is not None:
+        return here.transaction
+    raise NotInAttempt(
+        "current_transaction() works only in an effect declared with @effect(..., transactional=True) that "
+        "a worker or log.run(...) executes; elsewhere open a connection of your own"
+    )
+
+
+def attempt_or_none() -> RunningAttempt | None:
+    """Return the attempt that is executing the current task body or effect, or None."""
+    here = place.get()
+    return here.attempt if isinstance(here, Request) else here
+
+
+def in_task_body() -> bool:
+    """Whether the caller runs in an attempt, and outside its effects."""
+    return not isinstance(place.get(), Request | None)
+
+
+def current_attempt() -> CurrentAttempt:
+    """Return the current attempt. Works in tasks, in effects and in threads they start with ``to_thread``.
+
+    Raises NotInAttempt outside an attempt.
+    """
+    attempt = attempt_or_none()
+    if attempt is None:
+        raise NotInAttempt(
+            "current_attempt() was called outside any attempt: call it inside a task that a worker or "
+            "log.run(...) executes; a thread of your own needs current_attempt().bind(function)"
+        )
+    return attempt.view
+
+
+def derived_key(content: object) -> str:
+    """Return a key for a call that the user can't name, such as a framework's. Requires an attempt.
+
+    ``content`` is JSON that identifies the call. The n-th call with equal content gets the same key in every
+    attempt of the run, whichever other calls are made or skipped. Calls inside an effect are counted apart,
+    because a replay skips them.
+    """
+    request = current_request()
+    salted = json.dumps([current_attempt().run_id, request and request.key, content], sort_keys=True)
+    digest = hashlib.sha256(salted.encode()).hexdigest()[:24]
+    taken = derived_keys()
+    with _counting:
+        key = next(key for number in itertools.count(1) if (key := f"{digest}:{number}") not in taken)
+        taken.add(key)
+    return key
+
+
+def derived_keys() -> set[str]:
+    """Return the keys that are in use. Discard the key of a call that failed, so that its repeat gets it.
+
+    Otherwise the repeat would succeed under a second key, and the next attempt again under the first.
+    """
+    here = place.get()
+    assert here is not None  # noqa: S101 - as for ``derived_key``
+    owner = here if isinstance(here, Request) else here.waits
+    with _counting:
+        if owner.derived is None:
+            owner.derived = set()
+        return owner.derived
+
+
+@dataclass(slots=True)
+class Hooks:
+    """What a framework's integration adds to every attempt of this process."""
+
+    around_thread: list[Callable[[], AbstractContextManager[object]]] = field(default_factory=list)
+    """Entered on the thread of a sync body or undo, and on any other thread for a call through ``bind``."""
+    around_async_attempt: list[Callable[[], AbstractContextManager[object]]] = field(default_factory=list)
+    """Entered on the loop, until an async body and its requests have ended. The body inherits the context."""
+    default_log: Callable[[], Any] | None = None
+    """Returns the open log that ``once`` uses outside attempts."""
+
+
+hooks = Hooks()
+
+
+def entered(
+    managers: Sequence[Callable[[], AbstractContextManager[object]]],
+) -> AbstractContextManager[object]:
+    """Enter the hooks in order. Return a context manager that leaves them in reverse."""
+    if not managers:
+        return contextlib.nullcontext()
+    with contextlib.ExitStack() as stack:
+        for manager in tuple(managers):
+            stack.enter_context(manager())
+        return stack.pop_all()
+
+
+@contextlib.contextmanager
+def hooked_thread() -> Iterator[Executor]:
+    """Provide one thread within the ``around_thread`` hooks, which starts at its first call.
+
+    The end of the block doesn't wait. The thread finishes its calls, leaves the hooks and ends.
+    """
+    stack = contextlib.ExitStack()
+    thread = _OneThread(1, initializer=lambda: stack.enter_context(entered(hooks.around_thread)))
+    try:
+        yield thread
+    finally:
+        if thread.used:
+            thread.submit(stack.close)
+        thread.shutdown(wait=False)
+
+
+class _OneThread(ThreadPoolExecutor):
+    used = False
+
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        self.used = True
+        return super().submit(fn, *args, **kwargs)
+
+
+open_logs: weakref.WeakSet[Any] = weakref.WeakSet()
+"""The logs that this process has opened. Typed as ``Any`` because a higher layer defines the class."""
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=open_logs.clear)
+
+
+def log_for_once(what: str) -> Any:
+    """Return the log of the current attempt, or else the one open log. Raises ConfigurationError."""
+    here = place.get()
+    if isinstance(here, Request):
+        raise ConfigurationError(
+            f"{what} was called inside an effect, whose request would stay open while another run executes; "
+            "call it in the task or tool, and keep @effect for the request itself"
+        )
+    if here is not None and (log := here.runtime.log()) is not None:
+        return log
+    logs = list(open_logs) if hooks.default_log is None else [hooks.default_log()]
+    if len(logs) == 1:
+        return logs[0]
+    found = ", ".join(sorted(map(repr, logs))) or "none; open one with 'with EffectLog(...)' or 'async with'"
+    raise ConfigurationError(
+        f"{what} outside a task uses the one open log of this process, which has {found}. To choose the log, "
+        "write log.run(task.with_options(idempotency_key=key), ...)"
+    )
+
+
+# --- Children of ``multiprocessing`` ------------------------------------------------------------------------
+# A forked child inherits the attempt, so its effect calls are refused. A ``spawn`` or ``forkserver`` child
+# does not inherit the attempt, so its effect calls would look like plain calls and be sent in every attempt.
+# Such a child therefore checks whether a task started it, and whether its parent is executing a task now.
+# That exempts web server workers (not started by a task) and Celery workers (their parent executes no task).
+# ``multiprocessing`` pickles the parent's ``_config`` for each child that it starts. A ``_Parent`` object in
+# that dict inspects the current context while it is being pickled.
+
+_KEY = "effectlog"
+_BUSY, _IDLE = b"1", b"0"
+
+
+class _Parent:
+    """Passes this process's task status to the child processes that it starts."""
+
+    def __init__(self, own: str) -> None:
+        self.own = own
+        """The status that this process inherited from its own parent."""
+        self._pid = os.getpid()
+        self._file: Path | None = None
+        self._written = b""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        here = place.get()
+        if isinstance(here, Request):
+            return str, ("",)  # A process that an effect starts is part of that effect.
+        if self._file is None:
+            try:
+                descriptor, path = tempfile.mkstemp(prefix="effectlog-tasks-")
+            except OSError:  # No temporary directory is writable, so start the child without a status.
+                return str, ("",)
+            os.close(descriptor)
+            self._file = Path(path)
+            atexit.register(self._remove)
+            self.publish()
+        return str, (f"{'beside' if here is None else 'task'}:{self._file}",)
+
+    def publish(self) -> None:
+        """Write whether a task is executing to the status file, which exists once a child has started."""
+        busy = _BUSY if running_attempts else _IDLE
+        if self._file is not None and busy != self._written and self._pid == os.getpid():
+            self._written = busy
+            # Reopen each time: if other code closed a cached descriptor, another file could reuse its number.
+            with contextlib.suppress(OSError), self._file.open("r+b", buffering=0) as file:
+                file.write(busy)
+
+    def _remove(self) -> None:
+        if self._file is not None and self._pid == os.getpid():
+            with contextlib.suppress(OSError):
+                self._file.unlink()
+            self._file = None
+
+
+def publish_task_status(*, load: bool = False) -> None:
+    """Publish this process's task status to its children. With ``load``, import ``multiprocessing`` first."""
+    if load and "multiprocessing.process" not in sys.modules:
+        with contextlib.suppress(ImportError):  # Some platforms lack ``multiprocessing``.
+            import multiprocessing.process  # noqa: F401, PLC0415 - the task body may import it later
+    inherited = _process_config()
+    if inherited is None:
+        return
+    parent = inherited.get(_KEY)
+    if not isinstance(parent, _Parent) or parent._pid != os.getpid():  # noqa: SLF001 - a forked child's copy
+        parent = inherited[_KEY] = _Parent(_own_status(parent))
+    parent.publish()
+
+
+def started_by() -> str | None:
+    """Return ``"task"`` if a task started this process, or ``"beside"`` if other code in the parent did.
+
+    Return None if the parent is not executing a task now, or if an effect started this process.
+    """
+    inherited = _process_config()
+    how, _, path = _own_status(inherited.get(_KEY) if inherited else None).partition(":")
+    if not path:
+        return None
+    try:
+        return how if Path(path).read_bytes() == _BUSY else None
+    except OSError:
+        return None
+
+
+class SentByValue:
+    """An attribute of an effect's function that warns when the function is pickled by value.
+
+    Joblib, Dask and Ray use cloudpickle, which pickles functions from scripts and notebooks by value. The
+    receiving process gets the function without its decorator, and can't detect that the decorator is missing.
+    """
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if running_attempts:
+            warn(
+                f"effect {self._name} is sent to another process as code while a task is running: the other "
+                "process calls it as an ordinary function, and nothing is recorded. Have that process "
+                "return what it computed, and call the effect in the task"
+            )
+        return str, ("",)
+
+
+def _own_status(status: object) -> str:
+    if isinstance(status, _Parent):
+        return status.own
+    return status if isinstance(status, str) else ""
+
+
+def _process_config() -> dict[str, Any] | None:
+    """Return the ``_config`` dict that children inherit, or None if ``multiprocessing`` is not imported."""
+    module = sys.modules.get("multiprocessing.process")
+    found = getattr(module.current_process(), "_config", None) if module is not None else None
+    return found if isinstance(found, dict) else None

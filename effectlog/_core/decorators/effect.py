@@ -1,0 +1,381 @@
+"""Implements ``@effect``, which journals the calls made to a function inside an attempt."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import warnings
+from functools import partial
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from msgspec.structs import replace
+
+from effectlog._base.model import Policy
+from effectlog._base.retry import Retry
+from effectlog._base.user_warnings import users_level, warn_caller
+from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
+from effectlog._core import context
+from effectlog._core.context import Request, SentByValue, place, started_by, watched_keys
+from effectlog._core.decorators.functions import (
+    FunctionWrapper,
+    annotated,
+    is_async,
+    plain,
+    qualified_name,
+    refuse_generator,
+    refuse_uncallable,
+    short_name,
+)
+from effectlog._core.decorators.registry import Definition, declare
+from effectlog._core.decorators.spec import (
+    Annotation,
+    EffectCall,
+    EffectSpec,
+    LookUpArguments,
+    check_effect,
+    check_nested,
+    check_retry_decorators,
+)
+from effectlog._core.features.approvals.declared import approval_of, needs_attempt
+from effectlog._core.features.undo.declared import undo_of
+from effectlog._core.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
+from effectlog.codec import return_annotation
+from effectlog.errors import ConfigurationError, EffectLogWarning
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from effectlog._base.contract import Destination
+    from effectlog.clock import Duration
+
+F = TypeVar("F")
+
+
+@answers("@effect", OF_EFFECTS)
+def effect(
+    key: str | Callable[..., str],
+    *,
+    name: str | None = None,
+    destination: Destination | str | None = None,
+    in_doubt: str | Callable[..., Any] | None = None,
+    lookup_budget: Duration = 300.0,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    not_applied: type[BaseException] | tuple[type[BaseException], ...] = (),
+    final: type[BaseException] | tuple[type[BaseException], ...] = (),
+    ignore: Iterable[str] = (),
+    transactional: bool = False,
+    approval: str | None = None,
+    approval_if: Callable[..., bool] | None = None,
+    approval_within: Duration | None = None,
+    undo: Callable[..., Any] | None = None,
+    own_key: bool = False,
+    after_doubt: bool = False,
+) -> Callable[[F], F]:
+    """Declare that calls of this function act on the outside world.
+
+    Inside an attempt, effectlog commits a *started* record before the call and the result, or a ``final``
+    error, before the caller gets it. A later attempt gets the recorded result and sends nothing. Outside an
+    attempt, the function behaves as if it were not decorated.
+
+    The effect is not duplicated if the destination deduplicates by operation id (within its send horizon), if
+    the policy is ``"hold"``, or if a look-up finds the first request. Without deduplication, one risk
+    remains: a process that is suspended mid-call and loses its run can wake and send after the effect was
+    resolved as ``NotApplied()``. While such a process may be alive, a look-up's ``NotApplied()`` is not
+    trusted and the run is held. An operator is warned about that process before resolving the effect.
+
+    Args:
+        key: identifies one operation within its run. Pass a ``str.format`` template over the parameters
+            (including defaults), or a callable that maps the call's arguments to a non-empty string.
+        name: the function's stored name. After renaming the function, pass its old name.
+        destination: the external system's contract, which effectlog enforces. Pass a ``Destination`` (your
+            own, or from ``effectlog.destinations``) or a built-in contract's name such as ``"stripe/v1"``.
+        in_doubt: how to handle an earlier request whose outcome is unknown: ``"resend"``, ``"hold"``, or a
+            look-up function. A look-up takes the effect's parameters, optionally with ``self`` or ``cls``.
+        lookup_budget: how many seconds a look-up may keep returning ``Unknown()`` before the run is held,
+            counted from its first result. Even ``timedelta(days=2)`` occupies no worker, because the run is
+            parked between look-ups. A look-up that only raises, as when the destination is down, is retried
+            for a day or for the budget, whichever is longer.
+        retry: the policy for retrying the request within the same attempt.
+        timeout: how many seconds a request may take, measured as for tasks. An async request that times out
+            is cancelled, and its outcome is unknown. A sync request can't be cancelled and is only reported.
+        not_applied: exceptions that prove that the destination did not apply this request.
+        final: exceptions that mean that the operation failed permanently.
+        ignore: parameters that are not fingerprinted, and so may differ between calls with the same key.
+        transactional: declares that the function only writes to the store's database, through
+            ``current_transaction()``. The writes commit atomically with the completed record, so the effect
+            is never in doubt. On SQLite the function must be sync, and it blocks all other writers. On
+            PostgreSQL it may be sync or async, and ``timeout`` cancels the statements of either. Can't be
+            combined with ``destination``, ``in_doubt`` or ``not_applied``.
+        approval: the question that a person must approve before a request is sent, as a template over the
+            fingerprinted parameters: ``"Pay {cents} cents to {iban}?"``. The run is held until the answer. An
+            effect with an approval can't be called outside an attempt, so tests call its ``__wrapped__``.
+        approval_if: takes the call's arguments by name and returns True to require approval. Default: always.
+        approval_within: the seconds (or a timedelta) allowed for answering the question, and then again for
+            using the approval. By default, questions and approvals don't expire.
+        undo: the effect that reverses this one if its run is undone; see ``Run.undo``. The undo receives
+            this effect's arguments by parameter name; they are stored with the *started* record. To receive
+            this effect's result too, give the undo one more parameter, either first or named ``result``.
+        own_key: declares that the function sends an idempotency key of its own, which is the same in every
+            attempt, instead of ``operation_id()``. effectlog then doesn't warn that no key is sent.
+        after_doubt: declares that the effect is no fallback, as an alert isn't. It may then start without a
+            warning in the ``except`` block that handles the error of another effect in doubt.
+
+    Raises:
+        ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).
+        TypeError: at decoration, for a generator function.
+    """
+    refuse_bare("@effect", key)
+    contract = _contract(destination)
+    if transactional and (destination is not None or in_doubt is not None or not_applied != ()):
+        raise ConfigurationError(
+            f"@effect({key!r}, transactional=True) excludes destination=, in_doubt= and not_applied=: its "
+            "writes are committed or rolled back with its record, so the effect is never in doubt"
+        )
+
+    def decorate(function: F) -> F:
+        refuse_uncallable(
+            function, f"@effect({key!r})" if isinstance(key, str) else "@effect needs a key: it"
+        )
+        refuse_generator(function, "@effect")
+        ignored = frozenset((ignore,) if isinstance(ignore, str) else ignore)
+        stored = qualified_name(function) if name is None else name
+        inner, what = plain(function), f"effect {qualified_name(function)}"
+        spec = EffectSpec(
+            name=check_name(f"@effect({key!r}): a name", stored),
+            is_async=is_async(function),
+            returns=Annotation(annotated(inner), return_annotation),
+            policy=_policy(what, in_doubt, contract),
+            declared_doubt=in_doubt is not None,
+            look_up=in_doubt if callable(in_doubt) else None,
+            look_up_arguments=_look_up_arguments(inner, in_doubt),
+            lookup_budget=seconds(
+                lookup_budget, f"{what} (lookup_budget", more="; 0 holds at the first Unknown"
+            ),
+            destination=contract,
+            destination_json=json.dumps(contract.to_json()) if contract else None,
+            retry=Retry.checked(retry, what),
+            timeout=None if timeout is None else seconds(timeout, f"{what} (timeout", positive=True),
+            # Any exception rolls a transactional effect back, so every exception means "not applied".
+            not_applied=(BaseException,)
+            if transactional
+            else error_types(not_applied, f"{what}: not_applied="),
+            transactional=transactional,
+            final=error_types(final, f"{what}: final="),
+            ignore=ignored,
+            own_key=own_key,
+            after_doubt=after_doubt,
+            approval=approval_of(
+                approval,
+                approval_if,
+                approval_within,
+                function=inner,
+                owner=stored,
+                parameters=_binder_of(inner).parameters,
+                ignore=ignored,
+            ),
+        )
+        if undo is not None:
+            spec = replace(spec, undo=undo_of(_undo_effect(what, undo), spec, inner, _binder_of(inner)))
+        if contract is not None:
+            contract.check_operation_id()
+        check_effect(spec)
+        check_retry_decorators(spec, inner)
+        if isinstance(inner, FunctionType):
+            plain(function).__effectlog__ = SentByValue(stored)
+        caller = _Caller(spec, key, inner)
+        declare(caller)
+        return cast("F", _Effect(function, caller))
+
+    return decorate
+
+
+class _Effect(FunctionWrapper):
+    def __init__(self, function: Any, caller: _Caller) -> None:
+        super().__init__(function, caller.call)
+        self._self_caller = caller
+
+    def _self_described(self) -> str:
+        return self._self_caller.described()
+
+
+class _Caller:
+    """Dispatches each call of an effect as either a plain call or a journaled call."""
+
+    def __init__(self, spec: EffectSpec, key: str | Callable[..., str], function: Callable[..., Any]) -> None:
+        self.spec = spec
+        self.definition = Definition(function)
+        self.function = function
+        self.binder = _binder_of(function)
+        self.is_method = self.binder.first is not None
+        self.binder.require(spec.ignore, "ignore=", spec.name)
+        names = list(signature_of(function).parameters)
+        self._template = KeyTemplate(key, function, names, what=f"effect {spec.name}")
+        self._key = key
+        self._declared_in_attempt = place.get() is not None or context.running_attempts > 0
+        self._defaults: dict[str, str] | None = None
+        self._warned = False
+
+    def described(self) -> str:
+        key = self._key if isinstance(self._key, str) else short_name(self._key)
+        return f"effect {self.spec.name}({', '.join(signature_of(self.function).parameters)}), key={key!r}"
+
+    def call(self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:
+        """Handle a call of the effect. wrapt routes functions and all kinds of method through here."""
+        here = place.get()
+        if self.spec.approval is not None and (here is None or isinstance(here, Request)):
+            raise needs_attempt(self.spec.name, inside=here is not None)
+        if here is None:
+            return self._outside(wrapped, args, kwargs)
+        if isinstance(here, Request):
+            if here.spec is not None and here.spec.advice_for_nested and not self._warned:
+                self._warned = True
+                message = f"effect {self.spec.name} has no key and no record inside {here.spec.name}"
+                warn_caller(f"{message}; {here.spec.advice_for_nested}", {})
+            elif here.attempt is not None and here.spec is not None and not here.spec.advice_for_nested:
+                check_nested(self.spec, here.spec, here.attempt)
+            return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
+        call = self._bind(wrapped, instance, args, kwargs)
+        attempt: Any = here  # A higher layer defines its class.
+        if (earlier := attempt.earlier) is not None:
+            call = earlier.as_recorded(call, attempt.journal)
+        if (keys := watched_keys.get()) is not None:
+            keys.add(call.key)
+        return here.call_effect(call)
+
+    def _bind(
+        self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any, key: str | None = None
+    ) -> EffectCall:
+        owner = self.binder.first
+        if owner is not None and instance is None and args and getattr(wrapped, "__self__", None) is None:
+            # Python 3.13's classmethod passes the class as an ordinary first argument.
+            instance, args = args[0], args[1:]
+            wrapped = partial(wrapped, instance)
+        arguments = self.binder.named(*args, **kwargs)
+        given = fingerprints(arguments, self.spec.ignore, owner=self.spec.name)
+        named = arguments if owner is None else {owner: instance, **arguments}
+        key = key or self._template.render(named, args, kwargs)
+        return EffectCall(
+            self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
+        )
+
+    def why_unmatched(self, arguments: Mapping[str, Any]) -> str:
+        """Return why calls with equal fingerprints may be two operations, or "" if they are one."""
+        # An object, a closure or a template that is built at run time can tell equal calls apart.
+        if not isinstance(self.function, FunctionType) or not self.function.__qualname__.isidentifier():
+            return "it isn't a module-level function"
+        if self._declared_in_attempt:
+            return "it was declared while a task was running"
+        return "it has ignore=" if self.spec.ignore else self._template.why_not_determined(arguments)
+
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall:
+        """Return a call of this effect without making it. ``key`` replaces the declared key."""
+        return self._bind(self.function, None, args, kwargs, key)
+
+    def _default_fingerprints(self) -> dict[str, str]:
+        if self._defaults is None:
+            empty = inspect.Parameter.empty
+            found = {n: p.default for n, p in signature_of(self.function).parameters.items()}
+            defaults = {n: value for n, value in found.items() if value is not empty}
+            self._defaults = fingerprints(defaults, self.spec.ignore, owner=self.spec.name)
+        return self._defaults
+
+    def _outside(self, wrapped: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+        if context.running_attempts:
+            self._warn_unjournaled(
+                "while this process is executing a task: the effect ran, but nothing is recorded. In a "
+                "thread pool of your own, submit current_attempt().bind(function)"
+            )
+        elif (started := started_by()) == "task":
+            raise ConfigurationError(
+                f"effect {self.spec.name} was called in a process that a task has started, where nothing "
+                "can be recorded, so it was not sent. Have the process return what it computed, and call "
+                "the effect in the task. For an unrecorded call in every attempt, use "
+                f"{short_name(self.function)}.__wrapped__(...)"
+            )
+        elif started is not None:
+            self._warn_unjournaled(
+                "in a process whose parent is executing a task: the effect ran, but nothing is recorded. "
+                "If the call belongs to that task, have the process return what it computed, and call the "
+                "effect in the task"
+            )
+        if self.spec.is_async:
+            return _outside_async(self.spec, wrapped, args, kwargs)
+        token = place.set(Request(None, "", self.spec.destination))
+        try:
+            return wrapped(*args, **kwargs)
+        finally:
+            place.reset(token)
+
+    def _warn_unjournaled(self, advice: str) -> None:
+        if not self._warned:
+            self._warned = True
+            message = f"effect {self.spec.name} was called outside any attempt {advice}"
+            warnings.warn(message, EffectLogWarning, stacklevel=users_level())
+
+
+async def _outside_async(spec: EffectSpec, wrapped: Callable[..., Any], args: Any, kwargs: Any) -> Any:
+    token = place.set(Request(None, "", spec.destination))
+    try:
+        return await wrapped(*args, **kwargs)
+    finally:
+        place.reset(token)
+
+
+def is_effect(function: object) -> bool:
+    """Whether the function is an effect, as a function or as a method."""
+    return isinstance(getattr(function, "_self_parent", None) or function, _Effect)
+
+
+def _undo_effect(what: str, undo: object) -> _Caller:
+    """Return the declaration of the effect that ``undo=`` names."""
+    found = plain(getattr(undo, "_self_parent", None) or undo)  # Access through a class binds the wrapper.
+    if not isinstance(found, _Effect):
+        raise ConfigurationError(
+            f"{what}: undo={undo!r} is not an effect; decorate that function with @effect, and nothing above "
+            "it, so that a crash can't repeat the undo"
+        )
+    return found._self_caller  # noqa: SLF001 - wrapt's attribute prefix
+
+
+def _contract(destination: Destination | str | None) -> Destination | None:
+    if not isinstance(destination, str):
+        if destination is None or hasattr(destination, "deduplicates"):
+            return destination
+        raise ConfigurationError(
+            f"destination={destination!r} is not a contract; give a Destination, or the name of a built-in "
+            "contract such as 'stripe/v1'"
+        )
+    from effectlog.destinations import by_name  # noqa: PLC0415 - the catalogue is large, and few name it
+
+    return by_name(destination)
+
+
+def _policy(what: str, in_doubt: Any, destination: Destination | None) -> Policy:
+    if in_doubt is None:
+        if destination is not None and not destination.deduplicates:
+            raise ConfigurationError(
+                f"{what}: {destination.name} ignores idempotency keys, so a "
+                "resend may cause a second effect; pass in_doubt='hold', a look-up function, or "
+                "in_doubt='resend' if a duplicate is acceptable"
+            )
+        return Policy.RESEND
+    if callable(in_doubt):
+        return Policy.LOOK_UP
+    if in_doubt in (Policy.RESEND.value, Policy.HOLD.value):
+        return Policy(in_doubt)
+    raise ConfigurationError(f"{what}: in_doubt={in_doubt!r} is not 'resend', 'hold' or a look-up function")
+
+
+def _binder_of(function: Callable[..., Any]) -> Binder:
+    first = next(iter(signature_of(function).parameters), None)
+    is_method = first in ("self", "cls") and "." in getattr(function, "__qualname__", "")
+    return Binder(function, skip_first=is_method)
+
+
+def _look_up_arguments(function: Any, look_up: Any) -> LookUpArguments | None:
+    if not callable(look_up):
+        return None
+    refuse_generator(look_up, f"effect {qualified_name(function)}: in_doubt=")
+    return LookUpArguments(qualified_name(function), look_up, function, _binder_of(function))

@@ -1,0 +1,354 @@
+"""Registers the tasks and effects that this process declares.
+
+A worker finds a run's task by its stored name, so task names must be unique. The journal finds effects by
+key, so several effects may share a name. Effects are looked up by name only to resolve a doubt, to find an
+undo, and to compare changed code with its records.
+"""
+
+from __future__ import annotations
+
+import functools
+import gc
+import inspect
+import itertools
+import sys
+import threading
+import types
+import weakref
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from effectlog._base.user_warnings import users_frame
+from effectlog._core.decorators.functions import plain, qualified_name
+from effectlog._core.keys import is_same_function
+from effectlog.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from effectlog._base.contract import Destination
+    from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
+    from effectlog._core.keys import Binder
+
+
+class DeclaredEffect(Protocol):
+    """A registered effect. The entry lives as long as the decorated function does."""
+
+    spec: EffectSpec
+    definition: Definition
+    function: Callable[..., Any]
+    binder: Binder
+    is_method: bool
+
+    def call_with(self, args: tuple[Any, ...], kwargs: dict[str, Any], key: str | None) -> EffectCall: ...
+    def why_unmatched(self, arguments: Mapping[str, Any]) -> str: ...
+
+
+class _Tasks:
+    """Maps each stored name to one task."""
+
+    def __init__(self) -> None:
+        self.specs: dict[str, TaskSpec] = {}
+        self._known: dict[str, _Known] = {}
+
+    def check(self, name: str, definition: Definition) -> None:
+        """Raise ConfigurationError if the name belongs to a different function that is still in use."""
+        known = self._known.get(name)
+        if known is None or known.may_be_replaced(definition):
+            return
+        if not known.where.is_same(definition.where) or _would_outlive(known.definition, [self.specs[name]]):
+            raise known.conflict(name, definition)
+
+    def add(self, spec: TaskSpec, definition: Definition) -> None:
+        self.specs[spec.name] = spec
+        self._known[spec.name] = _Known(definition.where, weakref.ref(definition))
+
+    def beside(self, definition: Definition) -> list[TaskSpec]:
+        """Return the tasks that are defined in the same enclosing function as ``definition``."""
+        return [
+            self.specs[name] for name, known in self._known.items() if known.where.is_beside(definition.where)
+        ]
+
+    def check_aliases(self, spec: TaskSpec, definition: Definition) -> None:
+        for other in self.specs.values():
+            both = set(spec.aliases) & set(other.aliases)
+            if not both or other.name in spec.names or spec.name in other.aliases:
+                continue  # No alias is shared, or one task is the renamed successor of the other.
+            known = self._known[other.name]
+            if known.where.is_same(definition.where) and not _would_outlive(known.definition, [other]):
+                continue  # The other task is no longer referenced.
+            raise ConfigurationError(
+                f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have "
+                f"the alias {min(both)!r}, so one would execute the other's runs; remove the alias from one "
+                "task"
+            )
+
+
+_tasks = _Tasks()
+_effects: weakref.WeakValueDictionary[int, DeclaredEffect] = weakref.WeakValueDictionary()
+"""The effects, in declaration order."""
+_numbers = itertools.count()
+_one_at_a_time = threading.Lock()
+
+
+def register(spec: TaskSpec, definition: Definition) -> None:
+    """Register a task. Raise ConfigurationError if another function already has one of its names."""
+    with _one_at_a_time:
+        _tasks.check(spec.name, definition)
+        _tasks.check_aliases(spec, definition)
+        _tasks.add(spec, definition)
+
+
+def registered() -> Mapping[str, TaskSpec]:
+    """Return the registered tasks, keyed by stored name and by alias."""
+    specs = dict(_tasks.specs)
+    found = {alias: spec for spec in specs.values() for alias in spec.aliases}
+    return {**found, **specs}
+
+
+def declare(effect: DeclaredEffect) -> None:
+    """Register an effect. Raise ConfigurationError if its rate limit already has a different rate."""
+    with _one_at_a_time:
+        _check_rate(effect)
+        _effects[next(_numbers)] = effect
+
+
+def _check_rate(effect: DeclaredEffect) -> None:
+    """Refuse two different rates for one rate limit, because the latest request's rate would always win."""
+    contract = effect.spec.destination
+    if contract is None or contract.rate is None:
+        return
+    for name, rate, definition in _other_rates(effect, contract):
+        # Ignore an effect that a test has discarded, and that only a task in the registry keeps alive.
+        if _would_outlive(definition, _tasks.beside(effect.definition)):
+            raise ConfigurationError(
+                f"effects {name} and {effect.spec.name} have two rates for one limit, {contract.limit_name!r}: "
+                f"{rate} and {contract.rate}; give both the same contract, or each account a label (account=)"
+            )
+
+
+def _other_rates(
+    effect: DeclaredEffect, contract: Destination
+) -> list[tuple[str, str, weakref.ref[Definition]]]:
+    """Return the effects that declare a different rate for this rate limit, without keeping them alive."""
+    return [
+        (other.spec.name, str(known.rate), weakref.ref(other.definition))
+        for other in _effects.values()
+        if (known := other.spec.destination) is not None
+        and known.rate not in (None, contract.rate)
+        and known.limit_name == contract.limit_name
+        and not effect.definition.replaces(other.definition)
+    ]
+
+
+def check_own_name(what: str, effect: DeclaredEffect) -> None:
+    """Raise ConfigurationError if another process could mistake a different effect for this one by name."""
+    name = effect.spec.name
+    others = [
+        weakref.ref(other.definition)
+        for other in _all_named(name)
+        if other is not effect and not effect.definition.replaces(other.definition)
+    ]
+    if "<lambda>" in name or any(_would_outlive(other, _tasks.beside(effect.definition)) for other in others):
+        raise ConfigurationError(
+            f"{what} has no name of its own, and a worker finds an undo by its name; give it a name= that no "
+            "other effect has"
+        )
+
+
+def effect_names() -> list[str]:
+    return sorted({spec.name for spec in declared_effects()})
+
+
+def declared_effects() -> list[EffectSpec]:
+    with _one_at_a_time:
+        return [effect.spec for effect in _effects.values()]
+
+
+def effects_named(name: str) -> list[DeclaredEffect]:
+    """Return the effects with this stored name, keeping only the newest version of a reloaded effect."""
+    found = _all_named(name)
+    if len(found) > 1:
+        gc.collect()  # Drop effects that only a reference cycle keeps alive.
+        found = _all_named(name)
+    return [
+        effect
+        for number, effect in enumerate(found, 1)
+        if not any(newer.definition.replaces(effect.definition) for newer in found[number:])
+    ]
+
+
+def _all_named(name: str) -> list[DeclaredEffect]:
+    with _one_at_a_time:
+        found = [effect for effect in _effects.values() if is_same_function(name, effect.spec.name)]
+    return [effect for effect in found if effect.spec.name == name] or found
+
+
+def declared_effect(name: str) -> EffectSpec | None:
+    """Return the effect with this stored name, or None. Raise ConfigurationError if there are several."""
+    found = effects_named(name)
+    if len(found) > 1:
+        first, second, *_ = (effect.definition.where for effect in found)
+        raise ConfigurationError(
+            f"two effects are named {name!r}, {first} and {second}, and the journal does not record which "
+            "of them is in doubt; use 'effectlog resolve' without --module, or name a module that declares "
+            "only one of them"
+        )
+    return found[0].spec if found else None
+
+
+# --- Where functions are defined ----------------------------------------------------------------------------
+# Two tasks with the same stored name would execute each other's runs, so the second declaration is refused.
+# Redefining the same function is allowed: after a reload, in a rerun notebook cell, or when a running script
+# is also imported as a module.
+
+
+class Definition:
+    """The identity of a decorated function. It lives only as long as the function's wrappers do."""
+
+    __slots__ = ("__weakref__", "code", "is_global", "where")
+
+    def __init__(self, function: Any) -> None:
+        code = getattr(inspect.unwrap(plain(function)), "__code__", None)
+        # For a partial or a callable object, use the location of the code that decorated it.
+        frame = users_frame() if code is None else None
+        self.code: object = code if frame is None else frame.f_code
+        """The code object. All functions created by one ``def`` share it, and a reload creates a new one."""
+        self.where = _Place(qualified_name(function), *_position(self.code))
+        self.is_global = "<" not in self.where.name if frame is None else frame.f_code.co_name == "<module>"
+        """Whether a reload replaces the function. False for local functions and lambdas."""
+
+    def replaces(self, other: Definition) -> bool:
+        """Whether this function redefines ``other`` because its source was reloaded, rerun or reimported."""
+        return self.where.is_same(other.where) and self.is_global and self.code is not other.code
+
+
+class _Place(NamedTuple):
+    """A function's source location, used in messages and to compare definitions."""
+
+    name: str
+    file: str
+    line: int
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.file}:{self.line})" if self.file else self.name
+
+    def is_same(self, other: _Place) -> bool:
+        return (self.name, self.file) == (other.name, other.file)
+
+    def is_beside(self, other: _Place) -> bool:
+        """Whether both functions are defined directly in the same enclosing function."""
+        scope, inside, _ = self.name.rpartition(".<locals>.")
+        return bool(inside) and self.file == other.file and scope == other.name.rpartition(".<locals>.")[0]
+
+
+def _position(code: Any) -> tuple[str, int]:
+    """Return the code's file, with symlinks resolved, and its line. Interactive code gives ``("", 0)``.
+
+    A notebook kernel compiles each version of a cell under a different, nonexistent file name.
+    """
+    if not Path(code.co_filename).exists():
+        return "", 0
+    return str(Path(code.co_filename).resolve()), code.co_firstlineno
+
+
+class _Known(NamedTuple):
+    """The registry's record of a definition: its location and a weak reference to it."""
+
+    where: _Place
+    definition: weakref.ref[Definition]
+
+    def may_be_replaced(self, new: Definition) -> bool:
+        """Whether ``new`` is the same function again, or replaces a function that was garbage-collected."""
+        old = self.definition()
+        return self.where.is_same(new.where) and (old is None or old is new or new.replaces(old))
+
+    def conflict(self, stored: str, new: Definition) -> ConfigurationError:
+        if not self.where.is_same(new.where):
+            return ConfigurationError(
+                f"two functions are named {stored!r} as tasks, {self.where} and {new.where}; give one of "
+                "them another name="
+            )
+        return ConfigurationError(
+            f"two functions are named {stored!r} as tasks, both made at {new.where} and both in use, so "
+            "they would execute each other's runs; give each another name=, and use functools.wraps in any "
+            "decorator that returns a wrapper function"
+        )
+
+
+# --- Finding outside references -----------------------------------------------------------------------------
+# The check removes nothing from the registry, so other threads can keep looking up names. If the result is
+# uncertain, the declaration counts as referenced.
+
+_LINKS = (
+    types.FunctionType,
+    types.MethodType,
+    types.CellType,
+    types.GetSetDescriptorType,
+    types.MemberDescriptorType,
+    tuple,
+    dict,
+    staticmethod,
+    classmethod,
+    functools.partial,
+    property,
+)
+"""The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
+
+
+def _would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
+    """Whether ``target`` would stay alive if the registry dropped its references to ``registered``.
+
+    As in the garbage collector, a refcount above the references within the graph proves an outside reference.
+    """
+    gc.collect()
+    found = _reachable(registered)
+    held = {key: sys.getrefcount(found[key]) - _OWN_REFERENCES for key in found}
+    for root in registered:
+        held[id(root)] -= 2  # Subtract the references from the registry and from the ``registered`` list.
+    for key in found:
+        for other in gc.get_referents(found[key]):
+            if id(other) in held:
+                held[id(other)] -= 1
+    alive = [key for key, count in held.items() if count > 0]
+    seen = set(alive)
+    while alive:
+        for other in gc.get_referents(found[alive.pop()]):
+            if id(other) in held and id(other) not in seen:
+                seen.add(id(other))
+                alive.append(id(other))
+    sought = id(target())
+    return target() is not None and (sought not in held or sought in seen)
+
+
+def _reachable(roots: list[Any]) -> dict[int, Any]:
+    found: dict[int, Any] = {}
+    shared: set[int] = set()
+    waiting = list(roots)
+    while waiting:
+        one = waiting.pop()
+        if id(one) in found or id(one) in shared:
+            continue
+        found[id(one)] = one
+        if isinstance(one, types.FunctionType):
+            shared |= {id(one.__globals__), id(getattr(one, "__builtins__", None))}
+        waiting += [other for other in gc.get_referents(one) if _is_followed(other)]
+    return found
+
+
+def _is_followed(one: Any) -> bool:
+    kind = type(one)
+    homes = ("effectlog._core.decorators.", "effectlog._core.keys.")
+    # A public class such as ``Task`` shows another module, but its bases don't.
+    if kind in _LINKS or any(base.__module__.startswith(homes) for base in kind.__mro__):
+        return True
+    return kind is type and "<locals>" in one.__qualname__
+
+
+def _own_references() -> int:
+    """Return the number of references that the counting itself adds to each object."""
+    alone = {0: object()}
+    return sys.getrefcount(alone[0])
+
+
+_OWN_REFERENCES = _own_references()

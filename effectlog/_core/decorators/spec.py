@@ -1,0 +1,362 @@
+"""The options of a declared effect or task, and its calls, as data, and checks of those options."""
+
+from __future__ import annotations
+
+import inspect
+import warnings
+from datetime import timedelta
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from effectlog._base.model import Policy
+from effectlog._base.user_warnings import users_level, warn
+from effectlog.errors import ConfigurationError, EffectLogWarning
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from effectlog._base.contract import Destination
+    from effectlog._base.retry import Retry
+    from effectlog._core.context import RunningAttempt
+    from effectlog._core.features.approvals.declared import Approval
+    from effectlog._core.keys import Binder, KeyTemplate
+    from effectlog.store.commands import Schedule
+
+
+class Annotation:
+    """A function's annotations, resolved on first use because they may name a class defined later."""
+
+    __slots__ = ("_function", "_resolve", "_value")
+
+    def __init__(self, function: Callable[..., Any], resolve: Callable[[Callable[..., Any]], Any]) -> None:
+        self._function = function
+        self._resolve: Callable[[Callable[..., Any]], Any] | None = resolve
+        self._value: Any = None
+
+    @property
+    def value(self) -> Any:
+        if self._resolve is not None:
+            self._value = self._resolve(self._function)
+            self._resolve = None
+        return self._value
+
+
+ErrorTypes = tuple[type[BaseException], ...]
+
+
+class EffectSpec(Struct, frozen=True, weakref=True):
+    """One ``@effect`` declaration."""
+
+    name: str
+    is_async: bool
+    returns: Annotation
+    policy: Policy
+    declared_doubt: bool = False
+    """Whether the policy was set explicitly with ``in_doubt=``."""
+    look_up: Callable[..., Any] | None = None
+    look_up_arguments: LookUpArguments | None = None
+    lookup_budget: float = 300.0
+    destination: Destination | None = None
+    destination_json: str | None = None
+    retry: Retry | None = None
+    timeout: float | None = None
+    not_applied: ErrorTypes = ()
+    final: ErrorTypes = ()
+    ignore: frozenset[str] = frozenset()
+    approval: Approval | None = None
+    transactional: bool = False
+    """Whether the effect's writes commit with its completed record, in a transaction that the store opens."""
+    undo: Undo | None = None
+    advice_for_nested: str | None = None
+    """If set, an effect that is called inside this one causes a warning with this advice."""
+    own_key: bool = False
+    """Whether the function is declared to send a stable idempotency key that isn't the operation id."""
+    after_doubt: bool = False
+    """Whether the effect is declared to be harmless in the error handler of an effect in doubt."""
+
+
+class EffectCall(Struct, frozen=True):
+    """One call of an effect inside an attempt."""
+
+    spec: EffectSpec
+    key: str
+    fingerprints: dict[str, str]
+    default_fingerprints: Callable[[], dict[str, str]]
+    function: Callable[..., Any]
+    args: tuple[Any, ...]
+    kwargs: dict[str, Any]
+    instance: Any = None
+    arguments: dict[str, Any] = {}
+    """The arguments by name, without ``self`` and ``cls``. An approval applies to these values."""
+
+
+class Undo(Struct, frozen=True):
+    """An effect's ``undo=``: the stored name and the signature of the effect that reverses it."""
+
+    name: str
+    signature: inspect.Signature
+    names: tuple[str, ...]
+    """The effect's parameters that the undo names. Only their arguments are stored."""
+    result: str | None
+    """The undo's parameter that gets the effect's result, if it has one."""
+    accepts: Annotation
+    call_with: Callable[[tuple[Any, ...], dict[str, Any], str | None], EffectCall]
+
+    def call(self, result: object, stored: Mapping[str, Any], key: str | None = None) -> EffectCall:
+        """Return the call of the undo, under ``key`` or else the key that it declares."""
+        bound = self.signature.bind_partial()
+        bound.arguments.update({name: stored[name] for name in self.names})
+        if self.result is not None:
+            bound.arguments[self.result] = result
+        bound.apply_defaults()
+        return self.call_with(bound.args, bound.kwargs, key)
+
+
+class SleepCall(Struct, frozen=True):
+    """One sleep inside an attempt: for ``delay`` seconds, or ``until`` a time (seconds since the epoch)."""
+
+    what: str
+    key: str
+    is_async: bool
+    delay: float | None = None
+    until: float | None = None
+    length: float = 0.0
+    """The declared length of the sleep, in seconds."""
+
+
+class FactCall(Struct, frozen=True):
+    """One call of ``fact`` inside an attempt. The first result of ``function`` is recorded and reused."""
+
+    what: str
+    key: str
+    function: Callable[[], Any]
+    is_async: bool = False
+
+
+class SignalCall(Struct, frozen=True):
+    """One wait for a signal inside an attempt.
+
+    ``deadline`` is the key of the timer that ends the wait, after ``delay`` seconds or at the time ``until``.
+    """
+
+    what: str
+    name: str
+    key: str
+    returns: Annotation
+    is_async: bool
+    deadline: str | None = None
+    delay: float | None = None
+    until: float | None = None
+    length: float | None = None
+    """The declared timeout in seconds, or None without a deadline."""
+
+
+class EndsCall(Struct, frozen=True):
+    """One wait, inside an attempt, for other runs to end."""
+
+    what: str
+    run_ids: tuple[str, ...]
+    is_async: bool
+
+
+WaitCall = SleepCall | FactCall | SignalCall | EndsCall
+
+
+class TaskSpec(Struct, frozen=True, weakref=True):
+    """One ``@durable_task`` declaration."""
+
+    name: str
+    function: Callable[..., Any]
+    is_async: bool
+    signature: inspect.Signature
+    returns: Annotation
+    accepts: Annotation
+    retry: Retry
+    aliases: tuple[str, ...] = ()
+    events: tuple[str, ...] = ()
+    timeout: float | None = None
+    concurrency: int | None = None
+    concurrency_key: KeyTemplate | None = None
+    concurrency_template: str | None = None
+    on_dead: str | None = None
+    schedule: Schedule | None = None
+    undoes: bool = False
+    """Whether a run that fails is undone."""
+    named_by_module: bool = False
+    """Whether the task has no ``name=``, so that its stored name changes if it is moved."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """Every name under which a run of this task may be stored."""
+        return (self.name, *self.aliases)
+
+
+# --- Arguments of a look-up ---------------------------------------------------------------------------------
+# A look-up that can't accept those arguments is refused at decoration, before any effect is in doubt.
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+_KINDS = inspect.Parameter
+_POSITIONAL = (_KINDS.POSITIONAL_ONLY, _KINDS.POSITIONAL_OR_KEYWORD)
+
+
+class LookUpArguments:
+    """Maps an effect call's arguments, including defaults, to the signature of the look-up function.
+
+    Arguments are passed by position, or by keyword if the parameter order differs. ``self`` or ``cls`` is
+    passed if the look-up accepts it. Raises ConfigurationError if the signatures are incompatible.
+    """
+
+    def __init__(
+        self, effect: str, look_up: Callable[..., Any], function: Callable[..., Any], binder: Binder
+    ) -> None:
+        self._binder = binder
+        declared = list(inspect.signature(function).parameters.values())
+        self._own = declared[1:] if binder.first else declared
+        self._first = binder.first
+        self._by_name, self._with_first = self._chosen(effect, look_up)
+
+    def arguments(self, instance: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
+        return self._form(instance, self._binder.bind(args, kwargs), self._by_name, self._with_first)
+
+    def _chosen(self, effect: str, look_up: Callable[..., Any]) -> tuple[bool, bool]:
+        try:
+            signature = inspect.signature(look_up)
+        except (TypeError, ValueError):
+            return False, False  # A C function has no signature, so a mismatch appears only when called.
+        example = {p.name: _example(p) for p in self._own}
+        for with_first in (True, False) if self._first else (False,):
+            for by_name in (False, True):
+                args, kwargs = self._form(self._first, example, by_name, with_first)
+                if _fits(signature, args, kwargs):
+                    return by_name, with_first
+        names = ", ".join(p.name for p in self._own) or "none"
+        method = f" (optionally preceded by {self._first!r})" if self._first else ""
+        raise ConfigurationError(
+            f"effect {effect}: its look-up {getattr(look_up, '__qualname__', look_up)}{signature} can't be "
+            f"called with the effect's parameters, which are: {names}{method}; give it the same parameters"
+        )
+
+    def _form(self, instance: Any, values: Mapping[str, Any], by_name: bool, with_first: bool) -> Arguments:
+        args = [instance] if with_first else []
+        kwargs: dict[str, Any] = {}
+        for parameter in self._own:
+            value = values[parameter.name]
+            if parameter.kind is _KINDS.VAR_POSITIONAL:
+                args.extend(value)
+            elif parameter.kind is _KINDS.VAR_KEYWORD:
+                kwargs.update(value)
+            elif parameter.kind in _POSITIONAL and not by_name:
+                args.append(value)
+            else:
+                kwargs[parameter.name] = value
+        return tuple(args), kwargs
+
+
+def _example(parameter: inspect.Parameter) -> Any:
+    """Return a traceable dummy argument: the parameter's name, or a non-clashing name if it is variadic."""
+    if parameter.kind is _KINDS.VAR_POSITIONAL:
+        return (f"*{parameter.name}",)
+    if parameter.kind is _KINDS.VAR_KEYWORD:
+        return {"_any_other": ""}
+    return parameter.name
+
+
+def _fits(signature: inspect.Signature, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    """Whether the dummy arguments bind to the signature without any two parameters being swapped."""
+    try:
+        arrived = signature.bind(*args, **kwargs).arguments
+    except TypeError:
+        return False
+    given = {*args, *kwargs}
+    return not any(
+        name in given and isinstance(value, str) and value != name for name, value in arrived.items()
+    )
+
+
+# --- Retries beyond the send horizon ------------------------------------------------------------------------
+# After the send horizon, an effect in doubt is held instead of resent, which surprises users who expect a
+# retry. These checks only warn. The horizon is enforced when the effect in doubt is called again.
+
+_checked: set[tuple[str, str]] = set()
+
+
+def check_effect(effect: EffectSpec) -> None:
+    """Warn at decoration if the effect's own ``retry=`` can outlast the send horizon."""
+    message = _horizon_warning(effect, effect.retry, f"effect {effect.name}")
+    if message is not None:
+        warnings.warn(message, EffectLogWarning, stacklevel=users_level())
+
+
+def check_task(task: TaskSpec, effect: EffectSpec) -> None:
+    """Warn, on a task's first call of an effect, if the task's retries can outlast the send horizon."""
+    pair = (task.name, effect.name)
+    if pair in _checked:
+        return
+    _checked.add(pair)
+    message = _horizon_warning(effect, task.retry, f"task {task.name}")
+    if message is not None:
+        warn(message, task=task.name, effect=effect.name)
+
+
+def _horizon_warning(effect: EffectSpec, retry: Retry | None, who: str) -> str | None:
+    destination = effect.destination
+    horizon = destination.send_horizon() if destination else None
+    if destination is None or horizon is None or retry is None or effect.policy is not Policy.RESEND:
+        return None
+    longest = retry.longest_wait()
+    if longest <= horizon.total_seconds():
+        return None
+    return (
+        f"{who} may retry for {timedelta(seconds=round(longest))}, but resending to {destination.name} is "
+        f"safe for {horizon} only, counted from the first request (retention less margin): if effect "
+        f"{effect.name} is in doubt after that, it will be held. Retry sooner or less often, or give the "
+        "effect a look-up (in_doubt=)"
+    )
+
+
+# --- Repeats that bypass the policy -------------------------------------------------------------------------
+
+_RETRY_LIBRARIES = ("tenacity", "stamina", "backoff")
+
+
+def check_retry_decorators(effect: EffectSpec, function: Any) -> None:
+    """Warn at decoration if another library repeats the request inside an effect that must not resend."""
+    if effect.policy is Policy.RESEND or (effect.destination is not None and effect.destination.deduplicates):
+        return
+    # ``functools.wraps`` overwrites a wrapper's ``__module__``, but not its globals.
+    found = inspect.unwrap(function, stop=_retry_library)
+    if isinstance(found, partial):
+        check_retry_decorators(effect, found.func)
+    elif library := _retry_library(found):
+        warn(
+            f"effect {effect.name} wraps a retry decorator of {library}, which repeats the request after a lost "
+            f"answer, before the policy {effect.policy.value!r} can prevent a duplicate. Remove that "
+            "decorator, and declare retry=Retry(...) with not_applied= for the errors that are safe to retry"
+        )
+
+
+def _retry_library(function: Any) -> str:
+    package = str(getattr(function, "__globals__", {}).get("__name__", "")).partition(".")[0]
+    return package if package in _RETRY_LIBRARIES else ""
+
+
+def check_nested(inner: EffectSpec, outer: EffectSpec, attempt: RunningAttempt) -> None:
+    """Warn if ``inner`` is called inside an effect that may be resent without the protection it declares."""
+    contract, around = inner.destination, outer.destination
+    if outer.policy is not Policy.RESEND or (inner.policy is Policy.RESEND and contract is None):
+        return
+    if contract is not None and around is not None and contract.shares_keys_with(around):
+        return
+    if attempt.runtime.is_first("nested", inner.name, outer.name):
+        declared = f"policy {inner.policy.value!r}"
+        if inner.policy is Policy.RESEND and contract is not None:
+            declared = f"contract {contract.name}"
+        warn(
+            f"effect {inner.name} is called inside effect {outer.name} (run {attempt.run_id}), so it has no "
+            f"record of its own and its {declared} is ignored: a resend of {outer.name} repeats it. Call it "
+            f"from the task, or remove @effect from {outer.name}, or declare in_doubt='hold' there",
+            run_id=attempt.run_id,
+        )

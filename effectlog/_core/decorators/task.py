@@ -1,0 +1,584 @@
+"""Implements ``@durable_task``, which lets any worker execute stored calls of a function."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+import typing
+from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, fields
+from datetime import datetime, timedelta
+from types import MethodType
+from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
+
+from effectlog._base.printable import shown
+from effectlog._base.retry import Retry
+from effectlog._base.validation import (
+    OF_CALLS,
+    OF_TASKS,
+    answers,
+    hint_for_call,
+    no_attribute,
+    no_task,
+    refuse_options,
+    seconds,
+    texts,
+    whole,
+)
+from effectlog._core.context import log_for_once, publish_task_status
+from effectlog._core.decorators.functions import (
+    BoundFunctionWrapper,
+    FunctionWrapper,
+    all_names,
+    annotated,
+    argument_annotations,
+    by_reference,
+    callable_form,
+    is_async,
+    plain,
+    qualified_name,
+    refuse_generator,
+    refuse_subclass,
+    refuse_uncallable,
+    short_name,
+)
+from effectlog._core.decorators.registry import Definition, register
+from effectlog._core.decorators.spec import Annotation, TaskSpec
+from effectlog._core.keys import KeyTemplate, Seals, check_name, differing, fingerprints
+from effectlog.codec import encode_as, return_annotation
+from effectlog.errors import ConfigurationError, DecodingError, EncodingError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from effectlog.clock import Duration
+    from effectlog.codec import Codec
+
+P = ParamSpec("P")
+Q = ParamSpec("Q")
+R = TypeVar("R")
+Call_co = TypeVar("Call_co", covariant=True)
+Owner = TypeVar("Owner")
+Owner_contra = TypeVar("Owner_contra", contravariant=True)
+R_co = TypeVar("R_co", covariant=True)
+
+_KINDS = inspect.Parameter
+_VARIADIC = (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
+_Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
+"""The return type of an async task's call, assignable to any coroutine type with the same result.
+
+With ``Any`` as the type arguments, mypy could not choose between the two overloads of ``Task.__get__``.
+"""
+
+
+@overload
+def durable_task(function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R, _Awaited[R]]: ...
+@overload
+def durable_task(function: Callable[P, R], /) -> Task[P, R, R]: ...
+@overload
+def durable_task(
+    *,
+    name: str | None = None,
+    aliases: str | tuple[str, ...] | list[str] = (),
+    on: str | tuple[str, ...] | list[str] | None = None,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    concurrency: int | None = None,
+    concurrency_key: str | Callable[..., str] | None = None,
+    on_dead: Any = None,
+    on_failure: Literal["undo"] | None = None,
+    every: str | timedelta | None = None,
+    timezone: str | None = None,
+    missed: Literal["last", "all", "none"] | None = None,
+    overlap: Literal["queue", "skip"] | None = None,
+) -> _Decorator: ...
+def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 - options are listed by name
+    """Make a function a durable task. Use the decorator with or without options.
+
+    Args:
+        function: a function, static method or class method. Instance methods can't be stored.
+        name: the stored name, by default ``module.function``. After renaming the function, pass its old name.
+        aliases: additional stored names whose runs this function executes.
+        on: the event or events to subscribe to. Each ``emit`` of such an event creates one run.
+        retry: the policy for retrying the run after an attempt raises.
+        timeout: how long an attempt may take, in seconds or as a timedelta. An async task that times out is
+            cancelled, while a sync task is only reported. Time during which the whole process was suspended
+            (by an OS signal or with its host) does not count.
+        concurrency: the maximum number of this task's runs that execute at once, across all workers.
+        concurrency_key: a template over the parameters. Runs with the same key execute one at a time.
+        on_dead: a durable task taking ``(run_id: str, error: str)`` that is run for each dead letter. If that
+            task is declared later, pass its stored name.
+        on_failure: ``"undo"`` undoes the run's completed effects once it has failed for good; see
+            ``Run.undo``. While an effect is in doubt, the run is held instead. Excludes ``on_dead``.
+        every: the task's schedule, as a five-field cron expression (``"30 2 * * *"``) or a timedelta. The
+            task receives the scheduled time as ``tick``, a datetime in the schedule's time zone.
+        timezone: the time zone in which ``every`` is interpreted, such as ``"Europe/Paris"``. Default: UTC.
+        missed: which ticks still get a run when worker downtime makes them more than a minute late: the
+            ``"last"`` (the default), ``"all"`` (up to a hundred), or ``"none"``.
+        overlap: whether to ``"queue"`` (the default) or ``"skip"`` a tick while an earlier tick's run has not
+            ended. Queued runs execute one at a time, unless the task sets its own concurrency limit.
+
+    Raises:
+        ConfigurationError: an option is invalid, or another function has this name.
+        TypeError: the function is a generator function.
+    """
+    if function is not None:
+        return _declare(function)
+
+    def decorate(decorated: Any) -> Task[Any, Any, Any]:
+        refuse_options(f"@durable_task of {qualified_name(decorated)}", options, _OPTIONS, OF_TASKS)
+        return _declare(decorated, **options)
+
+    return decorate
+
+
+class _Decorator(typing.Protocol):
+    @overload
+    def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Task[P, R, _Awaited[R]]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
+
+
+def _declare(
+    function: Any,
+    *,
+    name: str | None = None,
+    aliases: str | tuple[str, ...] | list[str] = (),
+    on: str | tuple[str, ...] | list[str] | None = None,
+    retry: Retry | None = None,
+    timeout: Duration | None = None,
+    concurrency: int | None = None,
+    concurrency_key: str | Callable[..., str] | None = None,
+    on_dead: Any = None,
+    on_failure: str | None = None,
+    **schedule: Any,
+) -> Task[Any, Any, Any]:
+    refuse_uncallable(function, "@durable_task")
+    refuse_generator(function, "@durable_task")
+    inner = plain(function)
+    stored = qualified_name(function) if name is None else name
+    signature, call = callable_form(function, inner, stored)
+    limit = None if timeout is None else seconds(timeout, f"task {stored} (timeout", positive=True)
+    if concurrency is not None:
+        whole(concurrency, f"task {stored} (concurrency", least=1)
+    key = None
+    if concurrency_key is not None:
+        what = f"task {stored} (concurrency_key=)"
+        key = KeyTemplate(concurrency_key, inner, signature.parameters, what=what)
+    ticks = None
+    if schedule:
+        from effectlog._core.features.schedules.declared import schedule_of  # noqa: PLC0415 - most tasks have none
+
+        ticks = schedule_of(stored, signature, texts(aliases, f"task {stored}: aliases="), on, **schedule)
+        if ticks is not None and ticks.overlap == "queue" and concurrency_key is None:
+            concurrency = concurrency or 1
+    spec = TaskSpec(
+        name=stored,
+        function=call,
+        is_async=is_async(function),
+        signature=signature,
+        returns=Annotation(annotated(inner), return_annotation),
+        accepts=Annotation(annotated(inner), argument_annotations),
+        retry=Retry.checked(retry, f"task {stored}") or Retry(),
+        aliases=(
+            *texts(aliases, f"task {stored}: aliases="),
+            *(all_names(function)[1:] if name is None else ()),
+        ),
+        events=() if on is None else texts(on, f"task {stored}: on="),
+        timeout=limit,
+        concurrency=concurrency,
+        concurrency_key=key,
+        concurrency_template=concurrency_key if isinstance(concurrency_key, str) else None,
+        on_dead=_task_name(on_dead, stored),
+        schedule=ticks,
+        undoes=_undoes(on_failure, on_dead, stored),
+        named_by_module=name is None,
+    )
+    for text in (spec.name, *spec.aliases):
+        check_name(f"task {stored}: a name", text)
+    for text in spec.events:
+        check_name(f"task {stored}: an event", text)
+    _check_subscriber(spec)
+    definition = Definition(function)
+    register(spec, definition)
+    publish_task_status()  # This must happen before the program starts any child process.
+    return Task(function, spec, definition)
+
+
+_SCHEDULE = ("every", "timezone", "missed", "overlap")
+_OPTIONS = (*tuple(inspect.signature(_declare).parameters)[1:-1], *_SCHEDULE)
+
+
+def _task_name(task: Any, of: str) -> str | None:
+    if task is None or isinstance(task, str):
+        return task
+    if isinstance(task, _Options):
+        try:
+            task.spec.signature.bind(run_id="", error="")
+        except TypeError as error:
+            raise ConfigurationError(
+                f"task {of}: on_dead={task.spec.name} is called with (run_id: str, error: str), but it "
+                f"takes {task.spec.signature}: {error}"
+            ) from None
+        return task.spec.name
+    raise ConfigurationError(f"task {of}: on_dead= must name a durable task, not {type(task).__qualname__}")
+
+
+def _undoes(on_failure: object, on_dead: object, of: str) -> bool:
+    if on_failure is None:
+        return False
+    if on_failure != "undo":
+        raise ConfigurationError(
+            f"task {of}: on_failure={on_failure!r} is not 'undo'; to run a task for each dead letter, use on_dead="
+        )
+    if on_dead is not None:
+        raise ConfigurationError(
+            f"task {of}: on_failure='undo' excludes on_dead=, because both could reverse the same effect; "
+            "keep one of them"
+        )
+    return True
+
+
+def _check_subscriber(spec: TaskSpec) -> None:
+    """Raise ConfigurationError if an emitter would need information that a subscription can't store."""
+    if not spec.events:
+        return
+    parameter = payload_parameter(spec)
+    key = spec.concurrency_key
+    if key is not None and (spec.concurrency_template is None or key.fields - {parameter}):
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so its concurrency_key= must be a template over "
+            f"its payload {{{parameter}}} alone: the emitting process may not have the task's code"
+        )
+
+
+def payload_parameter(spec: TaskSpec) -> str:
+    """Return the name of the parameter that receives an event's payload, or raise ConfigurationError."""
+    takers = [p for p in spec.signature.parameters.values() if p.kind not in _VARIADIC]
+    required = [p.name for p in takers if p.default is p.empty]
+    names = [p.name for p in takers]
+    if not names or len(required) > 1:
+        raise ConfigurationError(
+            f"task {spec.name} is subscribed to an event, so it must take the payload as its one required "
+            f"parameter; its signature is {spec.signature}"
+        )
+    return required[0] if required else names[0]
+
+
+# --- Tasks and their call options ---------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class CallOptions:
+    """The options that ``with_options`` sets for a call."""
+
+    idempotency_key: str | None = None
+    delay: float = 0.0
+    at: datetime | None = None
+    correlation_id: str | None = None
+
+    def __str__(self) -> str:
+        given = [
+            f"{field.name}={shown(value)}"
+            for field in fields(self)
+            if (value := getattr(self, field.name)) != field.default
+        ]
+        return f" with {', '.join(given)}" if given else ""
+
+
+CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
+
+
+class _Options:
+    """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
+
+    if TYPE_CHECKING:  # Any annotation in this class would hide the function's ``__annotations__``.
+        _self_spec = typing.cast("TaskSpec", ...)
+        _self_options = CallOptions()
+
+    else:
+
+        def __getattr__(self, name: str) -> Any:
+            try:
+                return super().__getattr__(name)
+            except AttributeError as error:
+                stored = self.spec.name  # The fallback for a callable object, which has no ``__qualname__``.
+                written = getattr(self.__wrapped__, "__qualname__", stored).rpartition("<locals>.")[2]
+                raise no_attribute(stored, written, name, error) from None
+
+    @property
+    def spec(self) -> TaskSpec:
+        """The task's declaration."""
+        return self._self_spec
+
+    @property
+    def options(self) -> CallOptions:
+        """The call options set by ``with_options``."""
+        return self._self_options
+
+
+def _with_options(task: _Options, options: CallOptions) -> Any:
+    """Reapply the call options when a task is unpickled."""
+    return _declared(task).with_call_options(options)
+
+
+def _declared(task: Any) -> Any:
+    task = _unbound(task)
+    return task._self_parent if isinstance(task, _BoundTask) else task  # noqa: SLF001 - wrapt's own name
+
+
+class _BoundTask(_Options, BoundFunctionWrapper):
+    """A task on a class method or static method, accessed through its class."""
+
+    @property
+    def spec(self) -> TaskSpec:
+        return typing.cast("TaskSpec", self._self_parent.spec)
+
+    @property
+    def options(self) -> CallOptions:
+        return typing.cast("CallOptions", self._self_parent.options)
+
+    def with_options(self, **options: Any) -> Any:
+        """Return a copy of the task with call options. See ``Task.with_options``."""
+        refuse_subclass(self)
+        return self._self_parent.with_options(**options)
+
+    def once(self, key: str, /, *args: Any, **kwargs: Any) -> Any:
+        """Return the result of the one run with this key. See ``Task.once``."""
+        refuse_subclass(self)
+        return self._self_parent.once(key, *args, **kwargs)
+
+
+class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
+    """The static type of a class method task, whose first parameter is bound on attribute access."""
+
+    def __call__(self, cls: type[Owner_contra], /, *args: Q.args, **kwargs: Q.kwargs) -> Call_co: ...
+
+    def _result(self) -> R_co: ...
+
+
+class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
+    """A durable task. Calling it runs the plain function; ``log.enqueue`` and ``log.run`` make it durable."""
+
+    __module__ = "effectlog"  # Not ``shown_in``: set later, it would hide the wrapped function's module.
+
+    def __init__(
+        self, function: Any, spec: TaskSpec, definition: Definition, options: CallOptions | None = None
+    ) -> None:
+        super().__init__(function, _plain_call)
+        self._self_spec = spec
+        self._self_definition = definition
+        self._self_options = options or CallOptions()
+
+    def _self_described(self) -> str:
+        spec = self._self_spec
+        return f"task {spec.name}({', '.join(spec.signature.parameters)}){self._self_options}"
+
+    if TYPE_CHECKING:
+
+        def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call_co: ...
+
+        def _result(self) -> R_co: ...
+
+        @overload
+        def __get__(
+            self: _ClassMethodTask[Owner, Q, R, Call_co], instance: Any, owner: Any = None
+        ) -> Task[Q, R, Call_co]: ...
+        @overload
+        def __get__(self, instance: Any, owner: Any = None) -> Task[P, R_co, Call_co]: ...
+        def __get__(self, instance: Any, owner: Any = None) -> Any: ...
+
+    else:
+        __bound_function_wrapper__ = _BoundTask
+
+    def __reduce__(self) -> Any:
+        if self._self_options == CallOptions():
+            return super().__reduce__()
+        found = by_reference(self.__wrapped__)
+        if getattr(_declared(found), "_self_spec", None) is not self._self_spec:
+            raise pickle.PicklingError(
+                f"can't pickle task {self._self_spec.name}: another object has its place in its module"
+            )
+        return _with_options, (found, self._self_options)
+
+    def once(self, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Call_co:
+        """Return the result of the run with this idempotency key. All callers share that one run.
+
+        The first caller creates the run and executes it here, without a worker. Later callers, in any run or
+        process, wait for it and get its result, until the run is purged. Await the call if the task is
+        ``async def``; otherwise it blocks. Inside an attempt, the result is recorded for replay, and a long
+        wait parks the calling run. Elsewhere this is ``log.run`` on the process's one open log.
+        With a key from ``effectlog.web.IdempotencyKey``, it raises that module's RunUnderWay instead of
+        waiting for another caller's attempt or for a long delay.
+
+        Raises:
+            IdempotencyConflict: the key belongs to a run with different arguments.
+            RunFailed: the run failed; RunCancelled if it was cancelled.
+            RunHeld: outside attempts, if the run waits for a person.
+            ConfigurationError: the call is inside an effect, the runs would wait for each other, or the
+                process has no open log or several.
+        """
+        what = f"{short_name(self._self_spec.function)}.once(...)"
+        check_name(f"{what}: the key, its first argument,", key)
+        try:
+            bound(self._self_spec, args, kwargs)
+        except TypeError as error:
+            raise TypeError(f"{error}; {what} takes a key first, and then the task's arguments") from None
+        keyed = self.with_options(idempotency_key=key)
+        return typing.cast("Call_co", log_for_once(what)._once(what, keyed, args, kwargs))  # noqa: SLF001 - ours
+
+    def with_call_options(self, options: CallOptions) -> Task[P, R_co, Call_co]:
+        """Return a copy of the task with its call options replaced by ``options``."""
+        return Task(self.__wrapped__, self._self_spec, self._self_definition, options)
+
+    @answers("task.with_options(...)", OF_CALLS)
+    def with_options(
+        self,
+        *,
+        idempotency_key: str | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        correlation_id: str | None = None,
+    ) -> Task[P, R_co, Call_co]:
+        """Return a copy of the task with options for one call. Earlier options are kept unless overridden.
+
+        Args:
+            idempotency_key: enqueueing the same key again creates no new run until the first run is purged.
+            delay: how long until the run is due, in seconds or as a timedelta.
+            at: when the run is due, as a timezone-aware datetime.
+            correlation_id: an id that is passed on to every run that this run creates.
+
+        Raises:
+            ConfigurationError: ``delay`` is negative, ``at`` is naive, or both are given. Also raised if a
+                key or correlation id is empty, too long, or contains a NUL or a lone surrogate.
+        """
+        name, before = self._self_spec.name, self._self_options
+        due_in = 0.0 if delay is None else seconds(delay, f"task {name}: with_options(delay")
+        if idempotency_key is not None:
+            check_name(f"task {name}: an idempotency key", idempotency_key)
+        if correlation_id is not None:
+            check_name(f"task {name}: a correlation id", correlation_id)
+        if at is not None and not isinstance(at, datetime):
+            raise ConfigurationError(f"task {name}: at={at!r}; give a datetime with a time zone")
+        if at is not None and at.utcoffset() is None:
+            raise ConfigurationError(
+                f"task {name}: at={at.isoformat()} has no time zone; give one, as in "
+                f"datetime.now(UTC) + timedelta(hours=1)"
+            )
+        if at is not None and due_in:
+            raise ConfigurationError(f"task {name}: give delay= or at=, not both")
+        due = (before.delay, before.at) if delay is None and at is None else (due_in, at)
+        key = before.idempotency_key if idempotency_key is None else idempotency_key
+        options = CallOptions(key, *due, before.correlation_id if correlation_id is None else correlation_id)
+        return self.with_call_options(options)
+
+
+def _plain_call(wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:  # noqa: ARG001
+    return wrapped(*args, **kwargs)
+
+
+def _unbound(task: Any) -> Any:
+    """Unwrap a class method task, which Python 3.13 and later return as an ordinary bound method."""
+    return task.__func__ if type(task) is MethodType else task
+
+
+def spec_of(task: Any) -> TaskSpec:
+    """Return the task's declaration. Raise ConfigurationError if the argument is not a task."""
+    found = _unbound(task)
+    if isinstance(found, _Options):
+        # Bypass the task's ``__getattr__``, which would build an error message for a missing ``__self__``.
+        refuse_subclass(task.__wrapped__ if type(task) is Task else task)
+        return found.spec
+    raise no_task(found)
+
+
+def options_of(task: Any) -> CallOptions:
+    task = _unbound(task)
+    return task.options if isinstance(task, _Options) else CallOptions()
+
+
+# --- Stored arguments ---------------------------------------------------------------------------------------
+
+
+def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+    """Map parameter names to the given arguments, without defaults. Raise TypeError if they don't match."""
+    try:
+        return dict(task.signature.bind(*args, **kwargs).arguments)
+    except TypeError as error:
+        name = short_name(task.function)
+        hint = hint_for_call(name, kwargs, task.signature.parameters, CALL_OPTIONS)
+        raise TypeError(f"{name}() {error}{hint}") from None
+
+
+def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec, most: int) -> bytes:
+    """Encode the arguments for storage. An EncodingError names the task, parameter, type and remedy."""
+    try:
+        return encode_as(codec, dict(arguments), "arguments", most)
+    except EncodingError:
+        for name, value in arguments.items():
+            try:
+                encode_as(codec, value, name, most)
+            except EncodingError as error:
+                raise EncodingError(
+                    f"argument {name!r} of task {task.name} can't be stored: {error}. Pass an identifier "
+                    "(an id, a URL) and build the object inside the task",
+                    path=f"{name}{getattr(error, 'path', '')}",
+                    type_name=type(value).__qualname__,
+                ) from error
+        raise
+
+
+def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
+    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
+    return fingerprints(arguments, frozenset(), owner=task.name)
+
+
+def differing_parameters(
+    task: TaskSpec, stored: Mapping[str, str], given: Mapping[str, str], run_id: str, seals: Seals
+) -> list[str]:
+    """Return the parameters that differ between a run's stored call and a new call.
+
+    An omitted argument counts as its default. Raises OtherSecretError if the stored fingerprints were made
+    with a secret that this log does not have.
+    """
+    defaults: dict[str, Any] = {}
+    for name, parameter in task.signature.parameters.items():
+        if parameter.kind is _KINDS.VAR_POSITIONAL:
+            defaults[name] = ()
+        elif parameter.kind is _KINDS.VAR_KEYWORD:
+            defaults[name] = {}
+        elif parameter.default is not _KINDS.empty:
+            defaults[name] = parameter.default
+    bare = fingerprints(defaults, frozenset(), owner=task.name)
+    return differing(stored, seals.like(stored, given, run_id), seals.like(stored, bare, run_id))
+
+
+def call_arguments(task: TaskSpec, data: bytes, codec: Codec) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Decode the stored arguments into the ``(args, kwargs)`` for calling the task.
+
+    Raises DecodingError if the arguments can't be rebuilt. Raises TypeError, naming the parameter, if they no
+    longer match the task's signature.
+    """
+    values = codec.decode(data, task.accepts.value)
+    if not isinstance(values, dict):
+        raise DecodingError("the stored arguments are not a mapping of names", path="args", type_name="")
+    _check_fit(task, values)
+    call = inspect.BoundArguments(task.signature, values)
+    return call.args, call.kwargs
+
+
+def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
+    parameters = task.signature.parameters
+    unknown = [name for name in values if name not in parameters]
+    missing = [
+        name
+        for name, parameter in parameters.items()
+        if name not in values and parameter.default is _KINDS.empty and parameter.kind not in _VARIADIC
+    ]
+    if unknown or missing:
+        parts = [f"has no parameter {name!r} any more" for name in unknown]
+        parts += [f"needs a parameter {name!r} that the run doesn't have" for name in missing]
+        raise TypeError(
+            f"the stored arguments no longer fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
+            "Give new parameters a default, keep old ones, then 'effectlog retry' the run"
+        )

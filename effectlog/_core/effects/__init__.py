@@ -1,0 +1,1 @@
+"""Runs one effect call or wait. Start with ``Call``: replay, doubt, *started* record, request, outcome."""

@@ -1,0 +1,220 @@
+"""Decides whether a request's exception means success, a delay, failure, a retry or doubt.
+
+The outcome is recorded before the call acts on it. A request counts as not applied only if the exception
+proves that nothing happened. Without proof of the outcome, the effect stays in doubt.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.contract import Verdict
+from effectlog._base.error_info import declared_failure, describe
+from effectlog._base.model import Policy
+from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
+from effectlog._core.effects import doubt_policy
+from effectlog._core.effects.doubt import park_for
+from effectlog._core.effects.sync_or_async import Sleep
+from effectlog._core.features.limits.slots import note_slow_down
+from effectlog._core.keys import shown
+from effectlog.codec import convert
+from effectlog.errors import DecodingError, EffectHeld, EffectLogControl
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from effectlog._core.context import Request
+    from effectlog._core.effects.journal import CallState
+
+logger = logging.getLogger("effectlog")
+
+IN_FLIGHT_BUDGET = 120.0
+"""Seconds to keep retrying on "another request is in flight" responses before releasing the run."""
+
+_NOT_TAKEN = {401, 408, 409, 425, 429}
+"""HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
+_AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
+"""What a function may raise because a client has refused its request."""
+
+
+async def after_error(
+    state: CallState, error: BaseException, request: Request | None = None
+) -> tuple[bool, Any]:
+    """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
+    if request is not None and request.refused is not None and isinstance(error, _AFTER_REFUSAL):
+        # An earlier request may have been applied, and a client refused the next. A retry would end alike.
+        state.finish(c.RequestOutcome.UNKNOWN, request.refused, hold=True)
+        state.hold(str(request.refused))
+    verdict = _judge(state, error)
+    if verdict is Verdict.APPLIED:
+        return _take_existing(state, error)
+    if verdict is Verdict.IN_FLIGHT:
+        await _after_in_flight(state, error)
+        return False, None
+    if verdict is Verdict.KEY_MISUSED:
+        state.finish(c.RequestOutcome.UNKNOWN, error)
+        state.hold(_misused(state, error))
+    if isinstance(error, state.spec.final):
+        state.finish(c.RequestOutcome.FINAL, error)
+        raise declared_failure(
+            describe(error), state.spec.final, state.attempt.run_id, state.call.key
+        ) from error
+    if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
+        new_key = _has_used_its_key_up(state, error, verdict)
+        state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
+    else:
+        state.finish(c.RequestOutcome.UNKNOWN, error, hold=_may_have_lost_its_key(state, error, request))
+    slowed = note_slow_down(state, error)
+    if state.attempt.is_left_behind(state.call.key):
+        raise error
+    await _before_next_try(state, error, slowed=slowed)
+    return False, None
+
+
+def _judge(state: CallState, error: BaseException) -> Verdict:
+    destination = state.spec.destination
+    if destination is None or not isinstance(error, Exception):
+        return Verdict.UNKNOWN
+    try:
+        verdict = destination.classify(error)
+    except Exception:
+        logger.exception(
+            "effectlog: the classifier of %s failed, so the error is left unclassified", destination.name
+        )
+        return Verdict.UNKNOWN
+    return verdict if isinstance(verdict, Verdict) else Verdict.UNKNOWN
+
+
+def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdict) -> bool:
+    """Whether the destination reported a failure and its contract requires a new key after failures.
+
+    Without a reported failure the key is reused, so the destination can still detect a duplicate.
+    """
+    destination = state.spec.destination
+    if destination is None or destination.failure_rule != "new_key":
+        return False
+    from effectlog.destinations.responses import read_answer  # noqa: PLC0415 - large, and few need it
+
+    response = read_answer(error)
+    if response.retries:
+        return False  # The client retried, so this is not the response to the first request.
+    if verdict is Verdict.NOT_APPLIED:  # The contract recognises the response.
+        return bool(response.status or response.codes)
+    if response.status is None:
+        return bool(response.body)
+    return response.status // 100 in {2, 4} and response.status not in _NOT_TAKEN
+
+
+def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
+    """Handle an error that proves the operation exists. The result comes from the error or a look-up."""
+    logger.info(
+        "effectlog: effect %r exists at the destination: %s", state.call.key, error, extra=state.extra
+    )
+    state.exists = True
+    value = _named_by(state, error)
+    if value is not None and _fits(state, value):
+        return True, state.complete(value)
+    if state.spec.look_up is None and _fits(state, None):
+        return True, state.complete(None)
+    state.finish(c.RequestOutcome.UNKNOWN, error)
+    if state.spec.look_up is None:
+        state.hold(
+            f"the destination already has the operation ({error}), but the value it reported ({value!r}) "
+            "can't be the declared result; resolve the effect with the right value, or give it a look-up"
+        )
+    return False, None
+
+
+def _named_by(state: CallState, error: BaseException) -> Any:
+    destination = state.spec.destination
+    assert destination is not None  # noqa: S101 - its classifier gave the verdict
+    try:
+        return destination.existing(error)
+    except Exception:
+        logger.exception("effectlog: existing= of %s failed, so it supplies no result", destination.name)
+        return None
+
+
+def _fits(state: CallState, value: Any) -> bool:
+    try:
+        convert(value, state.spec.returns.value)
+    except DecodingError:
+        return False
+    return True
+
+
+async def _after_in_flight(state: CallState, error: BaseException) -> None:
+    """Wait while the destination executes another request with this key. Uses up no attempt or retry."""
+    state.finish(c.RequestOutcome.UNKNOWN, error)
+    if state.attempt.is_left_behind(state.call.key):
+        raise error
+    destination = state.spec.destination
+    assert destination is not None  # noqa: S101 - its classifier gave the verdict
+    state.tries -= 1
+    state.in_flight += 1
+    effect = state.effect
+    # Responses to earlier attempts count towards the backoff too, one for each request.
+    responses = max(state.in_flight, 0 if effect is None else effect.requests - 1)
+    grown = doubt_policy.in_flight_again(responses, destination.in_flight_wait.total_seconds())
+    pause = max(grown, _requested_delay(state, error))
+    if effect is not None:
+        pause = min(pause, doubt_policy.horizon_left(effect, destination, state.attempt.engine.store.clock))
+        state.attempt.resting.open(effect.key, time.monotonic() + pause, rests=True, binds=state.binds)
+        park_for(state, effect, pause, describe(error))
+    now = time.monotonic()
+    state.in_flight_since = state.in_flight_since or now
+    if now + pause - state.in_flight_since > IN_FLIGHT_BUDGET:
+        reason = f"effect {state.call.key!r} is still in flight at {destination.name}: {error}"
+        state.attempt.release_when_quiet(reason, back_in=pause)
+        raise state.attempt.signal() from error
+    await Sleep(state.attempt, pause)
+
+
+def _misused(state: CallState, error: BaseException) -> str:
+    effect = state.effect
+    then = effect.fingerprints if effect else {}
+    now = state.attempt.runtime.seals.like(then, state.call.fingerprints, state.attempt.run_id)
+    ignored = f" (not compared: {', '.join(sorted(state.spec.ignore))})" if state.spec.ignore else ""
+    return (
+        f"the destination has this key with other parameters: {error}. The arguments' fingerprints were "
+        f"{shown(then)} and are {shown(now)}{ignored}, so the change is in data that the function reads "
+        "itself. The first request may have been applied: check the destination, then resolve the effect; "
+        "NotApplied(new_operation=True) sends it again under a new id"
+    )
+
+
+def _may_have_lost_its_key(state: CallState, error: BaseException, request: Request | None) -> bool:
+    """Whether the policy is to resend although the destination may have dropped the key after a 5xx."""
+    contract = state.spec.destination
+    if contract is None or contract.after_5xx == "resend" or state.spec.policy is not Policy.RESEND:
+        return False
+    return may_be_5xx(error, seen=None if request is None else request.status)
+
+
+async def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> None:
+    """Sleep until the effect's next retry, or raise the error if the effect is not retried.
+
+    If the destination ``slowed`` all callers, the retry isn't counted and the rate limit sets the delay.
+    """
+    retry = state.spec.retry
+    if retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl):
+        raise error
+    if retry.ends_after_error(state.tries - slowed) or isinstance(error, retry.give_up_on):
+        raise error
+    state.attempt.check_open()  # The task body must not conclude that retries are exhausted.
+    if state.effect is not None and state.effect.unsettled and state.effect.policy is Policy.HOLD:
+        return  # A held effect is not resent, so no delay is needed.
+    if slowed:
+        state.tries -= 1
+        return
+    requested = _requested_delay(state, error)
+    await Sleep(state.attempt, retry.delay_after(state.tries, requested))
+
+
+def _requested_delay(state: CallState, error: BaseException) -> float:
+    """Return the retry delay in seconds that the destination requested. It still applies after a release."""
+    requested = retry_delay_of(error)
+    if requested:
+        state.attempt.not_before = max(state.attempt.not_before, time.monotonic() + requested)
+    return requested

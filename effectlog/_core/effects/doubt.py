@@ -1,0 +1,509 @@
+"""How a call in doubt proceeds: it waits, looks the operation up, or rests until a person decides."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import msgspec
+from msgspec import Struct
+
+from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable
+from effectlog._base.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, MarkKind, NotApplied, Unknown
+from effectlog._base.printable import shell_word
+from effectlog._base.user_warnings import warn
+from effectlog._base.validation import seconds
+from effectlog._core.attempt.attempt import StopReason, post_mark
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.concurrent_work import Parking, others_progressing
+from effectlog._core.clients.read_errors import retry_delay_of
+from effectlog._core.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
+from effectlog._core.effects.journal import as_answered
+from effectlog._core.effects.parking import PARK_AFTER, park
+from effectlog._core.effects.sync_or_async import (
+    CallLookUp,
+    Commit,
+    FindDead,
+    ReadRun,
+    Reread,
+    ShieldedCommit,
+    Sleep,
+    returned,
+)
+from effectlog._core.effects.waits import store_now
+from effectlog._core.features.limits.slots import count_look_up, note_slow_down
+from effectlog.codec import convert
+from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
+from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
+from effectlog.store.rules.effects import BY_LOOK_UP, LOOK_AGAIN_PREFIX, is_answered
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.effects.journal import CallState
+    from effectlog.errors import EffectLogControl
+    from effectlog.store.rows import EffectRow
+
+logger = logging.getLogger("effectlog")
+
+# --- Between checks -----------------------------------------------------------------------------------------
+# The run is parked only if it has no other active work. The wait ends early if the doubt is resolved
+# elsewhere. On the same machine, elapsed time is measured with the boot clock, which can't be adjusted.
+
+LONGEST_OUTAGE = 86_400.0
+"""Seconds to keep retrying a look-up that raises every time."""
+_DOUBT_POLL = 5.0
+"""Seconds between checks for an outside decision while a call waits in the worker."""
+
+
+_KEPT = {"sent": "sent_since", "asked": "looking_since", "answered": "unknown_since", "dead": "dead_since"}
+"""Maps mark names to the ``CallState`` timestamps that are carried from one attempt to the next."""
+
+
+class _Moment(Struct, frozen=True):
+    """A point in time, measured by both the store's clock and this machine's boot clock."""
+
+    wall: float
+    boot: float
+    boot_id: str
+
+
+_moment = msgspec.json.Decoder(_Moment).decode
+_encode = msgspec.json.Encoder().encode
+
+
+async def stay_in_doubt(
+    state: CallState, effect: EffectRow, seconds: float, why: ErrorInfo | None = None
+) -> None:
+    """Wait for ``seconds``, or until the effect's row changes. ``park_for`` may park the run meanwhile."""
+    attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
+    parking = Parking(attempt, own_calls=1)
+    attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
+    while left > 0 and attempt.stop_reason is None:
+        park_for(state, effect, left, why, parking)
+        await Sleep(attempt, min(left, _DOUBT_POLL))
+        left = end - time.monotonic()
+        if left > 0 and await reread_effect(state, effect):
+            return
+    if attempt.stop_reason in (StopReason.HELD, StopReason.WAITING):
+        remember(state, effect)
+
+
+def park_for(
+    state: CallState,
+    effect: EffectRow,
+    seconds: float,
+    why: ErrorInfo | None = None,
+    parking: Parking | None = None,
+) -> None:
+    """Park the run and raise RunWaiting if the wait exceeds ``PARK_AFTER`` and the run is otherwise idle.
+
+    ``why`` is the error shown to operators while the run is parked.
+    """
+    parking = parking or Parking(state.attempt, own_calls=1)
+    if seconds <= PARK_AFTER or parking.blocked_by():
+        return
+    key, until = state.attempt.resting.first()  # Another effect may be looked up sooner.
+    if (left := until - time.monotonic()) > PARK_AFTER:
+        remember(state, effect)
+        state.attempt.waits.why = why
+        park(state.attempt, c.Wait(MarkKind.DOUBT, key, delay=left), parking)
+
+
+async def reread_effect(state: CallState, effect: EffectRow) -> bool:
+    """Reread the effect and return whether it changed: an operator or an earlier owner may update it."""
+    with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
+        state.attempt.learn(await Reread(state.attempt, effect.key))
+    return state.effect is None or state.effect.version != effect.version
+
+
+# --- Times kept across attempts -----------------------------------------------------------------------------
+
+
+def remember(state: CallState, effect: EffectRow) -> None:
+    """Record each of the doubt's timestamps once, in the same batch that parks the run."""
+    attempt = state.attempt
+    settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
+    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    state.sent_since = time.monotonic() + left - settle
+    for name, attribute in _KEPT.items():
+        key, moment = _mark_key(attempt, effect, name), getattr(state, attribute)
+        if moment is not None and (MarkKind.DOUBT, key) not in attempt.waits.marks:
+            ago, clock = time.monotonic() - moment, attempt.engine.store.clock
+            value = _encode(_Moment(store_now(attempt) - ago, clock.boot() - ago, clock.identity))
+            post_mark(attempt, c.Mark(attempt.run_id, MarkKind.DOUBT, key, value=value, fence=attempt.fence))
+
+
+def recall(state: CallState, effect: EffectRow) -> None:
+    """Load the timestamps that earlier attempts recorded for the same doubt."""
+    for name, attribute in _KEPT.items():
+        mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(state.attempt, effect, name)))
+        if mark is not None and getattr(state, attribute) is None:
+            moment = _moment(mark.value or b"")
+            setattr(state, attribute, time.monotonic() - _ago(state.attempt, moment))
+
+
+def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
+    """Return how many times an operator has requested a new look-up of this effect."""
+    return sum(
+        kind is MarkKind.DOUBT and key.startswith(LOOK_AGAIN_PREFIX) and key.split(":", 2)[2] == effect.key
+        for kind, key in attempt.waits.marks
+    )
+
+
+def _mark_key(attempt: Attempt, effect: EffectRow, name: str) -> str:
+    """Return the mark key for a doubt's timestamp. Each new request or requested look-up changes the key.
+
+    The request count alone isn't unique, because it drops when a request turns out not to have been made. The
+    "sent" key also changes when an old request returns: a suspended owner may only just have sent it.
+    """
+    doubt = f"{effect.attempt}.{effect.requests}.{look_ups_requested(attempt, effect)}"
+    if name == "sent":
+        doubt += "".join(f".{number}" for number in effect.executing)
+    return f"{name}:{doubt}:{effect.key}"
+
+
+def _ago(attempt: Attempt, moment: _Moment) -> float:
+    clock = attempt.engine.store.clock
+    same = moment.boot_id == clock.identity
+    return max(0.0, clock.boot() - moment.boot if same else store_now(attempt) - moment.wall)
+
+
+# --- Look-ups -----------------------------------------------------------------------------------------------
+
+_SHORTEST_LOOK_UP, _LONGEST_LOOK_UP = 1.0, 60.0
+"""Bounds, in seconds, on the timeout of one look-up. Between them, the timeout is the look-up budget."""
+
+
+class _Proof(Struct, frozen=True):
+    """The conditions for trusting a "not found" look-up: requests have settled, earlier owners are dead."""
+
+    left: float
+    """Seconds until earlier requests must be visible at the destination."""
+    owner_dead: bool
+
+
+async def look_up(state: CallState, effect: EffectRow) -> None:
+    """Run one look-up. Then resolve the effect, wait for the next look-up, or hold the effect."""
+    if not await count_look_up(state):
+        return
+    # Check this before the look-up, because a request may arrive while the look-up runs.
+    proof = await _miss_conditions(state, effect)
+    began = time.monotonic()
+    found = await _call_look_up(state, effect)
+    state.look_ups += 1
+    state.attempt.observer.looked_up(effect, found)
+    if state.exists and isinstance(found, NotApplied):
+        found = Unknown()  # The destination reported that the operation exists, so its index is lagging.
+    match found:
+        case Applied(value):
+            await _settle_applied(state, effect, value)
+        case NotApplied(new_operation):
+            state.unknown_since = None
+            await _settle_not_applied(state, effect, proof, new_operation=new_operation)
+        case Unknown(retry_after):
+            left = _patience_left(state, began)
+            requested = _requested_delay(retry_after, state.spec.look_up)
+            pause = look_up_again(state.look_ups, requested, since=_since(state.looking_since))
+            await stay_in_doubt(state, effect, min(pause, max(0.05, left)), state.look_up_error)
+
+
+def _patience_left(state: CallState, began: float) -> float:
+    """Return the seconds left for further look-ups. Hold the effect if no time is left.
+
+    The budget starts at the first ``Unknown`` result. A look-up that raises doesn't count as a result,
+    because the provider may be down. Look-ups that raise are retried for a day, or for the budget if that is
+    longer. A budget of 0 allows exactly one look-up, whatever its outcome.
+    """
+    error, budget = state.look_up_error, state.spec.lookup_budget
+    state.looking_since = state.looking_since or began
+    if error is None:
+        state.unknown_since = state.unknown_since or began
+        waited, why = _since(state.unknown_since), ""
+    else:
+        budget = max(budget, LONGEST_OUTAGE) if budget else 0.0
+        waited, why = _since(state.looking_since), f"; it failed with {error.type}: {error.message}"
+    if waited >= budget:
+        state.hold(f"its look-up could not tell for {waited:.0f} s{why}")
+    return budget - waited
+
+
+def _since(moment: float | None) -> float:
+    return 0.0 if moment is None else time.monotonic() - moment
+
+
+def _requested_delay(retry_after: Any, look_up: Callable[..., Any] | None) -> float | None:
+    """Return the delay in seconds that a look-up requested, or None if it is missing or invalid."""
+    try:
+        return None if retry_after is None else seconds(retry_after, "Unknown(retry_after")
+    except ConfigurationError as error:
+        warn(str(error), look_up)
+        return None
+
+
+async def _miss_conditions(state: CallState, effect: EffectRow) -> _Proof:
+    attempt = state.attempt
+    settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
+    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    others = frozenset(
+        earlier.owner for earlier in attempt.run.attempts if earlier.number in effect.executing
+    )
+    if not others:
+        return _Proof(left, owner_dead=True)
+    if state.dead_since is None and others == await FindDead(attempt, others):
+        state.dead_since = time.monotonic()
+    if state.dead_since is None:
+        return _Proof(left, owner_dead=False)
+    # A suspended owner may have resumed and sent its request just before it died.
+    return _Proof(max(left, state.dead_since + settle - time.monotonic()), owner_dead=True)
+
+
+async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApplied | Unknown:
+    assert state.spec.look_up is not None  # noqa: S101 - the look-up policy requires it
+    assert state.spec.look_up_arguments is not None  # noqa: S101 - as above
+    request, call = state.request_scope(effect), state.call
+    request.sends_once = False
+    timeout = min(max(_SHORTEST_LOOK_UP, state.spec.lookup_budget), _LONGEST_LOOK_UP)
+    state.look_up_error = None
+    try:
+        args, kwargs = state.spec.look_up_arguments.arguments(call.instance, call.args, call.kwargs)
+        found = returned(await CallLookUp(request, state.spec.look_up, args, kwargs, timeout))
+    except Exception as error:
+        note_slow_down(state, error)
+        state.look_up_error = problem = describe(error)
+        logger.warning(
+            "effectlog: the look-up for effect %r of run %s failed, so the effect stays in doubt: %s: %s",
+            call.key,
+            state.attempt.run_id,
+            problem.type,
+            problem.message,
+            extra=state.extra,
+        )
+        return Unknown(retry_delay_of(error) or None)
+    if not isinstance(found, Applied | NotApplied | Unknown):
+        state.attempt.warn(
+            f"look-up {state.spec.name}",
+            f"the look-up of effect {state.spec.name} returned {type(found).__qualname__}; return "
+            "Applied(value), NotApplied() or Unknown(). It counts as Unknown",
+        )
+        return Unknown()
+    return found
+
+
+async def _settle_applied(state: CallState, effect: EffectRow, value: object) -> None:
+    try:
+        data, *_ = state.stored_form(convert(value, state.spec.returns.value))
+    except (EncodingError, DecodingError) as error:
+        state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
+    await _settle(state, effect, applied=True, result=data)
+
+
+async def _settle_not_applied(
+    state: CallState, effect: EffectRow, proof: _Proof, *, new_operation: bool
+) -> None:
+    if proof.left > 0:
+        # The destination's index may be lagging, or the first request may still be in transit.
+        state.looking_since = state.looking_since or time.monotonic()
+        pause = look_up_again(state.look_ups, since=_since(state.looking_since))
+        await stay_in_doubt(state, effect, min(proof.left, pause))
+    elif not proof.owner_dead:
+        state.hold("its look-up found nothing, but an earlier owner may still be alive and sending")
+    else:
+        await _settle(state, effect, applied=False, new_operation=new_operation)
+
+
+async def _settle(
+    state: CallState,
+    effect: EffectRow,
+    *,
+    applied: bool,
+    result: bytes | None = None,
+    new_operation: bool = False,
+) -> None:
+    outcome = await ShieldedCommit(
+        state.attempt,
+        c.SettleEffect(
+            state.attempt.run_id,
+            state.call.key,
+            applied,
+            by=BY_LOOK_UP,
+            result=result,
+            evidence=f"look-up in attempt {state.attempt.fence.attempt}",
+            new_operation=new_operation,
+            fence=state.attempt.fence,
+            seen=effect.version,
+        ),
+    )
+    if isinstance(outcome, c.EffectStored):
+        state.attempt.learn(outcome.effect)
+    elif isinstance(outcome, c.Refused):
+        # The stored row wins, even if this attempt had predicted a later version.
+        state.attempt.relearn(state.call.key, outcome.effect)
+    if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.NOT_OWNER:
+        raise state.attempt.lose()
+
+
+# --- Resting for a person -----------------------------------------------------------------------------------
+# This avoids cancelling concurrent work, and the answer may arrive meanwhile. Only the answer or the end of
+# the attempt ends such a call. The call never raises an exception that would let the body run a fallback.
+
+_REST_POLL = 0.1
+"""Seconds between checks that the attempt's other work is still making progress."""
+_BODY_WAKES = 0.01
+"""Seconds that the body gets to hear of a task that has ended, before a call beside it holds the run."""
+
+
+async def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> None:
+    """Wait for an answer to be recorded. End the attempt as held once its other work stops progressing.
+
+    Raises EffectHeld, or the matching control signal if the attempt ends for another reason.
+    """
+    attempt, key = state.attempt, state.call.key
+    attempt.resting.open(key, rests=True)
+    if await _is_answered_in_place(state, is_answered):
+        attempt.resting.open(key)
+        return
+    if attempt.stop_reason is None:
+        attempt.leave_resting(f"effect {key!r} {why}")
+    raise _signal(state, why)
+
+
+async def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> bool:
+    """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
+    attempt = state.attempt
+    while attempt.stop_reason is None and await _may_stay(state):
+        await Sleep(attempt, _REST_POLL)
+        if attempt.resting.is_time_to_look():
+            with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
+                await ReadRun(attempt)
+        if is_answered():
+            return True
+    return False
+
+
+async def _may_stay(state: CallState) -> bool:
+    """Whether the call may keep waiting. A sync effect on the event loop may not: it blocks other work."""
+    attempt = state.attempt
+    if not state.spec.is_async and running_loop() is not None:
+        return False
+    if not attempt.waits.in_body and not others_progressing(attempt):
+        await Sleep(attempt, _BODY_WAKES)  # The last other task may have just raised, which fails the run.
+    body = attempt.waits.body
+    return (isinstance(body, asyncio.Task) and body.done()) or others_progressing(attempt)
+
+
+def leave(state: CallState) -> NoReturn:
+    """End the attempt because the caller was cancelled. The next attempt resumes the approval or doubt.
+
+    If the caller keeps timing out before the doubt is resolved, the effect is eventually held.
+    """
+    attempt, effect, now = state.attempt, state.effect, time.monotonic()
+    if effect is not None and effect.unsettled and not attempt.resting.doubts.get(effect.key):
+        state.looking_since = state.looking_since or now
+        waited = now - state.looking_since
+        if waited > max(state.spec.lookup_budget, LONGEST_OUTAGE):
+            attempt.resting.doubts[effect.key] = f"its caller has left it repeatedly for {waited:.0f} s"
+            attempt.resting.open(effect.key)
+        else:
+            remember(state, effect)
+            attempt.waits.why = state.look_up_error
+            pause = now + look_up_again(state.look_ups + 1, since=waited)
+            requested = attempt.resting.until(effect.key)
+            attempt.resting.open(effect.key, requested if requested > now else pause)
+    if attempt.stop_reason is None:
+        attempt.leave_resting(f"the caller of effect {state.call.key!r} was cancelled")
+    raise _signal(state, "waits for an answer, and its caller was cancelled")
+
+
+def _signal(state: CallState, why: str) -> EffectLogControl:
+    """Return the control signal for a call that ends without an answer."""
+    attempt, key = state.attempt, state.call.key
+    if attempt.stop_reason is not StopReason.HELD:
+        return attempt.signal()
+    return EffectHeld(f"effect {key!r} of run {attempt.run_id} {why}", effect_key=key)
+
+
+# --- Answers of the wrong type ------------------------------------------------------------------------------
+# An answer is never withdrawn if an earlier version of the task may have acted on it.
+
+_START_DELAY = 0.02
+"""Seconds to allow for concurrent effect calls to start."""
+
+
+async def take_back_unfit(state: CallState, effect: EffectRow) -> bool:
+    """Reopen the doubt if the answer doesn't fit the return type. Return False if the answer is kept."""
+    problem = _misfit(state, effect) if is_answered(effect) else None
+    if problem is None:
+        return False
+    try:
+        return await _take_back(state, effect, problem)
+    except asyncio.CancelledError:
+        if state.attempt.interrupted:
+            raise
+        # A caller that catches a timeout could run a fallback and, for example, pay twice.
+        state.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
+        raise state.attempt.signal() from None
+
+
+async def _take_back(state: CallState, effect: EffectRow, problem: str) -> bool:
+    if _followed(state.attempt, effect):
+        await Sleep(state.attempt, _START_DELAY)
+        if _followed(state.attempt, effect):
+            return False
+    logger.warning(
+        # Don't log the reason, because it may contain the value that the person entered.
+        "effectlog: the answer of %s to effect %r of run %s doesn't fit the return type of %s, so the "
+        "effect is in doubt again; run 'effectlog show %s%s' for details",
+        effect.resolved_by,
+        effect.key,
+        state.attempt.run_id,
+        state.spec.name,
+        state.attempt.run_id,
+        store_flag(state.attempt.store_name),
+        extra=state.extra,
+    )
+    error = ErrorInfo(UNFIT_ANSWER, storable(problem[:MESSAGE_LIMIT]))
+    outcome = await Commit(
+        state.attempt, c.ReopenEffect(state.attempt.fence, effect.key, effect.version, error)
+    )
+    if isinstance(outcome, c.EffectStored):
+        state.attempt.learn(outcome.effect)
+    elif isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CHANGED:
+        state.attempt.relearn(effect.key, outcome.effect)
+    else:
+        raise state.attempt.lose()
+    return True
+
+
+def _misfit(state: CallState, effect: EffectRow) -> str | None:
+    """Explain why the answer doesn't fit the return type and how to fix it. Return None if it fits."""
+    returns = state.spec.returns.value
+    try:
+        value = state.attempt.runtime.codec.decode(effect.result or b"", returns)
+    except DecodingError:
+        return None  # Another process may be able to decode the value.
+    try:
+        as_answered(value, returns)
+    except DecodingError as error:
+        run_id = state.attempt.run_id
+        return (
+            f"{effect.resolved_by} answered with what {state.spec.name} is not declared to return: {error}. Nothing "
+            "is sent; give the right answer with "
+            f"'effectlog resolve {run_id} {shell_word(effect.key)} --applied JSON --by YOU'"
+        )
+    return None
+
+
+def _followed(attempt: Attempt, effect: EffectRow) -> bool:
+    """Whether the journal has records newer than the answer that this attempt has not reached yet."""
+    answered = effect.finished_at or 0.0
+    effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.called]
+    marks = attempt.waits.not_reached(*BODY_MARKS)
+    return any(other.started_at >= answered for other in effects) or any(
+        mark.at >= answered for mark in marks
+    )

@@ -1,0 +1,355 @@
+"""Compares an effect call with the journal, replays its result, and records its outcome.
+
+The caller receives the same value that a replay would return. Every return of the function is recorded.
+"""
+
+from __future__ import annotations
+
+import inspect
+from enum import Enum
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import msgspec
+from msgspec import json
+
+from effectlog._base.error_info import describe
+from effectlog._base.model import UNREADABLE_HERE, EffectState, ErrorInfo, Policy
+from effectlog._base.printable import effect_command
+from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.context import Request
+from effectlog._core.effects.doubt_policy import contract_of
+from effectlog._core.keys import Seals, differing, is_same_function
+from effectlog.codec import convert, declared, misfit
+from effectlog.errors import (
+    ConfigurationError,
+    DecodingError,
+    EffectConflict,
+    EffectHeld,
+    EffectLogError,
+    EncodingError,
+)
+from effectlog.store import commands as c
+from effectlog.store.rules.late_outcomes import is_late_outcome
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.decorators.spec import EffectCall, EffectSpec
+    from effectlog.errors import EffectLogControl
+    from effectlog.store.rows import EffectRow, Question
+
+
+_UNKEYED = Seals()
+
+
+class NextStep(Enum):
+    """The next step for an effect call, according to the journal."""
+
+    SEND = "send"
+    """The journal has no record, or only definite failures that may be retried."""
+    REPLAY = "replay"
+    """A result is recorded."""
+    RERAISE = "reraise"
+    """The effect failed permanently."""
+    DOUBT = "doubt"
+    """An earlier request has no outcome."""
+
+
+def next_step(effect: EffectRow | None, call: EffectCall, seals: Seals = _UNKEYED) -> NextStep:
+    """Return the next step for a call, given its journal record.
+
+    Raises EffectConflict if the key was used by another effect function or with other arguments. Raises
+    OtherSecretError if the secret needed to compare the arguments is missing.
+    """
+    if effect is None:
+        return NextStep.SEND
+    _check_same(effect, call, seals)
+    if effect.state is EffectState.COMPLETED:
+        return NextStep.REPLAY
+    if effect.state is EffectState.STARTED:
+        return NextStep.DOUBT
+    return NextStep.RERAISE if effect.final else NextStep.SEND
+
+
+def _check_same(effect: EffectRow, call: EffectCall, seals: Seals) -> None:
+    """Raise EffectConflict if the record belongs to a different function or different arguments."""
+    if effect.name != call.spec.name and not is_same_function(effect.name, call.spec.name):
+        raise EffectConflict(
+            f"effect key {call.key!r} of run {effect.run_id} belongs to {effect.name}, and was now used by "
+            f"{call.spec.name}, which was not called. Give {call.spec.name} a key of its own and leave the other's "
+            f"as it is: this run would send {effect.name} again under a new one, unless the call finds its "
+            "record by its arguments. After a rename give the old name as name=",
+            run_id=effect.run_id,
+            effect_key=call.key,
+            parameters=[],
+        )
+    stored = effect.fingerprints
+    given = seals.like(stored, call.fingerprints, effect.run_id)
+    if stored == given:
+        return
+    defaults = seals.like(stored, call.default_fingerprints(), effect.run_id)
+    names = [name for name in differing(stored, given, defaults) if name not in call.spec.ignore]
+    if names:
+        was = {name: stored.get(name, "absent") for name in names}
+        now = {name: given.get(name, "absent") for name in names}
+        raise EffectConflict(
+            f"effect {call.spec.name} of run {effect.run_id} was recorded under key {call.key!r} with "
+            f"another {', '.join(names)} (fingerprints {was}, now {now}), so it was not called again. If "
+            "both calls are one operation, list the arguments that may differ in ignore=, and retry the "
+            "run. If not, add the differing values to the key and retry the run. The recorded call keeps its "
+            "record if the effect is a module-level function whose key is a template over plain arguments, "
+            "without ignore=; otherwise change the key for new runs alone",
+            run_id=effect.run_id,
+            effect_key=call.key,
+            parameters=names,
+        )
+
+
+# --- Replay -------------------------------------------------------------------------------------------------
+
+_FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
+"""Seconds before a run can be claimed again after this process failed to read one of its results."""
+
+
+def recorded_result(attempt: Attempt, spec: EffectSpec, effect: EffectRow) -> Any:
+    """Return the effect's recorded result as the declared return type, without sending a request."""
+    if effect.result is None:
+        raise _unstorable(effect.run_id, effect.key, effect.result_error or "")
+    returns = spec.returns.value
+    try:
+        value = attempt.runtime.codec.decode(effect.result, returns)
+    except DecodingError as error:
+        if error.damaged:
+            raise DecodingError(
+                f"the recorded result of effect {effect.key!r} of run {effect.run_id} is damaged in the "
+                f"store, and the effect is not sent again: {error}",
+                path=error.path,
+                type_name=error.type_name,
+                damaged=True,
+            ) from error
+        raise released(
+            attempt,
+            f"{error}; the type occurs in the recorded result of effect {effect.key!r}, so only a process "
+            "that knows it can resume the run",
+        ) from error
+    return _as_declared(attempt, spec, effect, value, returns)
+
+
+def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
+    """Return the error for a result that couldn't be stored. The first call and every replay raise it."""
+    command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
+    return EncodingError(
+        f"effect {key!r} of run {run_id} was completed, but its result could not be stored: {problem}. It is "
+        f"not sent again; supply the value with '{command}'",
+        path=getattr(cause, "path", "result"),
+        type_name=getattr(cause, "type_name", ""),
+        effect_key=key,
+    )
+
+
+def released(attempt: Attempt, reason: str) -> EffectLogControl:
+    """Release the run without using up an attempt: another process may be able to read the result."""
+    attempt.unreadable_here = True
+    # The delay doubles with each consecutive failed read, since only a deploy can fix it.
+    pause = _FIRST_PAUSE * 2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE)
+    attempt.refuse(reason, back_in=min(pause, _LONGEST_PAUSE))
+    return attempt.signal()
+
+
+def _as_declared(attempt: Attempt, spec: EffectSpec, effect: EffectRow, value: Any, returns: Any) -> Any:
+    """Return the value if it matches the effect's current return type. Otherwise release the run.
+
+    A value supplied by resolving the effect is converted first: its author may not have had the code.
+    """
+    if effect.resolved_by is None:
+        # If the value didn't match the type when it was recorded, the caller accepted it then. Accept it now.
+        found = None if effect.result_error is not None else misfit(value, returns)
+        if found is None:
+            return value
+        raise released(
+            attempt,
+            f"the recorded result of effect {effect.key!r} is {found}, and {spec.name} is now declared "
+            f"to return {declared(returns)}; the effect is not sent again. Deploy a declaration that takes "
+            "in both types, or the earlier declaration, and the run will resume",
+        )
+    if is_late_outcome(effect.resolved_by):
+        return value
+    try:
+        return as_answered(value, returns)
+    except DecodingError as error:
+        raise released(
+            attempt,
+            f"effect {effect.key!r} was resolved by {effect.resolved_by} with a value that {spec.name} "
+            f"is not declared to return: {error}. Deploy a declaration that accepts it to resume the run",
+        ) from error
+
+
+def as_answered(value: Any, returns: Any) -> Any:
+    """Convert a person's answer to the effect's return type, or raise DecodingError.
+
+    A string is accepted for a number, because every cell of an exported table is a string.
+    """
+    try:
+        return convert(value, returns)
+    except DecodingError:
+        number = _number(value) if isinstance(value, str) else None
+        if number is None:
+            raise
+        return convert(number, returns)
+
+
+def _number(text: str) -> int | float | None:
+    try:
+        return json.decode(text, type=int | float)
+    except msgspec.DecodeError:
+        return None
+
+
+# --- One call's state ---------------------------------------------------------------------------------------
+
+
+class NeedsDecision(EffectHeld):
+    """The call needs a decision by a person or a program. ``Call.run`` catches this and waits."""
+
+
+class CallState:
+    """The state of one effect call. An attempt has at most one active call per effect key."""
+
+    # Few calls change these, so a call starts with the class's values.
+    tries = 0
+    exists = False
+    """Whether the destination has reported that it already has the operation."""
+    in_flight = 0
+    in_flight_since: float | None = None
+    look_ups = 0
+    # ``remember`` and ``recall`` carry the next four monotonic times from one attempt to the next.
+    sent_since: float | None = None
+    """The time by which all of the effect's requests had been sent."""
+    looking_since: float | None = None
+    unknown_since: float | None = None
+    """When the look-up first returned ``Unknown``."""
+    dead_since: float | None = None
+    """When all earlier owners that might have been sending a request were found dead."""
+    look_up_error: ErrorInfo | None = None
+    """The error raised by the last look-up, if any."""
+    question: Question | None = None
+    """The question that a person must approve before this call is sent."""
+    unapproved = False
+    """Whether the store requires an approval, even if the running code declares none."""
+    lane: int | None = None
+    """The lane of the rate limit's queue in which this call waited for its slot."""
+    stale = 0
+    """How many rate limit slots this call was granted but could not use in time."""
+    older_threads: Sequence[object] | None = None
+    """Under a Stripe contract, the threads that the function can't have started."""
+    caller: object = None
+    """The asyncio task or the thread that made the call."""
+    submitted: tuple[c.FinishEffect, Receipt] | None = None
+    """The record of the call's result or permanent failure, which the caller must wait for."""
+    follows_unkeyed = False
+    """Whether a request in doubt lacks the note that Stripe's SDK was given keys."""
+
+    def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
+        self.attempt = attempt
+        self.in_time = in_time
+        """Whether the call was made before the attempt began to stop."""
+        self.call = call
+        self.spec = call.spec
+
+    @property
+    def extra(self) -> dict[str, Any]:
+        """The ``extra`` fields for log records about this call."""
+        return self.attempt.extra | {"effect_key": self.call.key}
+
+    @property
+    def effect(self) -> EffectRow | None:
+        return self.attempt.journal.get(self.call.key)
+
+    @property
+    def binds(self) -> bool:
+        """Whether the caller is barred from running a fallback while this effect is in doubt.
+
+        The resend policy allows a fallback, because that policy already accepts a second request.
+        """
+        return self.spec.policy is not Policy.RESEND
+
+    def hold(self, reason: str) -> NoReturn:
+        """Hold the effect for a decision by raising NeedsDecision."""
+        raise NeedsDecision(reason, effect_key=self.call.key)
+
+    def settle(self, effect: EffectRow, otherwise: float = 0.0) -> float:
+        """Return the seconds a request may take to appear at the destination (no contract: ``otherwise``)."""
+        contract = contract_of(effect, self.spec)
+        declared = contract.settle.total_seconds() if contract else otherwise
+        return min(declared, self.attempt.runtime.longest_settle)
+
+    def request_scope(self, effect: EffectRow) -> Request:
+        """Return the request context that the effect's function and its look-up can read."""
+        return Request(
+            self.attempt,
+            self.call.key,
+            self.spec.destination,
+            effect.first_request,
+            effect.operation_id,
+            spec=self.spec,
+            follows_unkeyed=self.follows_unkeyed,
+        )
+
+    def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
+        info = error if isinstance(error, ErrorInfo) else describe(error)
+        command = c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more)
+        if outcome is c.RequestOutcome.FINAL:
+            self._record_for_good(command)
+        else:
+            self.attempt.record(command)
+
+    def _record_for_good(self, command: c.FinishEffect) -> None:
+        receipt = Receipt(f"effect {self.spec.name}", self.call.function)
+        self.attempt.record(command, receipt)
+        self.submitted = command, receipt
+
+    def complete(self, value: Any) -> Any:
+        """Submit the *completed* record. Return the result as a replay would."""
+        if inspect.isawaitable(value):
+            refusal = awaitable_error(self.spec.name, value)
+            # The coroutine never ran, but the function that made it did.
+            self.finish(c.RequestOutcome.UNKNOWN, refusal)
+            raise refusal
+        try:
+            data, copy, not_as_declared = self.stored_form(value)
+        except BaseException as error:
+            # The request has completed. It must not be repeated, even though its result can't be stored.
+            info = describe(error)
+            problem = info.message if isinstance(error, EffectLogError) else f"{info.type}: {info.message}"
+            self._record_for_good(self.completion(None, problem))
+            if not isinstance(error, Exception):
+                raise
+            raise _unstorable(self.attempt.run_id, self.call.key, problem, error) from error
+        self._record_for_good(self.completion(data, not_as_declared))
+        return copy
+
+    def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:
+        """Return the encoded result, its decoded copy, and any mismatch with the declared return type.
+
+        The mismatch is stored, so that a replay can detect whether the declared type has changed since.
+        """
+        runtime, returns = self.attempt.runtime, self.spec.returns.value
+        data = runtime.stored(value, "the result takes", path="result")
+        copy = runtime.codec.decode(data, returns)
+        return data, copy, misfit(copy, returns)
+
+    def completion(self, data: bytes | None, problem: str | None) -> c.FinishEffect:
+        return c.FinishEffect(
+            self.attempt.fence, self.call.key, c.RequestOutcome.COMPLETED, result=data, result_error=problem
+        )
+
+
+def awaitable_error(name: str, value: Any) -> ConfigurationError:
+    """Return the error for a sync function that returned an awaitable. Close it if it is a coroutine."""
+    if inspect.iscoroutine(value):
+        value.close()
+    return ConfigurationError(
+        f"effect {name} is a sync function and returned an awaitable, which can't be a result; "
+        f"declare it with 'async def' and await inside"
+    )

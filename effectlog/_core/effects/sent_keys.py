@@ -1,0 +1,101 @@
+"""Notes which requests get stable keys from effectlog, and warns about functions that send no key.
+
+A contract deduplicates only requests that carry the same key. The warnings never stop a request.
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from effectlog._base.user_warnings import warn
+from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
+
+if TYPE_CHECKING:
+    from effectlog._core.effects.journal import CallState
+    from effectlog.store.rows import EffectRow
+
+_NOTE = "keys_supplied_in"
+"""A field of the stored contract: the last attempt to start a request, if all open requests got keys.
+
+Earlier builds ignore the field. When one of them resends, the field no longer matches the effect's attempt.
+"""
+_OWN_KEY = "If it sends a stable key of its own, declare own_key=True"
+_ever_keyed: dict[str, bool] = {}
+"""Whether an effect's function has used a key in any call that returned in this process, by name."""
+_warned: set[str] = set()
+
+
+def keys_were_supplied(effect: EffectRow) -> bool:
+    """Whether Stripe's SDK was given derived keys in each of the effect's open requests."""
+    return bool(json.loads(effect.destination or "{}").get(_NOTE) == effect.attempt)
+
+
+def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
+    """Prepare Stripe's SDK for a request. Return the contract to store, or None if it gets no note."""
+    supplies = patch_sdk()  # Under any contract, so that a key of the caller's own is seen.
+    if not supplies or not is_stripe(state.spec.destination):
+        return None
+    patch_on_import()  # The function itself may be the first to import the SDK.
+    state.older_threads = [*threading.enumerate(), *unbound_writer]
+    earlier = effect if effect is not None and effect.open_requests else None
+    state.follows_unkeyed = earlier is not None and not keys_were_supplied(earlier)
+    if state.follows_unkeyed:
+        return None
+    contract = state.spec.destination_json if earlier is None else earlier.destination
+    return _with_note(contract, state.attempt.fence.attempt)
+
+
+@lru_cache
+def _with_note(contract: str, attempt: int) -> str:
+    return json.dumps(json.loads(contract) | {_NOTE: attempt})
+
+
+def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
+    """Warn if a function has returned without a key, although its contract or its resend needed one."""
+    name, contract = state.spec.name, state.spec.destination
+    _ever_keyed[name] = keyed or _ever_keyed.get(name, False)
+    if keyed:
+        if state.older_threads is not None and any(one not in state.older_threads for one in unbound_writer):
+            _warn_once(
+                state,
+                "ran while a new thread sent a Stripe request under a random key. If the function started that "
+                "thread, a resend would apply the request twice: submit current_attempt().bind(function)",
+            )
+        return
+    if contract is not None and contract.deduplicates:
+        cure = "Send operation_id() as the idempotency key"
+        if is_stripe(contract) and not patch_sdk():
+            cure = "effectlog can't supply keys to this release of Stripe's SDK: pass request_options()"
+        _warn_once(
+            state,
+            f"returned without reading its operation id, so {contract.name} can't recognise a resend and "
+            f"would apply it twice. {cure}; a thread needs current_attempt().bind(...). {_OWN_KEY}",
+        )
+    elif resent:
+        _warn_of_duplicate(state)
+
+
+def check_resend(state: CallState) -> None:
+    """Warn already before a resend, which may never return, if earlier calls show that it has no key."""
+    if _ever_keyed.get(state.spec.name) is False:
+        _warn_of_duplicate(state)
+
+
+def _warn_of_duplicate(state: CallState) -> None:
+    if not state.spec.declared_doubt and not state.spec.transactional:
+        _warn_once(
+            state,
+            f"is resent after a doubt in run {state.attempt.run_id}, and its function doesn't read its "
+            "operation id, so the resend may be a duplicate. Send operation_id() as the idempotency key, or "
+            f"declare in_doubt='hold', a look-up, or in_doubt='resend' to accept duplicates. {_OWN_KEY}",
+        )
+
+
+def _warn_once(state: CallState, what: str) -> None:
+    spec, function = state.spec, state.call.function
+    if not spec.own_key and spec.name not in _warned:
+        _warned.add(spec.name)
+        warn(f"effect {spec.name} {what}", getattr(function, "__func__", function), **state.extra)

@@ -1,0 +1,141 @@
+"""Checks with the store whether a request needs a person's approval and has received it.
+
+A call that needs approval either raises or proceeds to its *started* record. The store accepts that record
+only if it matches the approved call.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import MarkKind
+from effectlog._core.attempt.attempt import stopped_by
+from effectlog._core.effects.doubt import rest
+from effectlog._core.effects.doubt_policy import named
+from effectlog._core.effects.sync_or_async import ShieldedCommit
+from effectlog._core.effects.waits import store_now
+from effectlog._core.features.approvals.declared import Asked
+from effectlog._core.keys import OtherSecretError, fingerprints
+from effectlog.errors import EffectConflict, EffectRejected, StoreError
+from effectlog.store import commands as c
+from effectlog.store.rows import Question
+from effectlog.store.rules.approvals import differing, newest, question_of, verdict_of
+
+if TYPE_CHECKING:
+    from effectlog._core.effects.journal import CallState
+    from effectlog.store.rows import MarkRow
+
+
+async def ask_first(call: CallState) -> None:
+    """Make sure that a person has approved the call, if approval is required.
+
+    Raises EffectHeld if no answer arrives in time, and EffectRejected if the call is rejected. Raises
+    EffectConflict if the stored question is about a different call with the same key.
+    """
+    try:
+        call.question = _question(call)
+    except OtherSecretError as error:
+        call.attempt.refuse(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
+        raise call.attempt.signal() from error
+    if call.question is None or (call.effect is not None and call.effect.unsettled):
+        return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
+    attempt, key = call.attempt, call.call.key
+    asked = _last_question(call)
+    if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.waits.marks:
+        # An answered call waits for no person, so it must not stop a body that goes on beside it.
+        attempt.resting.open(key)
+        attempt.resting.questions.add(key)
+    while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
+        attempt.resting.questions.add(key)
+        attempt.waits.learn(outcome.mark)
+        await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
+    attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
+    if isinstance(outcome, c.Refused):
+        _raise_refused(call, call.question, outcome)
+
+
+async def _ask(call: CallState, question: Question) -> c.Outcome:
+    attempt, key = call.attempt, call.call.key
+    try:
+        return await ShieldedCommit(attempt, c.Ask(attempt.fence, key, question))
+    except StoreError as error:
+        attempt.refuse(f"effect {key!r} needs an approval, but the question could not be stored: {error}")
+        raise
+
+
+def _is_over(call: CallState, asked: MarkRow) -> bool:
+    """Whether the question is answered, void or expired. The next ``Ask`` command returns which."""
+    marks, until = call.attempt.waits.marks, question_of(asked).until
+    expired = until is not None and until <= store_now(call.attempt)
+    return expired or any((kind, asked.key) in marks for kind in (MarkKind.ANSWER, MarkKind.VOID))
+
+
+def _raise_refused(call: CallState, question: Question, refused: c.Refused) -> None:
+    mark = refused.mark
+    if mark is not None and refused.reason is c.Refusal.REJECTED:
+        raise _rejected(call, mark)
+    if mark is not None and refused.reason is c.Refusal.CONFLICT:
+        raise _conflict(call, differing(question_of(mark), question))
+    raise stopped_by(call.attempt, refused)
+
+
+def check_unchanged(call: CallState, question: Question) -> None:
+    """Raise EffectConflict if a mutable argument, such as a list, has changed since the approval."""
+    asked = question.fingerprints
+    if (now := _sealed(call, asked)) != asked:
+        raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
+
+
+def _last_question(call: CallState) -> MarkRow | None:
+    marks = call.attempt.waits.marks
+    return newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
+
+
+def _question(call: CallState) -> Question | None:
+    """Return the call's approval question, or None if no approval is required or was ever requested."""
+    spec, arguments = call.spec, call.call.arguments
+    asked, approval = _last_question(call), spec.approval
+    if asked is None and not call.unapproved and (approval is None or not approval.is_needed(arguments)):
+        return None
+    prints = _sealed(call, None if asked is None else question_of(asked).fingerprints)
+    default = Asked(("Call ", spec.name, "?"), tuple(call.call.fingerprints))
+    text, not_shown = default if approval is None else approval.asked(arguments)
+    return Question(
+        spec.name,
+        None if spec.destination is None else named(spec.destination),
+        prints,
+        text=text,
+        not_shown=not_shown,
+        within=None if approval is None else approval.within,
+    )
+
+
+def _sealed(call: CallState, like: dict[str, str] | None) -> dict[str, str]:
+    prints = fingerprints(call.call.arguments, call.spec.ignore, owner=call.spec.name, whole=True)
+    return call.attempt.runtime.seals.whole(like, prints, call.attempt.run_id)
+
+
+def _rejected(call: CallState, answer: MarkRow) -> EffectRejected:
+    verdict, where = verdict_of(answer), f"effect {call.call.key!r} of run {call.attempt.run_id}"
+    why = f": {verdict.reason}" if verdict.reason else ""
+    what = "was not approved in time" if verdict.expired else f"was rejected by {answer.by}{why}"
+    return EffectRejected(
+        f"{where} {what}; nothing was sent, and this is final. To send it anyway, start a new run",
+        run_id=call.attempt.run_id,
+        effect_key=call.call.key,
+        by=answer.by,
+        reason=verdict.reason,
+        expired=verdict.expired,
+    )
+
+
+def _conflict(call: CallState, names: list[str]) -> EffectConflict:
+    return EffectConflict(
+        f"effect {call.call.key!r} of run {call.attempt.run_id} is not what a person was asked about: "
+        f"{', '.join(names)} differ{'s' if len(names) == 1 else ''}. Nothing was sent. An approval covers "
+        "only the original arguments, so call the effect with those, or start a new run",
+        run_id=call.attempt.run_id,
+        effect_key=call.call.key,
+        parameters=names,
+    )

@@ -1,0 +1,105 @@
+"""Keeps requests within the destination's rate limit and honours its requests to slow down.
+
+A call waits in the worker if its delay is short or the run has other active work. Otherwise the run is
+parked. A slot does not guarantee permission to send: every check is repeated after the wait.
+"""
+
+from __future__ import annotations
+
+import inspect
+import time
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import MarkKind
+from effectlog._core.attempt.concurrent_work import Parking
+from effectlog._core.clients.read_errors import slow_down_delay_of
+from effectlog._core.effects.parking import PARK_AFTER, blocked, park
+from effectlog._core.effects.sync_or_async import Commit, Sleep
+from effectlog._core.effects.waits import store_now
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from effectlog._base.contract import Destination
+    from effectlog._core.effects.journal import CallState
+
+_SINCE = time.time()
+"""Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""
+EARLY = 0.5
+"""Seconds before its slot at which a parked run resumes. Resuming late would waste rate limit capacity."""
+HONOURED_FOR = 86_400.0
+"""Slow-down responses use up no attempts for this many seconds after an effect's first request."""
+
+
+def limit_of(state: CallState, contract: Destination) -> c.Limit:
+    """Return the rate limit that the call's next request counts against."""
+    name, rate = contract.limit_name, contract.rate
+    waited = state.attempt.run.row.waited
+    if waited is not None and waited.key == name:
+        state.attempt.run.row.waited = None  # A slot covers only one request.
+        state.lane = waited.lane
+    if rate is None:
+        return c.Limit(name, lane=state.lane)
+    return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane)
+
+
+async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
+    """Wait until the call may check the rate limit again."""
+    attempt, contract = state.attempt, state.spec.destination
+    assert contract is not None  # noqa: S101 - only a contract has a rate limit
+    state.lane = turn.lane
+    parking, end = Parking(attempt, own_calls=1), time.monotonic() + turn.delay
+    what = f"the rate of {contract.limit_name}"
+    while (left := end - time.monotonic()) > 0:
+        if left > PARK_AFTER and not blocked(attempt, what, parking):
+            wait = c.Wait(MarkKind.RATE, contract.limit_name, delay=left - EARLY, lane=turn.lane)
+            park(attempt, wait, parking)
+        await Sleep(attempt, min(left, PARK_AFTER))
+        attempt.check_open()
+
+
+async def count_look_up(state: CallState) -> bool:
+    """Count a look-up against the rate limit. Return False after a wait: the caller must then start over."""
+    if state.spec.destination is None:
+        return True
+    outcome = await Commit(state.attempt, c.CountLookUp(limit_of(state, state.spec.destination)))
+    if isinstance(outcome, c.Refused) and outcome.turn is not None:
+        await wait_for_slot(state, outcome.turn)
+        return False
+    state.lane = None
+    return True
+
+
+def is_stale(state: CallState, reserved_at: float) -> bool:
+    """Whether this process was suspended for so long that other callers have used its rate limit slot.
+
+    The threshold doubles each time it is exceeded, so that a slow machine eventually sends the request.
+    """
+    rate = None if state.spec.destination is None else state.spec.destination.rate
+    if rate is None or time.monotonic() - reserved_at < rate.per.total_seconds() * 2**state.stale:
+        return False
+    state.stale += 1
+    return True
+
+
+def note_slow_down(state: CallState, error: BaseException) -> bool:
+    """Apply a destination's slow-down request to all callers. Return True if the error costs no attempt."""
+    attempt, contract, effect = state.attempt, state.spec.destination, state.effect
+    pause = slow_down_delay_of(error)
+    if not pause or contract is None:
+        return False
+    concerns_all: object = contract.concerns_all(error)
+    if inspect.isawaitable(concerns_all):
+        if inspect.iscoroutine(concerns_all):
+            concerns_all.close()
+        what = f"concerns_all= of {contract.name}"
+        attempt.warn(what, f"{what} returned an awaitable, which counts as False; declare it without 'async'")
+        return False
+    if not concerns_all:
+        return False
+    attempt.engine.post(
+        c.SlowDownAll(contract.limit_name, pause), until=attempt.lease_until, resolve=lambda *_: None
+    )
+    if effect is not None and store_now(attempt) - effect.started_at > HONOURED_FOR:
+        return False
+    attempt.waits.slowed = True
+    return True

@@ -1,0 +1,224 @@
+"""The steps of ``once`` inside an attempt: create or find the run, execute it if it is free, and wait."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.model import MarkKind, RunState
+from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import post_mark
+from effectlog._core.decorators.task import options_of, spec_of
+from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
+from effectlog._core.features.children.wait import RunWait, refuse_ancestors
+from effectlog._core.features.once.guest import Take
+from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
+from effectlog._core.features.undo.request import undo_of
+from effectlog._core.features.undo.task import undo_task
+from effectlog._core.runs.run import note_undo, results_of
+from effectlog._core.runs.run_here import claimable_in, trace_joined
+from effectlog.errors import ConfigurationError
+from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.attempt.calls import InFlight
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.runs.enqueue import Enqueuer
+    from effectlog._core.runs.run import Run
+    from effectlog._core.runs.service import RunService
+    from effectlog._core.telemetry.settings import Traced
+    from effectlog.store.protocol import Store
+    from effectlog.store.rows import RunEnd
+
+_LONGEST_UNATTENDED = 600.0
+"""Seconds between attempts of a caller whose worker doesn't have the task, and so won't notice its run."""
+
+
+class _ExecutingWait(RunWait):
+    """A wait for one run, which executes that run whenever it can be claimed."""
+
+    def __init__(
+        self, attempt: Attempt, what: str, run_ids: tuple[str, ...], service: RunService, task: TaskSpec
+    ) -> None:
+        super().__init__(attempt, what, run_ids)
+        self._service = service
+        self._spec = task
+        self._guest: InFlight | None = None
+        self._unattended = not attempt.host.takes_up(task.name)
+        self._backoff = min(2.0 ** min(attempt.fence.attempt - 1, 10), _LONGEST_UNATTENDED)
+        if self._unattended:
+            self.look_in = self._backoff
+
+    async def begin(self) -> None:
+        (run_id,) = self.run_ids
+        if self.attempt.waits.end_of(run_id) is None:
+            self.work(self.run_ids)
+            if self._unattended:  # The body may park the run before the first look, in every attempt.
+                _, self._guest = await Take(self.attempt, self._spec, run_id)
+
+    async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
+        while True:
+            if self._guest is not None:
+                self.work(run_ids)
+                await Join(self._guest, self.what)
+                self._guest = None
+            if (ended := await super().look(run_ids)) or not await self._take(*run_ids):
+                return ended
+
+    async def _take(self, run_id: str) -> bool:
+        """Begin an attempt of the run here. Return False if it isn't due, or its task has no room."""
+        attempt, task = self.attempt, self._spec
+        attempt.check_open()
+        due_in = await _ClaimableIn(attempt, self._service, run_id, task)
+        if self._unattended:
+            self.look_in = due_in if 0 < due_in < math.inf else self._backoff
+        if due_in == 0:
+            attempt.check_open()
+            _, self._guest = await Take(attempt, task, run_id)
+        return self._guest is not None
+
+
+class OnceCall(_ExecutingWait):
+    """One call of ``once``, or of ``log.run``, inside an attempt. ``task`` has the key among its options."""
+
+    _run: Run[Any]
+
+    def __init__(
+        self,
+        attempt: Attempt,
+        what: str,
+        enqueuer: Enqueuer,
+        task: Any,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> None:
+        super().__init__(attempt, what, (), enqueuer.service, spec_of(task))
+        key = options_of(task).idempotency_key
+        if key is None:
+            raise ConfigurationError(
+                f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each attempt "
+                "would make another run. Write task.once(key, ...), or call the function directly to make "
+                "it part of this run"
+            )
+        self._facts = [fact_key(name, key) for name in self._spec.names]
+        self._enqueuer = enqueuer
+        self._call = task, args, kwargs
+
+    def make(self, *, is_async: bool) -> Any:
+        """Return the run's result, or a coroutine that does."""
+        if not is_async:
+            return run_blocking(self.attempt, self._result())
+        coroutine = run_async(self.attempt, self._result)
+        self.attempt.unawaited[id(self)] = (self.what, coroutine)  # Removed when the coroutine is awaited.
+        return coroutine
+
+    async def _result(self) -> Any:
+        self.attempt.unawaited.pop(id(self), None)
+        self.attempt.waits.note_caller()
+        self.attempt.check_open()
+        (end,) = await self.ends()
+        await self._await_undo()
+        return results_of([self._run], [end])[0]
+
+    async def _await_undo(self) -> None:
+        """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
+        attempt = self.attempt
+        fact = attempt.waits.marks.get((MarkKind.FACT, undo_fact_key(self._run.id)))
+        if fact is not None:
+            attempt.waits.note_reached(MarkKind.FACT, fact.key)
+            undo = attempt.runtime.codec.decode(fact.value or b"")
+            wait = _ExecutingWait(attempt, self.what, (undo,), self._service, undo_task(self._spec))
+            (end,) = await wait.ends()
+            note_undo(self._run, end.state)
+
+    async def learn(self, ended: Mapping[str, RunEnd]) -> None:
+        """Record the undo's id before the failure, so that the wait for the undo follows without a gap."""
+        if self._spec.undoes and any(end.state is RunState.FAILED for end in ended.values()):
+            undo = await _FindUndo(self.attempt, self._service, self._run.id)
+            if undo is not None:
+                self._remember(undo_fact_key(self._run.id), undo)
+        await super().learn(ended)
+
+    async def begin(self) -> None:
+        attempt = self.attempt
+        marks = (attempt.waits.marks.get((MarkKind.FACT, key)) for key in self._facts)
+        fact = next(filter(None, marks), None)
+        if fact is None:
+            await self._create_or_find()
+            return
+        attempt.waits.note_reached(MarkKind.FACT, fact.key)
+        run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
+        command = self._enqueuer.command(*self._call, None, None)
+        self._run = self._enqueuer.handle(
+            self._spec, command, c.Created((run_id,), False, fingerprints), None
+        )
+        self.run_ids = (run_id,)
+        await super().begin()
+
+    async def _create_or_find(self) -> None:
+        attempt, spec = self.attempt, self._spec
+        with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
+            command = self._enqueuer.command(*self._call, attempt, producer.trace)
+            self.work((command.runs[0].id,))
+            if self._enqueuer.moved.is_due(spec, command.idempotency_key):
+                await _CheckMoved(attempt, self._enqueuer, spec)
+            (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,))
+            self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
+            assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
+            self.run_ids = (run.id,)
+            self.work(self.run_ids)
+            producer.made([run.id], created=run.created)
+            if not run.created:
+                await refuse_ancestors(attempt, self.what, (run.id,))
+            self._remember(self._facts[0], fact_value(run.id, outcome.fingerprints))
+            if not run.created and telemetry.traces():
+                await _TraceJoined(attempt, self._service, run.id, producer)
+
+    def _remember(self, key: str, value: object) -> None:
+        """Record which run it is. After a crash before that, an idempotency key finds the run again."""
+        attempt = self.attempt
+        data = attempt.runtime.codec.encode(value)
+        post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
+        attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
+        attempt.waits.note_reached(MarkKind.FACT, key)
+
+
+class _ClaimableIn(Read[float]):
+    service: RunService
+    run_id: str
+    task: TaskSpec
+
+    async def read(self, store: Store) -> float:
+        run = await store.summary(self.run_id)
+        return math.inf if run is None else await claimable_in(self.service, run.row, self.task)
+
+
+class _CheckMoved(Read[None]):
+    enqueuer: Enqueuer
+    task: TaskSpec
+
+    async def read(self, store: Store) -> None:  # noqa: ARG002 - the enqueuer reads it
+        await self.enqueuer.moved.check(self.task)
+
+
+class _FindUndo(Read["str | None"]):
+    service: RunService
+    run_id: str
+    shielded = True
+
+    async def read(self, store: Store) -> str | None:  # noqa: ARG002 - the service reads it
+        found = await undo_of(self.service, self.run_id)
+        return None if found is None else found.row.id
+
+
+class _TraceJoined(Read[None]):
+    service: RunService
+    run_id: str
+    producer: Traced
+
+    async def read(self, store: Store) -> None:  # noqa: ARG002 - the service reads it
+        await trace_joined(self.service, self.run_id, self.producer)

@@ -1,0 +1,118 @@
+"""Executes an attempt of another run in the slot of the attempt that waits for it.
+
+The guest belongs to the caller's owner and runs on that owner's event loop, so heartbeats, draining and
+closing treat it like any other attempt. It counts as an active call, so the caller's attempt ends after it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from effectlog._core.attempt.attempt import StopReason, record_failures
+from effectlog._core.effects.sync_or_async import Operation
+from effectlog._core.worker.execute_attempt import STOP_GRACE
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.attempt.calls import InFlight
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.worker.execute_attempt import RunningAttempts
+
+_POLL = 0.1
+"""Seconds between checks whether the caller's attempt has begun to end."""
+_hosting: set[asyncio.Task[None]] = set()
+"""Keeps the tasks alive, because an event loop refers to them only weakly."""
+
+
+class Taken(NamedTuple):
+    """The outcomes of the commands before the claim, and the guest's call if the claim got the run."""
+
+    outcomes: list[c.Outcome]
+    guest: InFlight | None
+
+
+class Take(Operation[Taken]):
+    """Commit ``before`` and a claim of the run in one transaction. Begin to execute a claimed run."""
+
+    attempt: Attempt
+    task: TaskSpec
+    run_id: str
+    before: tuple[c.Command, ...] = ()
+    shielded = True
+
+    def block(self) -> Taken:
+        return self._begin().result()
+
+    def wait(self) -> asyncio.Future[Taken]:
+        return asyncio.wrap_future(self._begin())
+
+    def _begin(self) -> Future[Taken]:
+        """Hand the work to the owner's loop, where no cancelled caller can leave a claimed run behind."""
+        attempt, host = self.attempt, self.attempt.host
+        if attempt.engine.inherited or host.loop.is_closed():
+            raise attempt.engine.closed_error()
+        if self.before:
+            record_failures(attempt)
+        taken: Future[Taken] = Future()
+        taken.set_running_or_notify_cancel()
+        key, call = attempt.enter_wait(f"run of {self.task.name}")
+
+        def start() -> None:
+            hosting = asyncio.create_task(self._host(taken, call))
+            _hosting.add(hosting)
+            hosting.add_done_callback(end)
+
+        def end(hosting: asyncio.Task[None]) -> None:
+            _hosting.discard(hosting)
+            attempt.leave(key)
+            if not taken.done():  # The claim failed, or the loop is being closed.
+                taken.set_exception(attempt.signal() if hosting.cancelled() else hosting.exception())
+
+        host.loop.call_soon_threadsafe(start, context=host.context.copy())
+        return taken
+
+    async def _host(self, taken: Future[Taken], call: InFlight) -> None:
+        caller = self.attempt
+        host: RunningAttempts = caller.host
+        sent, claim = time.monotonic(), host.claim_of(self.run_id, self.task)
+        *outcomes, claimed = await caller.engine.commit(
+            *self.before, claim, until=caller.lease_until, chain=caller.chain
+        )
+        if not isinstance(claimed, c.Claimed) or not claimed.runs:
+            taken.set_result(Taken(outcomes, None))
+            return
+        guest, running = host.start_guest(claimed.runs[0], self.task, sent)
+        caller.guests += (guest,)
+        try:
+            caller.release_guests()
+            taken.set_result(Taken(outcomes, call))
+            await _see_off(caller, guest, running)
+        finally:
+            caller.guests = tuple(other for other in caller.guests if other is not guest)
+
+
+async def _see_off(caller: Attempt, guest: Attempt, running: asyncio.Task[Any]) -> None:
+    """Wait for the guest. Once the caller ends, give it one lease period, and its requests their time."""
+
+    async def run_while(condition: Callable[[], bool]) -> None:
+        while not running.done() and condition():
+            await asyncio.wait({running}, timeout=_POLL)
+
+    await run_while(lambda: caller.stop_reason is None)
+    limit = time.monotonic() + caller.runtime.lease
+    await run_while(lambda: guest.stop_reason is None and time.monotonic() < limit)
+    if running.done():
+        return
+    guest.release_when_quiet()
+    limit = time.monotonic() + caller.runtime.lease
+    # A draining worker sets its own limit.
+    await run_while(lambda: guest.drained or time.monotonic() < guest.requests_due_at(limit))
+    if not running.done():
+        guest.end(StopReason.RELEASED)
+        await asyncio.wait({running}, timeout=STOP_GRACE)

@@ -1,0 +1,347 @@
+"""The built-in task that undoes a run's completed effects, the last completed first.
+
+Each task has an undo task of its own, ``undo:NAME``, so that only workers with the task's code claim it. Each
+undo is an ordinary effect of that run, which makes the run as safe against crashes as any other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import threading
+from concurrent.futures import Future
+from functools import cache, lru_cache
+from itertools import pairwise
+from typing import TYPE_CHECKING, Any, cast
+
+from msgspec.structs import replace
+
+from effectlog._base.error_info import describe
+from effectlog._base.model import EffectState, Policy
+from effectlog._base.retry import Retry
+from effectlog._core.attempt.changed_keys import EarlierRecords
+from effectlog._core.context import attempt_or_none
+from effectlog._core.decorators.registry import declared_effects
+from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
+from effectlog._core.effects.journal import next_step, recorded_result, released
+from effectlog._core.features.approvals.declared import Approval
+from effectlog._core.features.once.marks import joined_runs
+from effectlog._core.features.undo.declared import undos
+from effectlog._core.keys import fingerprints, is_same_function, new_run_id
+from effectlog.errors import (
+    DecodingError,
+    EffectConflict,
+    EffectFailed,
+    EffectLogError,
+    EffectRejected,
+    RunNotFound,
+)
+from effectlog.store.from_url import store_flag
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import NewRun
+from effectlog.store.rules.undo import (
+    PREFIX,
+    applied_after_all,
+    arguments_id,
+    child_key,
+    happened,
+    undoable_of,
+)
+from effectlog.store.working_set import mark_id
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog.store.commands import Undoable
+    from effectlog.store.rows import EffectRow, StoredRun
+
+logger = logging.getLogger("effectlog")
+
+_MOST_LISTED = 1000
+"""The length of each list in an undo's result, so that the result of a long run can still be stored."""
+_SPENT = "spent"
+"""The fate of an effect with which the run's own body has undone another."""
+
+
+def undo_run(run: StoredRun) -> NewRun:
+    """Build the child that undoes this run, in the trace of the run's last attempt.
+
+    It copies the run's arguments only for display, so a command without the workers' codec can build it.
+    """
+    task = PREFIX + run.row.task
+    return NewRun(
+        id=new_run_id(),
+        task=task,
+        args=run.args,
+        scope=f"task:{task}",
+        idempotency_key=child_key(run.row.id),
+        parent_id=run.row.id,
+        depth=run.depth + 1,
+        correlation_id=run.correlation_id,
+        trace=run.last_trace,
+    )
+
+
+def with_undo_tasks(tasks: Mapping[str, TaskSpec]) -> Mapping[str, TaskSpec]:
+    """Add the undo task of each task whose runs this process may have to undo."""
+    anything = bool(undos)
+    added = {PREFIX + name: undo_task(task) for name, task in tasks.items() if anything or task.undoes}
+    return {**added, **tasks} if added else tasks
+
+
+def undo_task(task: TaskSpec) -> TaskSpec:
+    return _undo_task(task.names, task.retry, task.concurrency)
+
+
+def is_undo_task(task: TaskSpec) -> bool:
+    return task.function is _undo_all
+
+
+def limit_names(task: TaskSpec) -> tuple[str, ...]:
+    """Return the names of a task and of its undo task, whose runs share the task's ``concurrency=``."""
+    own = tuple(name.removeprefix(PREFIX) for name in task.names) if is_undo_task(task) else task.names
+    return (*own, *(PREFIX + name for name in own))
+
+
+@lru_cache(maxsize=4096)  # A worker asks for its tasks before each claim.
+def _undo_task(names: tuple[str, ...], retry: Retry, concurrency: int | None) -> TaskSpec:
+    name, *aliases = (PREFIX + name for name in names)
+    anything = Annotation(_undo_all, lambda _: Any)
+    # A task may give up at its first error, but its undo shouldn't.
+    attempts = max(retry.max_attempts, Retry().max_attempts)
+    patient = Retry(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
+    signature = inspect.signature(_undo_all)
+    return TaskSpec(
+        name, _undo_all, True, signature, anything, anything, patient, tuple(aliases), concurrency=concurrency
+    )
+
+
+async def _undo_all() -> dict[str, list[str]]:
+    """Undo the parent's effects. Return the keys of those undone, failed and kept, and the runs that stay."""
+    attempt = cast("Attempt", attempt_or_none())
+    run_id = attempt.run.parent_id or ""
+    fates: dict[str, str] = {}
+    while True:  # A former owner may report late that one more effect happened.
+        run = await _read(attempt, run_id)
+        stored = _undoables(run)
+        left = [effect for effect in _last_first(run, stored) if effect.key not in fates]
+        if not left:
+            break
+        unspent = {effect.key: effect for effect in run.effects if fates.get(effect.key) != _SPENT}
+        earlier = EarlierRecords(run.effects, attempt.runtime.seals, attempt.extra)
+        for effect in left:
+            call, by_body = _call_for(attempt, effect, stored.get(effect.key), unspent, earlier)
+            if by_body is not None:
+                del unspent[by_body.key]
+                fates |= {effect.key: "undone", by_body.key: _SPENT}
+            else:
+                fates[effect.key] = await _undo_one(attempt, effect, call)
+    children = await attempt.engine.read(
+        attempt.engine.store.find(RunFilter(limit=_MOST_LISTED, parent_id=run_id))
+    )
+    runs = {child.row.id for child in children} | joined_runs(run.marks, attempt.runtime.codec)
+    found = {fate: [key for key in fates if fates[key] == fate] for fate in ("undone", "failed", "kept")}
+    found["runs"] = sorted(runs - {attempt.run_id})
+    return {name: listed[:_MOST_LISTED] for name, listed in found.items()}
+
+
+async def _read(attempt: Attempt, run_id: str) -> StoredRun:
+    run = await attempt.engine.read(attempt.engine.store.get(run_id))
+    if run is None:
+        raise RunNotFound(
+            f"run {run_id} was purged before its undo ended; undo the rest by hand", run_id=run_id
+        )
+    if run.damage is not None:
+        raise EffectLogError(f"run {run_id} can't be undone until it is repaired: {run.damage}")
+    if not run.row.state.ended or any(effect.unsettled for effect in run.effects):
+        raise EffectLogError(
+            f"run {run_id} was retried after its undo began, by an effectlog without undo; cancel it, "
+            "resolve its doubts, then retry this run"
+        )
+    return run
+
+
+def _undoables(run: StoredRun) -> dict[str, Undoable]:
+    """Return what was stored for undoing each effect, by effect key."""
+    marks = {mark_id(mark): mark for mark in run.marks}
+    found = {effect.key: marks.get(arguments_id(run.row.id, effect.key)) for effect in run.effects}
+    return {key: undoable_of(mark) for key, mark in found.items() if mark is not None}
+
+
+def _last_first(run: StoredRun, stored: Mapping[str, Undoable]) -> list[EffectRow]:
+    """Return the completed effects, the last completed first.
+
+    The order in which they started decides between equal times, and alone if the clock was set back.
+    """
+
+    def number(effect: EffectRow) -> int:
+        return stored[effect.key].number if effect.key in stored else -1
+
+    done = sorted(filter(happened, run.effects), key=number)
+    numbered = [effect for effect in done if effect.key in stored]
+    set_back = any(
+        number(one) < number(later) and later.started_at < one.started_at for one, later in pairwise(numbered)
+    ) or any((effect.finished_at or 0.0) < effect.started_at for effect in numbered)
+    return (done if set_back else sorted(done, key=lambda effect: effect.finished_at or 0.0))[::-1]
+
+
+async def _undo_one(attempt: Attempt, effect: EffectRow, call: EffectCall | None) -> str:
+    """Undo one effect, and return what became of it: ``undone``, ``failed`` or ``kept``."""
+    key = PREFIX + effect.key
+    if not _is_completed(attempt, key):
+        if call is None:
+            return "kept"
+        try:
+            await _perform(attempt, call)
+        except Exception as error:
+            if not _is_completed(attempt, key):  # Nobody needs its result, even if it can't be stored.
+                _stop_once(attempt, effect, error)
+                return "failed"
+    attempt.called.add(key)
+    return "undone"
+
+
+def _is_completed(attempt: Attempt, key: str) -> bool:
+    return key in attempt.journal and attempt.journal[key].state is EffectState.COMPLETED
+
+
+async def _perform(attempt: Attempt, call: EffectCall) -> None:
+    if call.spec.is_async:
+        await attempt.call_effect(call)
+        return
+    # Not the loop's pool: callers of ``once`` may occupy all of its threads while they wait for this undo.
+    bound, done = attempt.view.bind(attempt.call_effect), Future[object]()
+
+    def main() -> None:
+        try:
+            done.set_result(bound(call))
+        except BaseException as error:
+            done.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+
+    done.set_running_or_notify_cancel()
+    threading.Thread(target=main, name=f"effectlog-{attempt.task.name}", daemon=True).start()
+    await asyncio.wrap_future(done)
+
+
+def _stop_once(attempt: Attempt, effect: EffectRow, error: Exception) -> None:
+    """Raise the error. Return instead if the undo failed permanently, and a person has retried since.
+
+    No attempt can repeat such an undo, so the effects before it would otherwise never be undone.
+    """
+    key = PREFIX + effect.key
+    if not isinstance(error, EffectRejected) and not (key in attempt.journal and attempt.journal[key].final):
+        raise error
+    start = f"effect {effect.key!r} of run {effect.run_id} is not undone: "
+    if any(earlier.error and earlier.error.message.startswith(start) for earlier in attempt.run.attempts):
+        logger.warning(
+            "effectlog: effect %r of run %s stays done: its undo failed permanently, and run %s was retried",
+            *(effect.key, effect.run_id, attempt.run_id),
+            extra=attempt.extra,
+        )
+        return
+    cause = describe(error)
+    why = (
+        "its undo was not approved" if isinstance(error, EffectRejected) else f"{cause.type}: {cause.message}"
+    )
+    raise EffectFailed(
+        f"{start}{why}. Undo it by hand if needed; 'effectlog retry {attempt.run_id}"
+        f"{store_flag(attempt.store_name)}' then continues with the effects before it",
+        run_id=attempt.run_id,
+        effect_key=key,
+        type_name=cause.type,
+        message=cause.message,
+        traceback=cause.traceback,
+    ) from error
+
+
+def _call_for(
+    attempt: Attempt,
+    effect: EffectRow,
+    stored: Undoable | None,
+    journal: Mapping[str, EffectRow],
+    earlier: EarlierRecords,
+) -> tuple[EffectCall | None, EffectRow | None]:
+    """Return the call that undoes the effect, or the record in ``journal`` that has undone it already."""
+    if _is_completed(attempt, PREFIX + effect.key):
+        return None, None  # Its declaration may have changed since.
+    with_undo = [(spec, spec.undo) for spec in reversed(declared_effects()) if spec.undo is not None]
+    own = [(spec, undo) for spec, undo in with_undo if is_same_function(effect.name, spec.name)]
+    if stored is None:
+        return _by_hand(effect, _NOT_STORED) if own else None, None
+    named = [(spec, undo) for spec, undo in (*own, *with_undo) if is_same_function(stored.name, undo.name)]
+    if not named:
+        raise released(
+            attempt,
+            f"effect {effect.key!r} of run {effect.run_id} is undone by {stored.name}, which no effect in "
+            "this process has as undo=. Deploy that declaration; after a rename, give the old name as name=",
+        )
+    spec, undo = named[0]
+    try:
+        arguments = attempt.runtime.codec.decode(stored.arguments, undo.accepts.value)
+    except DecodingError as error:
+        if error.damaged:
+            raise
+        raise released(attempt, f"{error}; the undo of effect {effect.key!r} needs that type") from error
+    if not arguments.keys() >= set(undo.names):
+        return _by_hand(effect, _NOT_STORED), None
+    if applied_after_all(effect):
+        effect = replace(effect, result=effect.late_result, resolved_by=None)
+    if effect.result is None and undo.result is not None:
+        return _by_hand(effect, "its result was not stored"), None
+    result = None if undo.result is None else recorded_result(attempt, spec, effect)
+    call = undo.call(result, arguments, PREFIX + effect.key)
+    try:
+        own_call = journal.get(earlier.as_recorded(undo.call(result, arguments), journal).key)
+    except Exception:  # The body can't have made a call that has no key.
+        own_call = None
+    if own_call is None or not _may_have_undone(own_call, effect, call):
+        return call, None
+    if own_call.attempt < effect.attempt or own_call.started_at < (effect.finished_at or 0.0):
+        return _by_hand(effect, f"the run itself made {own_call.key} before this effect completed"), None
+    try:
+        next_step(own_call, call, attempt.runtime.seals)
+    except EffectConflict:  # Such as a partial refund.
+        return _by_hand(effect, f"the run itself made {own_call.key}, with other arguments"), None
+    return None, own_call
+
+
+def _may_have_undone(record: EffectRow, effect: EffectRow, undo: EffectCall) -> bool:
+    """Whether the record is a completed call of the undo's function that began after the effect began."""
+    is_undo = record.state is EffectState.COMPLETED and is_same_function(record.name, undo.spec.name)
+    return is_undo and record.started_at >= effect.started_at
+
+
+# --- Effects that only a person can undo --------------------------------------------------------------------
+
+_BY_HAND = "effectlog.undone_by_hand"
+_QUESTION = "Effect {effect} of run {run} needs a person: {why}. Undo it by hand, then approve."
+_NOT_STORED = "the arguments of its undo were not stored"
+"""The code that made the effect had no ``undo=`` for it, or an undo with fewer parameters."""
+
+
+async def _undone_by_hand(effect: str, run: str, why: str) -> None:
+    """Do nothing: the approval is the record that a person has undone the effect."""
+
+
+@cache
+def _by_hand_spec() -> EffectSpec:
+    approval = Approval(
+        _QUESTION,
+        None,
+        None,
+        function=_undone_by_hand,
+        owner=_BY_HAND,
+        parameters=("effect", "run", "why"),
+        ignore=frozenset(),
+    )
+    returns = Annotation(_undone_by_hand, lambda _: Any)
+    return EffectSpec(_BY_HAND, True, returns, Policy.RESEND, declared_doubt=True, approval=approval)
+
+
+def _by_hand(effect: EffectRow, why: str) -> EffectCall:
+    arguments = {"effect": effect.key, "run": effect.run_id, "why": why}
+    given = fingerprints(arguments, frozenset(), owner=_BY_HAND)
+    key = PREFIX + effect.key
+    return EffectCall(_by_hand_spec(), key, given, dict, _undone_by_hand, (), arguments, None, arguments)

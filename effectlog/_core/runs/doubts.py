@@ -1,0 +1,401 @@
+"""Lists effects in doubt, requests look-ups, and infers the type of result that a decision needs."""
+
+from __future__ import annotations
+
+import asyncio
+import types
+import typing
+from collections import Counter
+from contextlib import aclosing, suppress
+from enum import Enum
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, field
+
+from effectlog._base.contract import Destination
+from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, EffectState, Policy, RunState
+from effectlog._base.validation import encode_cursor
+from effectlog._core.clients.stripe_sdk import is_stripe
+from effectlog._core.decorators.registry import declared_effect, effect_names, effects_named
+from effectlog._core.effects.doubt_policy import past_horizon, stored_contract
+from effectlog._core.effects.sent_keys import keys_were_supplied
+from effectlog._core.runs.find import moment_of
+from effectlog._core.runs.records import effect_record, is_in_doubt
+from effectlog._core.runs.resolve import effect_of
+from effectlog.clock import utc
+from effectlog.codec.convert import as_floats, has_digits, numbers_like
+from effectlog.errors import ConfigurationError, DecodingError
+from effectlog.store import commands as c
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredRun
+from effectlog.store.rules.effects import is_answered
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
+    from datetime import datetime, timedelta
+
+    from effectlog._base.model import NotApplied
+    from effectlog._core.runs.service import RunService
+    from effectlog.clock import Clock
+    from effectlog.store.rows import EffectRow, Place, StoredDoubt
+
+
+# --- Listing doubts and choices -----------------------------------------------------------------------------
+# Invariant: a resend is labelled safe only if the stored contract guarantees that it is.
+
+_PAGE = 500
+_ACTIVE_STATES = frozenset({RunState.PENDING, RunState.RUNNING, RunState.WAITING})
+
+
+class DoubtFilter(Struct, frozen=True):
+    """Selects doubts. A doubt must match every field that is not None.
+
+    ``destination`` is a prefix of the contract's name and account, so ``bank`` matches ``bank/v1/live``.
+    ``effect`` is a suffix of the function's stored name. ``before`` excludes requests from that time on.
+    """
+
+    destination: str | None = None
+    effect: str | None = None
+    before: float | None = None
+
+    def takes(self, effect: EffectRow) -> bool:
+        return (
+            (self.destination is None or f"{_contract_name(effect)}/".startswith(f"{self.destination}/"))
+            and (self.effect is None or _is_named(effect.name, self.effect))
+            and (self.before is None or effect.started_at < self.before)
+        )
+
+
+def doubt_filter(
+    destination: Destination | str | None, effect: str | None, before: datetime | timedelta | None
+) -> DoubtFilter:
+    """Build a filter from a caller's arguments. Raises ConfigurationError for an invalid value."""
+    if isinstance(destination, Destination):
+        destination = _full_name(destination)
+    for name, given in (("destination", destination), ("effect", effect)):
+        if given is not None and not isinstance(given, str):
+            raise ConfigurationError(f"list_doubts({name}={given!r}): give its name as a string")
+    return DoubtFilter(destination, effect, moment_of("list_doubts", "before", before))
+
+
+def _is_named(stored: str, name: str) -> bool:
+    """Whether ``name`` equals the stored name or a dotted suffix of it: ``pay`` matches ``shop.bank.pay``."""
+    return f".{stored}".endswith(f".{name}")
+
+
+def _full_name(contract: Destination) -> str:
+    return "/".join(filter(None, (contract.name, contract.account)))
+
+
+def _contract_name(effect: EffectRow) -> str:
+    """Return ``name/account`` for the effect's contract, or an empty string if there is no contract."""
+    contract = contract_of(effect)
+    return "" if contract is None else _full_name(contract)
+
+
+def contract_of(effect: EffectRow) -> Destination | None:
+    """Return the contract stored with the effect's first request, or None if missing or unreadable."""
+    with suppress(DecodingError):
+        return stored_contract(effect)
+    return None
+
+
+async def doubts(
+    log: RunService, wanted: DoubtFilter, *, after: Place | None = None, page: int = _PAGE
+) -> AsyncGenerator[StoredDoubt]:
+    """Yield the effects in doubt that match the filter, oldest request first.
+
+    Reads ``page`` rows at a time. Raises ConfigurationError if the store can't list doubts.
+    """
+    while found := await log.engine.read(log.engine.reads.unsettled(page, after=after)):
+        gone = await log.gone(doubt.run for doubt in found)
+        for doubt in found:
+            in_doubt = is_in_doubt(doubt.run, doubt.effect, owner_gone=doubt.run.id in gone)
+            if in_doubt and wanted.takes(doubt.effect):
+                yield doubt
+        after = found[-1].place
+
+
+async def count_doubts(log: RunService, wanted: DoubtFilter) -> Counter[tuple[str, str]]:
+    """Count the matching doubts by effect name and contract."""
+    async with aclosing(doubts(log, wanted)) as listed:
+        return Counter([(doubt.effect.name, _contract_name(doubt.effect)) async for doubt in listed])
+
+
+def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
+    run, effect, clock = doubt.run, doubt.effect, log.engine.store.clock
+    contract = contract_of(effect)
+    resumes = run.state in _ACTIVE_STATES and effect.policy is not Policy.HOLD
+    return DoubtRecord(
+        place=encode_cursor(doubt.place),
+        run_id=run.id,
+        task=run.task,
+        state=run.state,
+        effect=effect_record(run, effect, log.codec, owner_gone=True),
+        policy=effect.policy,
+        account=None if contract is None else contract.account,
+        first_request=_first_request(effect),
+        may_be_alive=effect.executing,
+        next_look=utc(run.due_at) if resumes else None,
+        look_error=run.error if run.waits_for_doubt else None,
+        repeat=None if contract is None else _REPEAT[contract.on_repeat],
+        how_to_ask=None if contract is None else contract.look_up,
+        source=None if contract is None else contract.source,
+        choices=tuple(_choices(doubt, contract, clock)),
+    )
+
+
+def _first_request(effect: EffectRow) -> datetime:
+    return utc(effect.started_at if effect.first_request is None else effect.first_request.wall)
+
+
+_REPEAT = {
+    "replays": "gets the first answer again",
+    "returns_current": "returns the object's current state",
+    "rejects": "is rejected with an error that proves that the operation exists",
+    "drops": "is accepted and silently dropped",
+    "ignores": "is a second effect",
+}
+
+
+def _choices(doubt: StoredDoubt, contract: Destination | None, clock: Clock) -> Iterator[DoubtChoice]:
+    yield DoubtChoice(
+        "applied",
+        "it happened: its answer is taken over, nothing is sent",
+        safe=True,
+        safe_until=None,
+        because="nothing is sent",
+    )
+    if doubt.run.state.ended:
+        means = "it did not happen: that is recorded; the run stays as it is until 'effectlog retry'"
+    else:
+        means = "it did not happen: it is sent again, and keeps its operation id"
+    danger = _danger(doubt.effect, contract, clock)
+    until = None if danger else _end_of_horizon(doubt.effect, contract)
+    because = danger or "the destination deduplicates by that id"
+    yield DoubtChoice("not_applied", means, safe=not danger, safe_until=until, because=because)
+    if contract is not None and contract.failure_rule != "forgotten" and contract.deduplicates:
+        yield DoubtChoice(
+            "new_operation",
+            "it failed, and the destination remembers the failure: it is sent under a new operation id",
+            safe=False,
+            safe_until=None,
+            because="a new id is a new operation",
+        )
+
+
+def _danger(effect: EffectRow, contract: Destination | None, clock: Clock) -> str:
+    """Return why a resend might apply the effect twice; empty if the contract rules that out."""
+    if contract is None:
+        return "no contract says that the destination checks that id"
+    if not contract.deduplicates:
+        return "a repeat is a second effect"
+    if past_horizon(effect, contract, clock):
+        return "the destination may have forgotten the id"
+    if contract.after_5xx == "unknown" and effect.policy is Policy.HOLD:
+        return "the destination forgets an id after responding with a 5xx"
+    if effect.policy is Policy.HOLD and is_stripe(contract) and not keys_were_supplied(effect):
+        return "an earlier request may have carried a random key of Stripe's SDK"
+    return ""
+
+
+def _end_of_horizon(effect: EffectRow, contract: Destination | None) -> datetime | None:
+    horizon = None if contract is None else contract.send_horizon()
+    with suppress(OverflowError):
+        return None if horizon is None else _first_request(effect) + horizon
+    return None
+
+
+# --- Repeating look-ups -------------------------------------------------------------------------------------
+# A look-up needs the effect's arguments, which exist only while the task body runs. A worker therefore
+# executes the run again, replaying the journal up to the effect in doubt.
+
+_AT_A_TIME = 200
+_WHY_NOT = {
+    c.Refusal.NOT_FOUND: "it is gone",
+    c.Refusal.NOT_IN_DOUBT: "it was settled meanwhile",
+    c.Refusal.CHANGED: "another request was sent meanwhile",
+}
+
+
+class Asked(Struct):
+    """The number of doubts scheduled for another look-up, and the number skipped for each reason."""
+
+    effects: tuple[str, ...]
+    asked: int = 0
+    skipped: Counter[str] = field(default_factory=Counter)
+
+
+def looked_up(name: str) -> tuple[str, ...]:
+    """Return the stored names of the effects declared in this process that match ``name``.
+
+    Raises ConfigurationError if no effect matches, two effects share a name, or an effect has no look-up.
+    """
+    declared = effect_names()
+    names = tuple(stored for stored in declared if _is_named(stored, name))
+    if not names:
+        known = ", ".join(declared) or "none"
+        raise ConfigurationError(f"no effect {name!r} is declared there; the declared ones are {known}")
+    for spec in map(declared_effect, names):
+        if spec is not None and spec.policy is not Policy.LOOK_UP:
+            raise ConfigurationError(
+                f"effect {spec.name} declares in_doubt={str(spec.policy)!r}, so no worker can look it up; "
+                "declare a look-up, or check the destination yourself and decide with 'effectlog resolve' "
+                "or 'effectlog reconcile'"
+            )
+    return names
+
+
+async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> Asked:
+    """Schedule another look-up for each matching doubt of these effects, and reset its look-up budget."""
+    counts = Asked(effects)
+    # List all doubts first, because a resumed run's doubt could appear again on a later page.
+    found = [doubt async for doubt in doubts(log, wanted) if doubt.effect.name in effects]
+    for start in range(0, len(found), _AT_A_TIME):
+        page = found[start : start + _AT_A_TIME]
+        commands = [c.LookAgain(doubt.run.id, doubt.effect.key, doubt.effect.version) for doubt in page]
+        for (outcome,) in await asyncio.gather(*map(log.engine.commit, commands)):
+            if isinstance(outcome, c.Refused):
+                counts.skipped[_why_skipped(outcome)] += 1
+            else:
+                counts.asked += 1
+    return counts
+
+
+def _why_skipped(refused: c.Refused) -> str:
+    if refused.reason is c.Refusal.WRONG_STATE and refused.state is not None:
+        ended = refused.state.ended
+        return f"its run is {refused.state}" + ("; 'effectlog retry' restarts the run" if ended else "")
+    return _WHY_NOT.get(refused.reason, str(refused.reason))
+
+
+# --- Inferring result types ---------------------------------------------------------------------------------
+# The type is a hint for operators who resolve doubts without the source code. It is not enforced, because a
+# new type may be valid: an effect declared ``-> str | None`` may have returned only None so far.
+
+_SAMPLED_RUNS = 20
+"""Number of runs of the same task to sample for earlier results."""
+_SAMPLED_BYTES = 4 * 1024 * 1024
+"""Maximum total size in bytes of the sampled runs. Above this size, only ``_FEW`` runs are read."""
+_FEW = 3
+
+
+class Kind(Enum):
+    """A JSON value type, with its display name and an input placeholder.
+
+    The placeholders can't be stored by mistake, except ``null``, which is already the complete value.
+    """
+
+    NOTHING = "nothing (null)", "null"
+    TRUTH = "true or false", "true or false"
+    NUMBER = "a number", "NUMBER"
+    TEXT = "a text", '"..."'
+    LIST = "a list", "[...]"
+    OBJECT = "an object", "{...}"
+    ANY = "a value", "JSON"
+
+    @property
+    def example(self) -> str:
+        """Return the placeholder shown for the value in a command or form."""
+        return self.value[1]
+
+
+_KINDS: dict[Any, Kind] = {
+    type(None): Kind.NOTHING,
+    None: Kind.NOTHING,
+    bool: Kind.TRUTH,
+    int: Kind.NUMBER,
+    float: Kind.NUMBER,
+    str: Kind.TEXT,
+    list: Kind.LIST,
+    tuple: Kind.LIST,
+    dict: Kind.OBJECT,
+}
+
+
+async def expected(log: RunService, task: str, effect: str) -> Kind:
+    """Return the result type of a task's effect, or ``ANY`` if it can't be determined."""
+    if declared := effects_named(effect):
+        kinds = {_declared_kind(one.spec.returns.value) for one in declared}
+    else:
+        kinds = _kinds(await earlier_results(log, task, effect))
+    kinds = kinds - {Kind.NOTHING} or kinds
+    return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
+
+
+def compared(
+    log: RunService, answer: Applied | NotApplied, report: Callable[[str], object]
+) -> Callable[[StoredRun, EffectRow | None], Awaitable[None]]:
+    """Return a callback that compares an answer's type with earlier results before the answer is stored.
+
+    A mismatch is passed to ``report``, which may raise. Effects declared in this process are skipped,
+    because their return annotation validates the answer.
+    """
+
+    async def look(run: StoredRun, effect: EffectRow | None) -> None:
+        if not isinstance(answer, Applied) or effect is None or effects_named(effect.name):
+            return
+        given = _KINDS.get(type(as_floats(answer.value)), Kind.ANY)
+        earlier = _kinds(await earlier_results(log, run.row.task, effect.name))
+        if earlier and given is not Kind.ANY and not earlier & {given, Kind.ANY}:
+            returned = " or ".join(sorted(kind.value[0] for kind in earlier))
+            report(
+                f"the answer to effect {effect.key!r} of run {run.row.id} is {given.value[0]}, and earlier calls "
+                f"of {effect.name} have returned {returned}"
+            )
+
+    return look
+
+
+async def like_earlier(
+    log: RunService, run_id: str, key: str, answer: Applied | NotApplied
+) -> Applied | NotApplied:
+    """Convert an answer's numbers to Decimal to match earlier results, unless the effect is declared."""
+    if not isinstance(answer, Applied) or not has_digits(answer.value):
+        return answer
+    run = await log.stored(run_id)
+    effect = effect_of(run, key)
+    if effect is None or effects_named(effect.name):
+        return answer
+    earlier = [one for one in await earlier_results(log, run.row.task, effect.name) if one is not None]
+    return Applied(numbers_like(answer.value, earlier[0])) if earlier else answer
+
+
+async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
+    """Return the effect's results from the task's newest successful runs, or else from runs in any state."""
+    for state in (RunState.SUCCEEDED, None):
+        found = await log.find_whole(RunFilter(state, task, limit=_SAMPLED_RUNS), _SAMPLED_BYTES)
+        runs = [run for run in found if isinstance(run, StoredRun)]
+        if len(runs) < len(found):
+            runs = await log.engine.read(log.engine.reads.get_many([run.row.id for run in found[:_FEW]]))
+        if results := [result for run in runs for result in _returned(log, run.effects, effect)]:
+            return results
+    return []
+
+
+def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Iterable[Any]:
+    """Yield the results that the effect's function returned, skipping values supplied to resolve a doubt."""
+    for effect in effects:
+        if effect.name == name and effect.state is EffectState.COMPLETED and not is_answered(effect):
+            try:
+                yield log.codec.decode(effect.result or b"")
+            except DecodingError:
+                yield object()  # This process can't load the result's class.
+
+
+def _kinds(results: Iterable[Any]) -> set[Kind]:
+    return {_KINDS.get(type(result), Kind.ANY) for result in results}
+
+
+def _declared_kind(annotation: Any) -> Kind:
+    """Return the ``Kind`` for an annotation, treating ``X | None`` as ``X``."""
+    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
+    if origin is typing.Annotated:
+        return _declared_kind(parts[0])
+    if origin in (typing.Union, types.UnionType):
+        kinds = {_declared_kind(part) for part in parts} - {Kind.NOTHING}
+        return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
+    try:
+        return _KINDS.get(origin or annotation, Kind.ANY)
+    except TypeError:  # The annotation is unhashable.
+        return Kind.ANY

@@ -1,0 +1,480 @@
+"""``enqueue`` and ``emit``: create runs, at most once for each idempotency key."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import json
+from collections import OrderedDict
+from collections.abc import Sized
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+
+from effectlog._base.printable import shown
+from effectlog._base.validation import encoded_within
+from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import record_failures, stopped_by
+from effectlog._core.context import Request, attempt_or_none, place
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import (
+    CallOptions,
+    argument_fingerprints,
+    bound,
+    differing_parameters,
+    encoded,
+    options_of,
+    payload_parameter,
+    spec_of,
+)
+from effectlog._core.keys import KeyTemplate, check_name, fingerprints, new_run_id
+from effectlog._core.runs.moved_tasks import MovedTasks
+from effectlog._core.runs.run import Run
+from effectlog._core.worker.outcome import MAX_DEPTH
+from effectlog.codec import encode_as
+from effectlog.errors import ConfigurationError, IdempotencyConflict, KeyTemplateError, NoSubscriber
+from effectlog.store import commands as c
+from effectlog.store.rows import NewRun
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.context import RunningAttempt
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.engine.engine import Engine, Runtime
+    from effectlog._core.runs.service import RunService
+
+T = TypeVar("T")
+
+_CHUNK = 250
+"""Number of runs that ``enqueue_many`` stores per transaction."""
+
+
+class Enqueuer:
+    """Binds and encodes a call's arguments, and commits the command that creates its runs.
+
+    If the idempotency key already exists, the new arguments are compared with the stored fingerprints.
+    """
+
+    def __init__(self, runtime: Runtime, service: RunService) -> None:
+        self.service = service
+        self._runtime = runtime
+        self._by_engine = _ByEngine(runtime.engine)
+        self.moved = MovedTasks(runtime.engine)
+
+    async def check_moved(self, spec: TaskSpec, command: c.CreateRuns, into: Target | None = None) -> None:
+        """Warn if this is the first keyed run of a task that seems to have moved."""
+        if self.moved.is_due(spec, command.idempotency_key):
+            await (into or self._by_engine).read(self.moved.check(spec))
+
+    async def enqueue(
+        self, task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], into: Target | None = None
+    ) -> Run[Any]:
+        """Store one task call and return its run. A repeated idempotency key returns the original run.
+
+        ``into`` stores the run; by default the engine commits it before this method returns. Raises TypeError
+        if the arguments don't match the signature, EncodingError if they can't be stored, and
+        IdempotencyConflict if the key was used with different arguments. Inside an attempt, raises
+        ConfigurationError if there is no key, and LeaseLost if the attempt has lost its run.
+        """
+        spec, attempt = spec_of(task), attempt_or_none()
+        with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
+            command = self.command(task, args, kwargs, attempt, producer.trace)
+            await self.check_moved(spec, command, into)
+            (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
+            run = self.handle(spec, command, outcome, attempt)
+            producer.made([run.id], created=run.created)
+        return run
+
+    async def enqueue_many(
+        self, task: Any, calls: Iterable[tuple[Any, ...]], idempotency_keys: Sequence[str] | None
+    ) -> list[Run[Any]]:
+        """Commit many task calls, ``_CHUNK`` per transaction, and return their runs in order.
+
+        Raises the same errors as ``enqueue``, and earlier chunks stay committed. IdempotencyConflict is
+        raised after the rest of its chunk is stored, and its ``created`` field lists all new run ids.
+        """
+        keyed = _with_keys(calls, idempotency_keys)
+        spec, attempt = spec_of(task), attempt_or_none()
+        runs: list[Run[Any]] = []
+        with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
+            while chunk := list(itertools.islice(keyed, _CHUNK)):
+                commands = [
+                    self.command(_keyed_task(task, key), args, {}, attempt, producer.trace)
+                    for args, key in chunk
+                ]
+                await self.check_moved(spec, commands[0])
+                outcomes = await self._by_engine.apply(*commands, attempt=attempt)
+                runs += self._chunk_handles(spec, commands, outcomes, attempt, before=runs)
+            producer.made([run.id for run in runs], created=any(run.created for run in runs))
+        return runs
+
+    async def emit(
+        self,
+        event: str,
+        payload: Any,
+        *,
+        idempotency_key: str | None,
+        correlation_id: str | None,
+        into: Target | None = None,
+    ) -> list[Run[Any]]:
+        """Create and return a run per subscriber. A repeated idempotency key returns the original runs.
+
+        If the event has no subscriber, NoSubscriber is raised and nothing is recorded. See
+        ``enqueue`` for ``into`` and for the other errors.
+        """
+        check_name("emit: an event", event)
+        if idempotency_key is not None:
+            check_name(f"emit({shown(event)}): an idempotency key", idempotency_key)
+        if correlation_id is not None:
+            check_name(f"emit({shown(event)}): a correlation id", correlation_id)
+        attempt, target = attempt_or_none(), into or self._by_engine
+        _check_child(attempt, idempotency_key, f"emit({event!r})")
+        with telemetry.producing("emit", event, self._runtime.store.name, attempt) as producer:
+            subscriptions = await target.read(self._runtime.store.subscriptions(event))
+            if not subscriptions:
+                raise NoSubscriber(
+                    f"no task is subscribed to {event!r}, so nothing was recorded: declare one with "
+                    f"@durable_task(on={event!r}) and open a log or worker in a process that imports it",
+                    event=event,
+                )
+            new = tuple(
+                _inherit(self._subscriber_run(subscription, payload, correlation_id, producer.trace), attempt)
+                for subscription in _once_each(subscriptions)
+            )
+            command = self._event_command(event, new, payload, idempotency_key, attempt)
+            (outcome,) = await target.apply(command, attempt=attempt)
+            runs = self._event_handles(command, _created(outcome, attempt))
+            producer.made([run.id for run in runs], created=any(run.created for run in runs))
+        return runs
+
+    # --- Building commands ----------------------------------------------------------------------------------
+
+    def command(
+        self,
+        task: Any,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        attempt: RunningAttempt | None,
+        trace: str | None,
+    ) -> c.CreateRuns:
+        """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
+        spec, options = spec_of(task), options_of(task)
+        _check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
+        return self._task_command(spec, bound(spec, args, dict(kwargs)), options, attempt, trace)
+
+    def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
+        """Build the command that creates a scheduled run, with the tick's time as its idempotency key."""
+        key = f"tick:{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+        return self._task_command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None)
+
+    def _task_command(
+        self,
+        spec: TaskSpec,
+        arguments: dict[str, Any],
+        options: CallOptions,
+        attempt: RunningAttempt | None,
+        trace: str | None,
+    ) -> c.CreateRuns:
+        run = _inherit(self._new_run(spec, arguments, options, trace), attempt)
+        prints = {} if options.idempotency_key is None else argument_fingerprints(spec, arguments)
+        return c.CreateRuns(
+            (run,),
+            scope=f"task:{spec.name}",
+            idempotency_key=options.idempotency_key,
+            fingerprints=json.dumps(self._runtime.seals.seal(prints, run.id)),
+            compared=prints,
+            fence=_fence_of(attempt),
+            older_scopes=tuple(f"task:{name}" for name in spec.aliases),
+        )
+
+    def _new_run(
+        self, spec: TaskSpec, arguments: dict[str, Any], options: CallOptions, trace: str | None
+    ) -> NewRun:
+        data = encoded_within(
+            partial(encoded, spec, arguments, self._runtime.codec),
+            self._runtime.max_value_bytes,
+            f"the arguments of task {spec.name} take",
+            path="args",
+            value=arguments,
+        )
+        return NewRun(
+            id=new_run_id(),
+            task=spec.name,
+            args=data,
+            delay=options.delay,
+            due_at=None if options.at is None else options.at.timestamp(),
+            correlation_id=options.correlation_id,
+            concurrency_key=_concurrency_key(spec, arguments),
+            trace=trace,
+        )
+
+    def _event_command(
+        self,
+        event: str,
+        runs: tuple[NewRun, ...],
+        payload: Any,
+        key: str | None,
+        attempt: RunningAttempt | None,
+    ) -> c.CreateRuns:
+        prints = (
+            {} if key is None else fingerprints({"payload": payload}, frozenset(), owner=f"emit({event!r})")
+        )
+        return c.CreateRuns(
+            runs,
+            scope=f"event:{event}",
+            idempotency_key=key,
+            fingerprints=json.dumps(self._runtime.seals.seal(prints, runs[0].id)),
+            compared=prints,
+            fence=_fence_of(attempt),
+        )
+
+    def _subscriber_run(
+        self, subscription: c.Subscription, payload: Any, correlation_id: str | None, trace: str | None
+    ) -> NewRun:
+        arguments = {subscription.parameter: payload}
+        what, most = f"the payload of {subscription.event!r} takes", self._runtime.max_value_bytes
+        encode = partial(encode_as, self._runtime.codec, arguments, "arguments")
+        args = encoded_within(encode, most, what, path="payload", value=payload)
+        return NewRun(
+            id=new_run_id(),
+            task=subscription.task,
+            args=args,
+            event=subscription.event,
+            correlation_id=correlation_id,
+            concurrency_key=subscriber_key(subscription, arguments),
+            trace=trace,
+        )
+
+    # --- Handles from outcomes ------------------------------------------------------------------------------
+
+    def handle(
+        self, spec: TaskSpec, command: c.CreateRuns, outcome: c.Outcome, attempt: RunningAttempt | None
+    ) -> Run[Any]:
+        """Return the run's handle. Raises IdempotencyConflict, or a control signal if the lease was lost."""
+        made = _created(outcome, attempt)
+        run_id = made.run_ids[0]
+        if not made.created:
+            stored = json.loads(made.fingerprints)
+            names = differing_parameters(spec, stored, command.compared, run_id, self._runtime.seals)
+            if names:
+                raise _conflict(command, made, names)
+        return Run(self.service, run_id, created=made.created, returns=spec.returns, undoes=spec.undoes)
+
+    def _chunk_handles(
+        self,
+        spec: TaskSpec,
+        commands: list[c.CreateRuns],
+        outcomes: list[c.Outcome],
+        attempt: RunningAttempt | None,
+        *,
+        before: list[Run[Any]],
+    ) -> list[Run[Any]]:
+        """Return the run handles for a chunk, or raise the chunk's first IdempotencyConflict."""
+        runs: list[Run[Any]] = []
+        first: IdempotencyConflict | None = None
+        for command, outcome in zip(commands, outcomes, strict=True):
+            try:
+                runs.append(self.handle(spec, command, outcome, attempt))
+            except IdempotencyConflict as error:
+                first = first or error
+        if first is None:
+            return runs
+        raise _conflict_among(first, (*before, *runs)) from None
+
+    def _event_handles(self, command: c.CreateRuns, made: c.Created) -> list[Run[Any]]:
+        if not made.created:
+            stored = json.loads(made.fingerprints)
+            if stored != self._runtime.seals.like(stored, command.compared, made.run_ids[0]):
+                raise _conflict(command, made, ["payload"])
+        # A repeated key returns the original runs, even if the subscribers have changed since.
+        return [Run(self.service, run_id, created=made.created) for run_id in made.run_ids]
+
+
+def _keyed_task(task: Any, key: str | None) -> Any:
+    return task if key is None else task.with_options(idempotency_key=key)
+
+
+def _with_keys(
+    calls: Iterable[tuple[Any, ...]], keys: Sequence[str] | None
+) -> Iterator[tuple[tuple[Any, ...], str | None]]:
+    if keys is None:
+        pairs: Iterable[tuple[tuple[Any, ...], str | None]] = ((args, None) for args in calls)
+    else:
+        if isinstance(calls, Sized) and len(calls) != len(keys):
+            raise ConfigurationError(
+                f"enqueue_many: {len(calls)} calls and {len(keys)} idempotency keys; pass one key per call"
+            )
+        pairs = zip(calls, keys, strict=True)
+    for args, key in pairs:
+        if not isinstance(args, tuple | list):
+            raise ConfigurationError(
+                "enqueue_many takes one tuple of positional arguments per run, as in [(1,), (2,)], not "
+                f"{args!r}"
+            )
+        yield tuple(args), key
+
+
+# --- Where runs are stored ----------------------------------------------------------------------------------
+
+
+class Target(Protocol):
+    """Stores new runs. A child run is stored after all earlier records of the attempt that creates it."""
+
+    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]: ...
+    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T: ...
+
+
+class _ByEngine:
+    """Stores new runs in the engine's own transactions, which commit before ``apply`` returns."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+
+    async def apply(self, *commands: c.CreateRuns, attempt: RunningAttempt | None) -> list[c.Outcome]:
+        """Commit the commands. Raises ConfigurationError inside a transactional effect."""
+        here = place.get()
+        if isinstance(here, Request) and here.transaction is not None:
+            # A separate commit would survive the effect's rollback, or block on SQLite.
+            raise ConfigurationError(
+                "a transactional effect must create runs in its own transaction: use "
+                "log.within(current_transaction()), or log.sync.within(...) in a sync effect"
+            )
+        before_children(attempt)
+        return await self._engine.submit_runs(*commands, chain=None if attempt is None else attempt.chain)
+
+    async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        return await self._engine.read(coroutine)
+
+
+def before_children(attempt: RunningAttempt | None) -> None:
+    """Record the failures of awaited runs first, because the new child run may be a reaction to them."""
+    if attempt is not None:
+        record_failures(cast("Attempt", attempt))
+
+
+# --- Child runs ---------------------------------------------------------------------------------------------
+
+
+def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
+    """Check that the current attempt may create a child run. ``what`` names the call in error messages.
+
+    Raises ConfigurationError if the idempotency key is missing or the runs are nested too deeply. Raises the
+    attempt's control signal if the attempt is ending.
+    """
+    if attempt is None:
+        return
+    if place.get() is attempt:  # Let a running effect finish; the store still checks the fence.
+        attempt.check_way()
+    if key is None:
+        raise ConfigurationError(
+            f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each re-execution "
+            "would make another run. Use task.with_options(idempotency_key=…) or emit(…, idempotency_key=…)"
+        )
+    if attempt.run.depth + 1 > MAX_DEPTH:
+        raise ConfigurationError(
+            f"{what}: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, each created by "
+            "the previous run; this depth limit stops endless recursion"
+        )
+
+
+def _inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
+    """Make the run a child of the attempt's run, if there is an attempt, and return the run."""
+    if attempt is not None:
+        run.parent_id = attempt.run_id
+        run.depth = attempt.run.depth + 1
+        run.correlation_id = run.correlation_id or attempt.run.correlation_id
+    return run
+
+
+def _fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
+    """Return the fence that lets the store refuse child runs from an attempt that has lost its lease."""
+    return None if attempt is None else attempt.fence
+
+
+# --- Concurrency keys ---------------------------------------------------------------------------------------
+
+
+def _concurrency_key(spec: TaskSpec, arguments: dict[str, Any]) -> str | None:
+    """Return the key by which concurrent runs are limited, or None if the task declares no such key."""
+    if spec.concurrency_key is None:
+        return None
+    parameters = spec.signature.parameters.values()
+    defaults = {one.name: one.default for one in parameters if one.default is not one.empty}
+    call = inspect.BoundArguments(spec.signature, OrderedDict(arguments))
+    return spec.concurrency_key.render(defaults | arguments, call.args, call.kwargs)
+
+
+def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> str | None:
+    """Like ``_concurrency_key``, for a task that this process may know only from its stored subscription."""
+    known = registered().get(subscription.task)
+    if known is not None:
+        return _concurrency_key(known, arguments)
+    if subscription.concurrency_key is None:
+        return None
+    try:
+        template = KeyTemplate(subscription.concurrency_key, subscriber_key, arguments)
+        return template.render(arguments, (), arguments)
+    except KeyTemplateError as error:
+        raise KeyTemplateError(
+            f"the concurrency key {subscription.concurrency_key!r}, under which {subscription.task} is "
+            f"subscribed to {subscription.event!r}, can't be built: {error}"
+        ) from error
+
+
+# --- Refusals and conflicts ---------------------------------------------------------------------------------
+
+
+def _created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
+    """Return the created or existing runs. If the store refused, raise the attempt's control signal."""
+    if isinstance(outcome, c.Created):
+        return outcome
+    assert attempt is not None  # noqa: S101 - only a fenced command can be refused
+    raise stopped_by(cast("Attempt", attempt), outcome)
+
+
+def _conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
+    """Build the error for an idempotency key that was reused with different values for ``names``."""
+    return IdempotencyConflict(
+        f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
+        f"{existing.run_ids[0]} with another {', '.join(names)}; use a new key for a new operation, or the "
+        "first call's arguments",
+        scope=command.scope,
+        idempotency_key=command.idempotency_key,
+        parameters=names,
+        run_id=existing.run_ids[0],
+    )
+
+
+def _conflict_among(conflict: IdempotencyConflict, runs: Iterable[Run[Any]]) -> IdempotencyConflict:
+    """Return the conflict extended with the ids of the runs that ``enqueue_many`` has already stored."""
+    made = tuple(run.id for run in runs if run.created)
+    return IdempotencyConflict(
+        f"{conflict}. The runs of the other calls so far are stored ({len(made)} new ones, in the field "
+        "'created'); calling enqueue_many with the same keys returns those runs again",
+        **{**conflict.__dict__, "created": made},
+    )
+
+
+# --- Subscriptions ------------------------------------------------------------------------------------------
+# The emitting process need not import the tasks, because the stored subscriptions describe them.
+
+
+def subscriptions_of(tasks: Iterable[TaskSpec]) -> tuple[c.Subscription, ...]:
+    """Return the tasks' subscriptions, which are stored for processes that don't import the tasks."""
+    specs = {spec.name: spec for spec in tasks}
+    return tuple(
+        c.Subscription(event, spec.name, payload_parameter(spec), spec.concurrency_template, spec.aliases)
+        for spec in specs.values()
+        for event in spec.events
+    )
+
+
+def _once_each(subscriptions: Sequence[c.Subscription]) -> Sequence[c.Subscription]:
+    """Drop duplicate subscriptions under a renamed task's old name, which old code may still register."""
+    renamed = {alias for subscription in subscriptions for alias in subscription.aliases}
+    # If two tasks mistakenly list each other as aliases, keep both rather than lose the event.
+    return [
+        subscription for subscription in subscriptions if subscription.task not in renamed
+    ] or subscriptions

@@ -1,0 +1,408 @@
+"""Finds runs by id, key, task or filter, and loads the records of a list."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import unicodedata
+from contextlib import suppress
+from dataclasses import fields
+from datetime import UTC, datetime, timedelta
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, TypedDict
+
+from effectlog._base.error_info import type_name
+from effectlog._base.inputs import BLANKS, QUOTES, plain_dashes, read_id, stray_character, visible
+from effectlog._base.model import MarkKind, RunRecord, RunState, RunSummary, error_path
+from effectlog._base.printable import shell_word, shown
+from effectlog._base.validation import LONGEST_NAME, is_storable
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import spec_of
+from effectlog._core.runs.records import run_record, run_summary
+from effectlog._core.runs.send import not_found
+from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import StoredRun, StoredSummary
+from effectlog.store.rules.undo import PREFIX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Sequence
+
+    from effectlog._core.decorators.task import Task
+    from effectlog._core.runs.service import RunService
+
+    Whole = Callable[[], RunRecord]
+
+
+# --- Ids, keys and names ------------------------------------------------------------------------------------
+# All run ids or task names are scanned only if the input is not a complete id or name.
+
+RUN_ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+_SHOWN = 5
+"""Maximum number of runs or tasks named in a message."""
+_SHORTEST = 4
+"""Minimum length of a partial run id. Shorter input is more likely an order number."""
+_CANDIDATES = 10_000
+
+
+async def run_id_of(log: RunService, typed: str) -> str:
+    """Return the id of the only run whose id starts or ends with ``typed``.
+
+    Raises RunNotFound if no run matches. Raises ActionRefused, listing the candidates, if several runs match,
+    if the input is too short, or if the input is also another run's idempotency key.
+    """
+    part = read_id(typed)
+    if RUN_ID.fullmatch(part):
+        return part
+    if not part or not is_storable(typed) or "ids_with" not in log.engine.reads.native:
+        return typed  # The caller will look up this id and report that it is missing.
+    found = await ids_like(log, typed)
+    if typed in found:
+        return typed
+    keyed = [run.row.id for run in await runs_keyed_like(log, typed, _SHOWN + 1)]
+    as_key = f"; it is the idempotency key of run {_some(keyed)}" if keyed else ""
+    if not found:
+        why = f"{as_key}: give that id" if keyed else "; it may have been purged"
+        raise RunNotFound(f"no run {typed} is stored here, and no id matches it in part{why}", run_id=typed)
+    short = not may_name_a_run(typed)
+    if len(found) == 1 and not short and keyed in ([], found):
+        return found[0]
+    whose = "several runs' ids:" if len(found) > 1 else "the id of run"
+    advice = f"give at least {_SHORTEST} characters of the id" if short else "name more of the id"
+    reason = f"{typed!r} is the beginning or end of {whose} {_some(found)}{as_key}; {advice}"
+    raise ActionRefused(reason, run_id=typed, reason=reason)
+
+
+def may_name_a_run(typed: str) -> bool:
+    """Whether the text has the form and minimum length of a partial run id."""
+    return bool(re.fullmatch(f"[0-9a-f-]{{{_SHORTEST},}}", read_id(typed).replace("…", "")))
+
+
+async def ids_like(log: RunService, typed: str) -> list[str]:
+    """Return the run ids that start or end with ``typed``, in which ``…`` acts as a wildcard."""
+    reads = log.engine.reads
+    start, gap, end = read_id(typed).partition("…")
+    if not (start or end):
+        return []
+    found = await log.engine.read(reads.ids_with(end or start, _CANDIDATES if gap else _SHOWN + 1))
+    if not gap or len(found) == _CANDIDATES:  # Filtering a truncated list could hide an ambiguity.
+        return found
+    return [run_id for run_id in found if run_id.startswith(start) and run_id.endswith(end)]
+
+
+async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = ()) -> None:
+    """Raise ConfigurationError if an idempotency key has a stray or look-alike character, and name it.
+
+    A key that exactly matches a stored run's key is always accepted. ``scopes`` restricts the search to the
+    runs of some tasks or of an event; by default all runs are searched.
+    """
+    if not typed or not is_storable(typed) or await _run_with(log, typed, scopes):
+        return
+    for other in await _keys_like(log, typed):
+        if other != typed and (run_id := await _run_with(log, other, scopes)):
+            raise _look_alike(typed, other, f"run {run_id} has")
+    _refuse_stray(typed, "no run has that exact key")
+
+
+async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
+    """Like ``check_key``, for a signal key: a run would never receive a signal sent to a look-alike key."""
+    run = await log.stored(run_id)
+    keys = [one.key for one in (run.row.waiting, *run.marks) if one and one.kind == MarkKind.SIGNAL]
+    if typed in keys:
+        return
+    for other in keys:
+        if visible(other) == visible(typed):
+            raise _look_alike(typed, other, f"a signal of run {run_id} has")
+    _refuse_stray(typed, f"run {run_id} is not waiting for that exact key")
+
+
+async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[StoredSummary]:
+    """Return runs whose idempotency key looks like ``typed``, at most ``limit`` per spelling."""
+    filters = [RunFilter(idempotency_key=key, limit=limit) for key in await _keys_like(log, typed)]
+    return [run for one in filters for run in await log.find(one)]
+
+
+async def _keys_like(log: RunService, typed: str) -> list[str]:
+    key = visible(typed)
+    found = [typed, key, unicodedata.normalize("NFD", key), plain_dashes(key.strip(QUOTES))]
+    if 0 < len(key) <= LONGEST_NAME:
+        similar = await log.engine.read(log.engine.reads.keys_like(key, BLANKS))
+        found += [other for other in similar if visible(other) == key]
+    return list(dict.fromkeys(found))
+
+
+async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | None:
+    for run in await log.find(RunFilter(idempotency_key=key, limit=_CANDIDATES)):
+        with suppress(RunNotFound):  # The run was purged after the search.
+            if not scopes or (await log.stored(run.row.id)).scope in scopes:
+                return run.row.id
+    return None
+
+
+def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
+    odd = typed if stray_character(typed) else stored
+    cause = stray_character(odd) or "differs in its quotes, dashes or accents"
+    return ConfigurationError(
+        f"the key {shown(typed)} only looks like {shown(stored)}, which {owner}: {shown(odd)} {cause}. "
+        f"Nothing was done; to name that key, write {shell_word(stored)}"
+    )
+
+
+def _refuse_stray(typed: str, fact: str) -> None:
+    if stray := stray_character(typed):
+        advice = f"write {shell_word(visible(typed))}" if visible(typed) else "give a key that isn't blank"
+        raise ConfigurationError(f"the key {shown(typed)} {stray}, and {fact}. Nothing was done; {advice}")
+
+
+async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
+    """Return the id of a task's run with this idempotency key. ``tasks`` lists the task's names.
+
+    An enqueued run takes precedence over a run that ``emit`` created with the same key. Raises RunNotFound.
+    """
+    found = [
+        run.row.id for task in tasks for run in await log.find(RunFilter(task=task, idempotency_key=key))
+    ]
+    if not found:
+        why = await unknown_task(log, tasks[0]) or "the run may have been purged, or was never created"
+        raise RunNotFound(
+            f"no run of {tasks[0]} has the idempotency key {key!r}; {why}",
+            task=tasks[0],
+            idempotency_key=key,
+        )
+    if len(found) > 1:
+        scopes = {f"task:{task}" for task in tasks}
+        own = [run_id for run_id in found if (await log.stored(run_id)).scope in scopes]
+        found = own or found
+    return found[0]
+
+
+async def unknown_task(log: RunService, name: str) -> str | None:
+    """Return a warning if no run, worker or local declaration has this task name; otherwise None."""
+    store = log.engine.store
+    if not is_storable(name) or await log.find(RunFilter(task=name, limit=1)):
+        return None
+    known = {task for worker in await log.engine.read(store.workers()) for task in worker.tasks}
+    known |= set(registered())
+    if name in known:
+        return None
+    known = {task for task in known if not task.startswith(PREFIX)}
+    known |= set(await log.engine.read(log.engine.reads.task_names()))
+    near = _near(name, known)
+    advice = f"did you mean {_some(near)}?" if near else f"known tasks: {_some(sorted(known)) or 'none'}"
+    return f"no run and no worker knows a task {name!r}; {advice}"
+
+
+def _near(name: str, known: Iterable[str]) -> list[str]:
+    """Return the known task names that have the same unqualified name or a similar spelling."""
+    last = {task: task.rpartition(".")[2] for task in known}
+    same = [task for task in last if last[task] == name.rpartition(".")[2]]
+    alike = difflib.get_close_matches(name, last, n=_SHOWN)
+    mistyped = difflib.get_close_matches(name.rpartition(".")[2], set(last.values()), n=_SHOWN, cutoff=0.8)
+    return list(
+        dict.fromkeys([*sorted(same), *alike, *sorted(task for task in last if last[task] in mistyped)])
+    )
+
+
+def _some(names: list[str]) -> str:
+    return ", ".join(names[:_SHOWN]) + (", …" if len(names) > _SHOWN else "")
+
+
+# --- Run filters --------------------------------------------------------------------------------------------
+
+
+class RunFilters(TypedDict, total=False):
+    """Filters that select runs. A run must match every filter that is not None.
+
+    ``state`` is a ``RunState`` or its name. ``task`` is a task or its stored name. ``idempotency_key``,
+    ``correlation_id`` and ``parent_id`` match exactly. ``error`` is an exception class, its path
+    (``"shop.CardDeclined"``) or its bare name. ``message`` matches the error message, ignoring numbers and
+    ids. ``since`` (inclusive) and ``until`` (exclusive) bound the creation time; each is a timezone-aware
+    datetime or a timedelta before now.
+    """
+
+    state: RunState | str | None
+    task: Task[..., Any, Any] | str | None
+    idempotency_key: str | None
+    correlation_id: str | None
+    parent_id: str | None
+    error: type[BaseException] | str | None
+    message: str | None
+    since: datetime | timedelta | None
+    until: datetime | timedelta | None
+
+
+def known_state(state: RunState | str) -> RunState:
+    """Return the state with this name, or raise a ConfigurationError that lists the valid names."""
+    try:
+        return RunState(state)
+    except ValueError:
+        known = ", ".join(candidate.value for candidate in RunState)
+        raise ConfigurationError(f"state {state!r} is not one of {known}") from None
+
+
+def run_filter(call: str, filters: RunFilters, *, before: str | None = None, limit: int = 0) -> RunFilter:
+    """Convert a caller's filters to a store filter. ``call`` is the method name for error messages.
+
+    Raises TypeError for an unknown filter and ConfigurationError for an invalid value. ``before`` must look
+    like a run id, because any other string would silently select an arbitrary position in the list.
+    """
+    unknown = sorted(set(filters) - set(RunFilters.__annotations__))
+    if unknown:
+        known = ", ".join(RunFilters.__annotations__)
+        raise TypeError(f"{call}() has no filter {unknown[0]!r}; there are {known}")
+    if before is not None and not RUN_ID.fullmatch(before):
+        raise ConfigurationError(f"before={before!r} is not a run's id; give the id of a run that was listed")
+    state, task = filters.get("state"), filters.get("task")
+    return RunFilter(
+        None if state is None else known_state(state),
+        task if task is None or isinstance(task, str) else spec_of(task).name,
+        limit,
+        before,
+        idempotency_key=_text(call, "idempotency_key", filters.get("idempotency_key")),
+        correlation_id=_text(call, "correlation_id", filters.get("correlation_id")),
+        parent_id=_text(call, "parent_id", filters.get("parent_id")),
+        error=_error(call, filters.get("error")),
+        message=_text(call, "message", filters.get("message")),
+        since=moment_of(call, "since", filters.get("since")),
+        until=moment_of(call, "until", filters.get("until")),
+    )
+
+
+def bulk_filter(
+    call: str, filters: RunFilters, *, before: str | None, otherwise: RunState | None = None
+) -> RunFilter:
+    """Like ``run_filter``, but require a filter, so that a bulk action can't hit every run by accident.
+
+    ``otherwise`` is the default for the ``state`` filter.
+    """
+    chosen = run_filter(call, filters, before=before)
+    if not any(value is not None for value in filters.values()):
+        raise ConfigurationError(
+            f"{call}() without a filter would affect every run of every task; add a filter, as in "
+            f"{call}(state='pending') or {call}(task=fulfil)"
+        )
+    if chosen.state is None and otherwise is not None:
+        return run_filter(call, {**filters, "state": otherwise}, before=before)
+    return chosen
+
+
+def _text(call: str, name: str, given: object) -> str | None:
+    if given is None or (isinstance(given, str) and is_storable(given)):
+        return given
+    raise ConfigurationError(f"{call}({name}={given!r}): pass a string, exactly as it was stored")
+
+
+def _error(call: str, given: object) -> str | None:
+    if isinstance(given, type) and issubclass(given, BaseException):
+        return type_name(given)
+    path = _text(call, "error", given)
+    return None if path is None else error_path(path)
+
+
+def moment_of(call: str, name: str, given: object) -> float | None:
+    """Convert an aware datetime or a timedelta before now to epoch seconds, or raise ConfigurationError."""
+    if given is None:
+        return None
+    if isinstance(given, timedelta):
+        with suppress(OverflowError):
+            given = datetime.now(UTC) - given
+    if isinstance(given, datetime) and given.tzinfo is not None:
+        return given.timestamp()
+    raise ConfigurationError(
+        f"{call}({name}={given!r}): give a datetime with a timezone, as in datetime.now(UTC), or a timedelta "
+        "before now"
+    )
+
+
+# --- Lazily loaded records ----------------------------------------------------------------------------------
+# A list's runs may not all fit in memory. Small runs are loaded with the list. Large runs are loaded in
+# batches when a value is first accessed, and only the last batch is cached. Values are decoded on first use,
+# because most programs use only a few.
+
+PORTION = 16 * 2**20
+"""Maximum size in bytes of a lazily loaded batch of runs. A larger run is loaded on its own."""
+
+
+class ListedRun(RunRecord):
+    """A run record that loads its non-summary fields from ``_whole()`` on access."""
+
+    __slots__ = ("_whole",)
+    _whole: Whole
+
+    def __getattr__(self, name: str) -> Any:
+        if name in RunRecord.__slots__:
+            return getattr(self._whole(), name)
+        return object.__getattribute__(self, name)  # Raises the standard AttributeError.
+
+    def __eq__(self, other: object) -> bool:
+        """Compare listed runs by summary, so that polling for new runs doesn't load their values."""
+        if not isinstance(other, RunSummary):
+            return NotImplemented
+        compared = fields(RunRecord if type(other) is RunRecord else RunSummary)
+        return all(getattr(self, field.name) == getattr(other, field.name) for field in compared)
+
+    __hash__ = RunRecord.__hash__
+
+    def __repr__(self) -> str:
+        """Omit values, because lists get logged. ``pprint`` would bypass a generated ``__repr__``."""
+        return RunSummary.__repr__(self)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return RunRecord, tuple(getattr(self, field.name) for field in fields(RunRecord))
+
+
+async def listed_runs(service: RunService, query: RunFilter) -> list[RunRecord]:
+    found = await service.find_whole(query, PORTION)
+    read = [run for run in found if isinstance(run, StoredRun)]
+    whole = _decoders(service, read, await service.gone(run.row for run in read))
+    later = _Portions(service, (run for run in found if isinstance(run, StoredSummary)))
+    return [_listed(run, whole.get(run.row.id) or partial(later.record, run.row.id)) for run in found]
+
+
+def _listed(run: StoredRun | StoredSummary, whole: Whole) -> ListedRun:
+    summary, listed = run_summary(run), ListedRun.__new__(ListedRun)
+    for field in fields(summary):
+        object.__setattr__(listed, field.name, getattr(summary, field.name))
+    object.__setattr__(listed, "_whole", whole)
+    return listed
+
+
+def _decoders(service: RunService, runs: Iterable[StoredRun], gone: frozenset[str]) -> dict[str, Whole]:
+    """Map each run id to a function that decodes the run's record once and caches it."""
+    now = service.engine.store.clock.wall()
+    return {
+        run.row.id: cache(partial(run_record, run, service.codec, owner_gone=run.row.id in gone, now=now))
+        for run in runs
+    }
+
+
+class _Portions:
+    """Loads a list's large runs in batches, blocking the thread that accesses their values."""
+
+    def __init__(self, service: RunService, runs: Iterable[StoredSummary]) -> None:
+        self._service = service
+        self._portion_of: dict[str, list[str]] = {}
+        self._kept: dict[str, Whole] = {}
+        portion, size = list[str](), 0.0
+        for run in runs:
+            if size + run.size > PORTION:
+                portion, size = [], 0.0
+            portion.append(run.row.id)
+            size += run.size
+            self._portion_of[run.row.id] = portion
+
+    def record(self, run_id: str) -> RunRecord:
+        """Return the run as of when its batch was loaded. Raises RunNotFound if it was already purged."""
+        kept = self._kept
+        if run_id not in kept:
+            kept = self._kept = {}  # Free the old batch before loading the next.
+            # The engine reads on its own thread, so blocking the caller's event loop here can't deadlock.
+            runs, gone = self._service.engine.call(self._read(self._portion_of[run_id])).result()
+            kept = self._kept = _decoders(self._service, runs, gone)
+        if run_id not in kept:
+            raise not_found(run_id)
+        return kept[run_id]()
+
+    async def _read(self, run_ids: list[str]) -> tuple[list[StoredRun], frozenset[str]]:
+        runs = await self._service.engine.reads.get_many(run_ids)
+        return runs, await self._service.gone(run.row for run in runs)

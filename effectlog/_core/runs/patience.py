@@ -1,0 +1,80 @@
+"""Limits how long ``log.run`` and ``once`` keep an HTTP request waiting for its run.
+
+The key's text says that it comes from a request. A subclass of ``str`` could not be stored as an argument,
+and a key that is derived from it, such as ``f"refund:{key}"``, would lose the limit.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from typing import TYPE_CHECKING
+
+from effectlog.errors import EffectLogError
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+
+REQUEST_MARK = "effectlog:http:"
+"""Part of every key that ``effectlog.web`` makes. Stored keys contain it, so it must never change."""
+PATIENCE = 2.0
+"""Seconds that a request waits for a run that it has created or executed. Covers the first default retry."""
+
+
+class RunUnderWay(EffectLogError):
+    """The run of a request's key has not ended, and the request doesn't wait for it. The run is unaffected.
+
+    Fields: ``run_id``, ``retry_after`` (the seconds until the run is due, or None if that is unknown).
+    """
+
+    __module__ = "effectlog.runs.patience"  # Stored errors name this path.
+
+    run_id: str
+    retry_after: float | None
+
+
+class Patience:
+    """The time that one caller may spend waiting. It is unlimited unless the key comes from a request.
+
+    A request that only finds its run gets no time at all, so that repeats don't pile up in the server.
+    """
+
+    def __init__(self, key: str | None) -> None:
+        self.limited = key is not None and REQUEST_MARK in key
+        self._until: float | None = None
+        self._run_id = ""
+
+    def follow(self, run_id: str) -> None:
+        """Name the caller's run. An error never names a run that this one waits for."""
+        self._run_id = run_id
+
+    def begin(self) -> None:
+        """Start the time, unless it has already started."""
+        self._until = self._until or time.monotonic() + PATIENCE
+
+    def left(self, due_in: float = math.inf) -> float:
+        """Return the seconds left. Raise RunUnderWay if there are none, or if the run is due only later."""
+        if not self.limited:
+            return math.inf
+        left = (self._until or 0.0) - time.monotonic()
+        if left <= 0 or left < due_in < math.inf:
+            raise self.under_way(due_in)
+        return left
+
+    def under_way(self, due_in: float = math.inf) -> RunUnderWay:
+        """Build the error that ends the caller's wait."""
+        return RunUnderWay(
+            f"run {self._run_id} is still under way, and a request doesn't wait for it; call again with the "
+            "same key. effectlog.web.answer_errors(app) answers this with 409 and Retry-After",
+            run_id=self._run_id,
+            retry_after=due_in if due_in < math.inf else None,
+        )
+
+
+def backs_off(attempt: Attempt) -> bool:
+    """Whether an effect is between two requests. Its own ``retry=`` waits inside the attempt."""
+    number = attempt.fence.attempt
+    requested = [effect for effect in list(attempt.journal.values()) if effect.attempt == number]
+    if not attempt.under_way or any(number in effect.executing for effect in requested):
+        return False
+    return not all(effect.settled_for_good for effect in requested)

@@ -1,0 +1,287 @@
+"""Converts stored rows to the records and the JSON that people and programs read."""
+
+from __future__ import annotations
+
+import base64
+import dataclasses
+import json
+import math
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time
+from enum import Enum
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.model import (
+    DAMAGED,
+    AttemptRecord,
+    EffectRecord,
+    ErrorInfo,
+    MarkKind,
+    MarkRecord,
+    RunRecord,
+    RunState,
+    RunSummary,
+    Waiting,
+)
+from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
+from effectlog._core.features.approvals.answers import question_records
+from effectlog.clock import utc
+from effectlog.errors import DecodingError
+from effectlog.store.rules.late_outcomes import executing_now
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from effectlog.codec import Codec
+    from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
+
+
+_OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
+"""Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unreadable:
+    """A placeholder for a value that this process can't decode. ``stored`` is the raw stored text."""
+
+    reason: str
+    stored: str
+
+
+def run_summary(run: StoredRun | StoredSummary) -> RunSummary:
+    return RunSummary(**_summary_fields(run))
+
+
+def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) -> RunRecord:
+    """Build a run's record. ``owner_gone`` means that the run's stored owner no longer executes it.
+
+    ``now`` is the wall-clock time used to decide whether a question has expired.
+    """
+    return RunRecord(
+        **_summary_fields(run),
+        args=_as_arguments(_value(run.args, codec)),
+        attempts=tuple(_attempt(attempt) for attempt in run.attempts),
+        effects=tuple(effect_record(run.row, effect, codec, owner_gone=owner_gone) for effect in run.effects),
+        marks=tuple(_mark(mark, codec) for mark in run.marks if mark.kind not in _OMITTED_MARK_KINDS),
+        questions=tuple(question_records(run.marks, now=now, ended=run.row.state.ended)),
+        result=_value(run.result, codec),
+    )
+
+
+def doubts(run: StoredSummary, *, owner_gone: bool) -> list[str]:
+    """Return the keys of the run's effects in doubt. See ``run_record`` for ``owner_gone``."""
+    return [effect.key for effect in run.unsettled if owner_gone or not executing_now(run.row, effect)]
+
+
+def _summary_fields(run: StoredRun | StoredSummary) -> dict[str, Any]:
+    row = run.row
+    return {
+        "id": row.id,
+        "task": row.task,
+        "state": row.state,
+        "error": row.error or (None if run.damage is None else ErrorInfo(DAMAGED, run.damage)),
+        "idempotency_key": run.idempotency_key,
+        "correlation_id": run.correlation_id,
+        "parent_id": run.parent_id,
+        "created_at": utc(run.created_at),
+        "due_at": utc(row.due_at),
+        "finished_at": None if row.finished_at is None else utc(row.finished_at),
+        "dead_letter": row.state is RunState.FAILED,
+        "waiting": None if row.waiting is None else _waiting(row.waiting, row.due_at, run.awaited),
+    }
+
+
+def _waiting(row: WaitRow, due_at: float, awaited: tuple[str, ...]) -> Waiting:
+    until = due_at if row.kind is MarkKind.RATE else row.until  # A rate limit slot can be rescheduled.
+    return Waiting(row.kind, row.key, utc(row.since), None if until is None else utc(until), awaited)
+
+
+def _mark(row: MarkRow, codec: Codec) -> MarkRecord:
+    # A timer's value is its end time, which is stored without the codec.
+    value = utc(row.end) if row.kind is MarkKind.TIMER else _value(row.value, codec)
+    if row.kind is MarkKind.RESULT and row.evidence is not None:
+        return MarkRecord(row.kind, row.key, row.run_end.error, utc(row.at), None, str(row.run_end.state))
+    return MarkRecord(row.kind, row.key, value, utc(row.at), row.by, row.evidence)
+
+
+def _attempt(row: AttemptRow) -> AttemptRecord:
+    return AttemptRecord(
+        number=row.number,
+        worker=row.worker,
+        started_at=utc(row.started_at),
+        ended_at=None if row.ended_at is None else utc(row.ended_at),
+        outcome=row.outcome,
+        error=row.error,
+    )
+
+
+def is_in_doubt(run: RunRow, effect: EffectRow, *, owner_gone: bool) -> bool:
+    """Whether the effect has a request with no outcome that no live owner is executing."""
+    return effect.unsettled and (owner_gone or not executing_now(run, effect))
+
+
+def effect_record(run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: bool) -> EffectRecord:
+    return EffectRecord(
+        key=effect.key,
+        name=effect.name,
+        operation_id=effect.operation_id,
+        state=effect.state,
+        in_doubt=is_in_doubt(run, effect, owner_gone=owner_gone),
+        final=effect.final,
+        requests=effect.requests,
+        started_at=utc(effect.started_at),
+        finished_at=None if effect.finished_at is None else utc(effect.finished_at),
+        attempt=effect.attempt,
+        result=_value(effect.result, codec),
+        error=effect.error,
+        destination=None if effect.destination is None else _contract_name(effect.destination),
+        resolved_by=effect.resolved_by,
+        evidence=_evidence(effect),
+    )
+
+
+def _contract_name(stored: str) -> str:
+    try:
+        return str(json.loads(stored)["name"])
+    except (ValueError, TypeError, KeyError):
+        return stored
+
+
+def _evidence(effect: EffectRow) -> str | None:
+    lines = [effect.evidence] if effect.evidence else []
+    if effect.late_attempt is not None:
+        value = (
+            "a value that can't be stored"
+            if effect.late_result is None
+            else effect.late_result.decode("utf-8", "replace")
+        )
+        lines.append(f"attempt {effect.late_attempt} reported late that it was applied, with {value}")
+    if effect.value_missing:
+        lines.append(f"completed, but its result could not be stored: {effect.result_error}")
+    return "\n".join(lines) or None
+
+
+def _value(data: bytes | None, codec: Codec) -> Any:
+    """Decode a value. An undecodable value must not make the rest of the record unreadable."""
+    if data is None:
+        return None
+    try:
+        return codec.decode(data)
+    except DecodingError as error:
+        return Unreadable(str(error), data.decode("utf-8", "replace"))
+
+
+# --- JSON output --------------------------------------------------------------------------------------------
+# Conversion never fails: unsupported values become readable strings. The output is never decoded again.
+
+
+def dumps(value: Any) -> str:
+    """Return the value as indented ASCII JSON, with control characters escaped."""
+    return json.dumps(jsonable(value), indent=2).replace("\x7f", "\\u007f")
+
+
+def dumps_each(values: Iterable[Any]) -> Iterator[str]:
+    """Yield the output of ``dumps(list(values))`` incrementally, one value at a time."""
+    before = "[\n"
+    for value in values:
+        yield before + "  " + dumps(value).replace("\n", "\n  ")
+        before = ",\n"
+    yield "[]" if before == "[\n" else "\n]"
+
+
+def jsonable(value: Any) -> Any:
+    """Convert a value to JSON types. Records become objects, and aware datetimes become ISO 8601 in UTC."""
+    match value:
+        case None | bool():
+            return value
+        case Enum():
+            return jsonable(value.value)
+        case str():
+            return str(value)
+        case int():
+            return _json_int(value)
+        case float():
+            return value if math.isfinite(value) else str(value)
+        case datetime() | date() | time():
+            return _json_time(value)
+        case bytes() | bytearray():
+            return "base64:" + base64.b64encode(value).decode()
+        case Unreadable():
+            return _stored_fields(value)
+    return _container(value)
+
+
+def _container(value: Any) -> Any:
+    if isinstance(value, RunRecord) and isinstance(unreadable := value.args.get("unreadable"), Unreadable):
+        value = dataclasses.replace(value, args=_as_arguments(jsonable(unreadable)))
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: jsonable(getattr(value, field.name)) for field in dataclasses.fields(value)}
+    if isinstance(value, Mapping):
+        return {_json_key(key): jsonable(item) for key, item in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [jsonable(item) for item in value]
+    return str(value)
+
+
+def _as_arguments(args: Any) -> dict[str, Any]:
+    return args if isinstance(args, dict) else {"unreadable": args}
+
+
+def _stored_fields(value: Unreadable) -> Any:
+    """Return the stored fields of a value whose class this process can't load."""
+    try:
+        return _untagged(json.loads(value.stored))
+    except (ValueError, TypeError, RecursionError):  # The built-in codec did not write this value.
+        return {"unreadable": value.reason, "stored": value.stored}
+
+
+def _untagged(stored: Any) -> Any:
+    match stored:
+        case {"!": "dict" | "counter" | "ordereddict" | "defaultdict", "v": list(pairs)}:
+            return {_json_key(_untagged(key)): _untagged(item) for key, item in pairs}
+        case {"!": _, "v": dict(fields), "x": dict(others)}:
+            return _untagged(fields | others)
+        case {"!": _, "v": value}:
+            return _untagged(value)
+        case dict():
+            return {key: _untagged(item) for key, item in stored.items()}
+        case list():
+            return [_untagged(item) for item in stored]
+    return stored
+
+
+def _json_int(value: int) -> int | str:
+    try:
+        return int(str(value))
+    except ValueError:  # Python refuses to write thousands of digits in decimal.
+        return hex(value)
+
+
+def _json_time(value: datetime | date | time) -> str:
+    if isinstance(value, datetime) and value.tzinfo is not None:
+        return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
+    return value.isoformat()
+
+
+def _json_key(key: Any) -> str:
+    plain = jsonable(key)
+    return plain if isinstance(plain, str) else json.dumps(plain)
+
+
+# --- Grouping similar errors --------------------------------------------------------------------------------
+
+_WORD_WITH_DIGIT = re.compile(r"(?<![\w.-])[\w.-]*?\d[\w.-]*")
+_LONGEST = 2000
+"""Number of leading characters of an error message that are compared."""
+
+
+def longest_word(folded_message: str) -> str:
+    """Return the longest word without a ``#`` placeholder, for use as a search term; empty if none."""
+    return max((word for word in folded_message.split() if "#" not in word), key=len, default="")
+
+
+def folded(message: str) -> str:
+    """Replace each word that contains a digit, such as an order id, amount or address, with ``#``."""
+    return " ".join(_WORD_WITH_DIGIT.sub("#", message[:_LONGEST]).split())

@@ -1,0 +1,459 @@
+"""``Run``, the handle of one stored run, and ``join``, which waits for several."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import re
+import time
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from effectlog._base.error_info import type_name
+from effectlog._base.model import RunRecord, RunState
+from effectlog._base.printable import effect_command
+from effectlog._base.user_warnings import users_line, warn, warn_caller
+from effectlog._base.validation import timeout_seconds
+from effectlog._compat.class_names import shown_in
+from effectlog._compat.earlier_paths import loaded
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.context import attempt_or_none
+from effectlog._core.decorators.spec import EndsCall
+from effectlog._core.decorators.waits import attempt_to_wait_in
+from effectlog._core.features.children.tree import aftermath_of, cancel_tree
+from effectlog._core.features.undo.request import (
+    begin_undo,
+    check_by,
+    check_not_own,
+    handled_before,
+    state_in_words,
+    until_cancelled,
+)
+from effectlog._core.runs.find import RUN_ID
+from effectlog._core.runs.send import not_found
+from effectlog._core.worker.maintenance import SILENT_AFTER
+from effectlog.codec import declared, misfit
+from effectlog.errors import (
+    ConfigurationError,
+    DecodingError,
+    EffectLogError,
+    RunCancelled,
+    RunFailed,
+    RunHeld,
+)
+from effectlog.store.from_url import store_flag
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
+from effectlog.store.rules.undo import PREFIX
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from effectlog._base.model import ErrorInfo
+    from effectlog._core.decorators.spec import Annotation
+    from effectlog._core.runs.service import RunService
+    from effectlog.clock import Duration
+    from effectlog.store.rows import RunEnd, StoredRun
+
+R_co = TypeVar("R_co", covariant=True)
+R = TypeVar("R")
+
+
+@shown_in("effectlog")
+class Run(Generic[R_co]):
+    """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
+
+    __slots__ = ("_log", "_returns", "_undo", "_undoes", "created", "id")
+
+    def __init__(
+        self,
+        log: RunService,
+        run_id: str,
+        *,
+        created: bool = False,
+        returns: Annotation | None = None,
+        undoes: bool = False,
+    ) -> None:
+        self._log = log
+        self._returns = returns
+        self._undoes = undoes
+        self._undo: RunState | None = None
+        """The state of the run's undo, if the caller has waited for it."""
+        self.id: str = run_id
+        """The run's id."""
+        self.created: bool = created
+        """Whether the call that returned this handle created the run, rather than finding an existing one."""
+
+    def __repr__(self) -> str:
+        return f"Run({self.id!r}, created={self.created})"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Run) and other.id == self.id
+
+    def __hash__(self) -> int:
+        return hash(self.id)
+
+    async def result(self, timeout: Duration | None = None) -> R_co:
+        """Wait until the run has ended and return its result.
+
+        Warns after 5 seconds, once per task, if no live worker has registered the task. Raises RunFailed,
+        RunCancelled or RunHeld if the run reaches that state. Raises TimeoutError after ``timeout`` seconds,
+        without stopping the run. Raises DecodingError if the result doesn't match the task's return type;
+        ``record()`` still returns the stored value.
+
+        Inside an attempt, the calling run is parked, and its body is executed again once the awaited run has
+        ended. The caller keeps waiting while the awaited run is held, and can't pass ``timeout``. An uncaught
+        error from ``result()`` fails the calling run, because another attempt would get the same error.
+        In a gather or a thread, the run is parked once its other work is done. Raises ConfigurationError in
+        an effect, if a run awaits its creator, or if runs await each other.
+        """
+        if (attempt := attempt_or_none()) is not None:
+            (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
+            return self._outcome(end)
+        limit = timeout_seconds(timeout, "result(timeout")
+        check = _WorkerCheck(self._log, self.id, _waiting_line.get() or users_line())
+        try:
+            end = await (self._end() if limit is None else self._end_within(limit))
+        finally:
+            check.cancel()
+        return self._outcome(end)
+
+    async def _end_within(self, limit: float) -> RunEnd:
+        try:
+            async with asyncio.timeout(limit):
+                return await self._end()
+        except TimeoutError:
+            raise TimeoutError(f"run {self.id} has not ended within {limit:g} s; it continues") from None
+
+    async def _end(self) -> RunEnd:
+        """Wait until the run has ended. Raises RunHeld if it is still held when re-read, or RunNotFound."""
+        while True:
+            end = await self._log.engine.end_of(self.id)
+            if end is None:
+                raise not_found(self.id)
+            if end.state is not RunState.HELD:
+                return end
+            run = await self._log.stored(self.id)
+            if run.row.state is RunState.HELD:
+                raise await why_held(self._log, run)
+
+    def _value(self, end: RunEnd) -> R_co:
+        returns = Any if self._returns is None else self._returns.value
+        value: R_co = self._log.codec.decode(end.result or b"null", returns)
+        if (found := misfit(value, returns)) is not None:
+            raise DecodingError(
+                f"the result of run {self.id} is {found}, and its task is declared to return "
+                f"{declared(returns)}: an earlier version of the task returned the value, the arguments had "
+                "the wrong types, or the annotation is wrong. 'record()' returns the stored value without "
+                "this check",
+                path="",
+                type_name=found,
+            )
+        return value
+
+    def _outcome(self, end: RunEnd) -> R_co:
+        if end.state is RunState.SUCCEEDED:
+            return self._value(end)
+        if end.state is RunState.CANCELLED:
+            raise RunCancelled(f"run {self.id} was cancelled", run_id=self.id)
+        error = end.error
+        kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
+        # After an EncodingError, a retry helps only once the user has followed the error's advice.
+        then = "once that is done, " if kind.endswith(".EncodingError") else ""
+        store = store_flag(self._log.engine.store.name)
+        retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
+        if kind.endswith(".EffectRejected"):
+            retry = ""  # A rejection is final, and its message already says what to do.
+        if self._undo is RunState.SUCCEEDED:
+            retry = "; it is undone"
+        elif self._undoes or self._undo is not None:
+            how = "its task undoes its effects" if self._undo is None else state_in_words(self._undo)
+            retry = f"; {how}; see 'effectlog show {self.id}{store}'"
+        failed = RunFailed(
+            f"run {self.id} failed with {kind}: {message}{retry}",
+            run_id=self.id,
+            type_name=kind,
+            message=message,
+            traceback=traceback,
+            undone=self._undo is RunState.SUCCEEDED,
+        )
+        if traceback:  # Python prints notes below the message, where users look for their own code.
+            failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
+        raise failed
+
+    async def record(self) -> RunRecord:
+        """Return everything stored about the run. Raises RunNotFound if the run was purged."""
+        return await self._log.record_of(await self._log.stored(self.id))
+
+    async def cancel(
+        self, force: bool = False, children: bool = False, *, undo: bool = False, by: str = "cancel"
+    ) -> RunState:
+        """Cancel the run, and return its resulting state. Raises RunNotFound.
+
+        ``cancelled`` means that the cancellation is complete. ``running`` means that the owner will see the
+        cancellation by its next effect or heartbeat; ``result()`` shows whether the run finished first. Any
+        other state means that the run had already ended. ``force`` fences the owner out and cancels at once.
+
+        ``children=True`` also cancels all descendant runs except undos and ``on_dead=`` runs, from the top
+        down. ``undo=True`` waits until the run has ended, and then calls ``undo(by=by)``. If that raises,
+        the run stays cancelled. If the call is interrupted, make it again.
+        """
+        if undo:
+            check_by(by)
+            check_not_own(self.id)
+        if children:
+            state = (await cancel_tree(self._log, self.id, force=force))[self.id].state
+        else:
+            state = (await self._log.cancel(self.id, force=force)).state
+        if undo:
+            state = state if state.ended else await until_cancelled(self._log, self.id)
+            await self.undo(by=by)
+        return state
+
+    async def undo(self, *, by: str) -> Run[dict[str, list[str]]]:
+        """Start undoing a failed or cancelled run, and return the undo's own run; durable on return.
+
+        A worker calls the ``undo=`` of each completed effect, in reverse order of completion. The original
+        run can never be retried afterwards. Calling ``undo`` again returns the same run. ``by`` is stored
+        with the undo.
+
+        The undo's result is a dict of lists. ``undone`` and ``failed`` have the keys of the effects whose
+        undo succeeded or failed. ``kept`` has the keys of the effects without an undo. ``runs`` has the ids
+        of the runs that the original run created or called with ``once``; those are not undone.
+
+        Raises ActionRefused if the run is in another state, or if an effect in doubt must be resolved first.
+        """
+        check_by(by)
+        if (since := await handled_before(self._log, self.id)) is not None:
+            warn_caller(since, {})
+        run_id, created = await begin_undo(self._log, self.id, by)
+        return Run(self._log, run_id, created=created)
+
+    async def send(self, key: str, value: Any, *, by: str, evidence: str | None = None) -> RunState:
+        """Send a signal to the run; see ``EffectLog.send``."""
+        return await self._log.send(self.id, key, value, by=by, evidence=evidence)
+
+    async def retry(self, force: bool = False) -> None:
+        """Give a failed or cancelled run another round of attempts. Completed effects are replayed.
+
+        Raises ActionRefused if the run is in any other state, its undo has begun, or a live owner is
+        executing it. ``force`` fences a live owner out first. Warns if an ``on_dead=`` run has made effects
+        since the failure, such as a refund, because the retried run can't see those effects.
+        """
+        if (since := await aftermath_of(self._log, [self.id], done=True)) is not None:
+            warn_caller(since, {})
+        await self._log.retry(self.id, force=force)
+
+
+def note_undo(run: Run[Any], state: RunState) -> None:
+    """Let the run's RunFailed say how its undo has ended."""
+    run._undo = state  # noqa: SLF001 - same module
+
+
+# --- Why a run stopped --------------------------------------------------------------------------------------
+
+
+async def why_held(log: RunService, run: StoredRun) -> RunHeld:
+    """Build the error that says why a run is held: an effect is in doubt, or waits for an approval."""
+    run_id = run.row.id
+    questions = (await log.record_of(run)).questions
+    asked = [question.effect_key for question in questions if question.open]
+    doubts = doubts_that_hold(run.effects, asked=bool(asked))
+    store = store_flag(log.engine.store.name)
+    show, why = f"'effectlog show {run_id}{store}'", []
+    if doubts:
+        options = f"--applied JSON|--not-applied --by YOU{store}"
+        why.append(
+            f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
+            f"'{effect_command('resolve', run_id, doubts[0], options)}'"
+        )
+    if asked:
+        why.append(
+            f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
+            "commands that answer it"
+        )
+    reasons = "; ".join(why) or f"see {show}"  # The question was just answered or has just expired.
+    held = RunHeld(
+        f"run {run_id} is held: {reasons}",
+        run_id=run_id,
+        effect_keys=[*doubts, *asked],
+        in_doubt=tuple(effect.name for effect in run.effects if effect.key in doubts),
+        to_approve=tuple(question.effect for question in questions if question.open),
+    )
+    if run.row.error is not None:  # The error explains why a person must decide.
+        held.add_note(run.row.error.message)
+    return held
+
+
+_ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
+"""Matches the start of a RunFailed or RunCancelled message."""
+_ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
+
+
+def failed_runs(error: ErrorInfo | None) -> list[str]:
+    """Return the ids of the failed or cancelled runs that caused this error, direct cause first."""
+    found: list[str] = []
+    kind, message = ("", "") if error is None else (error.type, error.message)
+    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None:
+        found.append(match[1])
+        kind, message = match[3] or "", message[match.end() :]
+    return found
+
+
+def is_caused_by(failed: RunFailed, kind: type[BaseException]) -> bool:
+    """Whether the run failed with this class or a subclass, directly or through the runs that it awaited."""
+    name, message = failed.type_name, failed.message
+    while name in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None and match[3]:
+        name, message = match[3], message[match.end() :]
+    module, _, short = name.rpartition(".")
+    found = getattr(loaded(module or "builtins"), "__dict__", {}).get(short)  # Imports nothing.
+    return issubclass(found, kind) if isinstance(found, type) else _has_name(kind, name)
+
+
+def _has_name(kind: type[BaseException], name: str) -> bool:
+    """Match nested and local classes. An effect's final error is stored without its enclosing names."""
+    own = name in (type_name(kind), f"{kind.__module__}.{kind.__name__}")
+    return own or any(_has_name(below, name) for below in type.__subclasses__(kind))
+
+
+# --- Waiting for several runs -------------------------------------------------------------------------------
+
+
+async def join(runs: Iterable[Run[R]]) -> list[R]:
+    """Wait until all the runs have ended, and return their results in the order given.
+
+    Inside an attempt, the calling run is parked once and occupies no worker. Its task body is executed again
+    after the last run has ended. Raises the same errors as ``Run.result``, but only after all runs have
+    ended. If several runs failed, the error of the first one in ``runs`` is raised.
+    """
+    wanted = all_of(Run, runs, "join")
+    attempt = attempt_or_none()
+    if attempt is None:
+        return first_error_or_all(
+            await asyncio.gather(*(run.result() for run in wanted), return_exceptions=True)
+        )
+    return results_of(wanted, await attempt.call_effect(_ends_call("join()", wanted, is_async=True)))
+
+
+def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None) -> list[R]:
+    """Synchronous ``join`` for use inside an attempt. Raises ConfigurationError on a running event loop."""
+    if running_loop() is not None:
+        raise ConfigurationError(f"{what} would block a running event loop; await the async version instead")
+    attempt = attempt_or_none()
+    assert attempt is not None  # noqa: S101 - callers check this
+    return results_of(runs, attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout)))
+
+
+def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
+    """Build the call by which an attempt waits for these runs. Raises ConfigurationError in an effect."""
+    attempt_to_wait_in(what)
+    if timeout is not None:
+        raise ConfigurationError(
+            f"{what} takes no timeout= inside an attempt, because the timeout would restart whenever the "
+            "run resumes; have the other run send a signal, and wait for the signal with within(...)"
+        )
+    return EndsCall(what, tuple(run.id for run in runs), is_async)
+
+
+def results_of(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:
+    return [run._outcome(end) for run, end in zip(runs, ends, strict=True)]  # noqa: SLF001 - same module
+
+
+def all_of(kind: type[R], runs: Iterable[object], name: str) -> list[R]:
+    """Return the runs as a list. Raises ConfigurationError if an item is not a ``kind``."""
+    found = list(runs)
+    wrong = [run for run in found if not isinstance(run, kind)]
+    if wrong:
+        raise ConfigurationError(f"{name} takes runs, as enqueue returns them, not {wrong[0]!r}")
+    return found  # type: ignore[return-value]  # checked above
+
+
+def first_error_or_all(found: Iterable[Any]) -> list[Any]:
+    """Raise the first exception among the items, or return the items if there is none."""
+    results = list(found)
+    for result in results:
+        if isinstance(result, BaseException):
+            raise result
+    return results
+
+
+# --- Warning about missing workers --------------------------------------------------------------------------
+
+AFTER = 5.0
+"""Seconds to wait for a due run before checking whether a live worker has registered its task."""
+
+_BETWEEN = 0.02
+"""Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
+
+_waiting_line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
+
+
+@contextlib.contextmanager
+def waiting_at(line: tuple[str, int]) -> Iterator[None]:
+    """Attribute "no live worker" warnings in this context to the given line of user code."""
+    token = _waiting_line.set(line)
+    try:
+        yield
+    finally:
+        _waiting_line.reset(token)
+
+
+class _WorkerCheck:
+    """Checks for a live worker after ``AFTER`` seconds, and warns at ``line`` if none exists."""
+
+    __slots__ = ("_has_turn", "_line", "_log", "_next", "_run_id")
+
+    def __init__(self, log: RunService, run_id: str, line: tuple[str, int]) -> None:
+        self._log, self._run_id, self._line = log, run_id, line
+        self._has_turn = False
+        self._next: asyncio.TimerHandle | asyncio.Task[None]
+        self._next = asyncio.get_running_loop().call_later(AFTER, self._take_turn)
+
+    def cancel(self) -> None:
+        self._next.cancel()
+        if self._has_turn:
+            self._log.next_look -= _BETWEEN  # Free the unused time slot for later callers.
+
+    def _take_turn(self) -> None:
+        self._has_turn = True
+        turn = max(self._log.next_look, time.monotonic())
+        self._log.next_look = turn + _BETWEEN
+        self._next = asyncio.get_running_loop().call_later(turn - time.monotonic(), self._look)
+
+    def _look(self) -> None:
+        self._has_turn = False
+        self._next = asyncio.create_task(_check_for_worker(self._log, self._run_id, self._line))
+
+
+async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int]) -> None:
+    with contextlib.suppress(EffectLogError):  # The waiting caller sees store errors itself.
+        row = (await log.summary(run_id)).row
+        while row.state is RunState.PENDING and (due_in := row.due_in(log.engine.store.clock.wall())) > 0:
+            await asyncio.sleep(due_in + AFTER)
+            row = (await log.summary(run_id)).row
+        if row.state is not RunState.PENDING or row.task in log.warned_unserved:
+            return
+        names = await log.engine.read(served_tasks(log))
+        if row.task in names:
+            return
+        log.warned_unserved.add(row.task)
+        own = sorted(name for name in names if not name.startswith(PREFIX))
+        others = f"; the live workers know {', '.join(own)}" if own else ""
+        warn(
+            f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
+            "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
+            "'async with log.worker()'), or execute it here with log.run(...)",
+            line,
+            run_id=run_id,
+            task=row.task,
+        )
+
+
+async def served_tasks(log: RunService) -> frozenset[str]:
+    """Return the tasks that live workers have registered. Call this on the engine's loop."""
+    store = log.engine.store
+    rows = await store.workers()
+    dead = await store.liveness.dead(frozenset(row.owner for row in rows))
+    oldest = store.clock.wall() - SILENT_AFTER
+    return frozenset(
+        task for row in rows if row.owner not in dead and row.beat_at >= oldest for task in row.tasks
+    )

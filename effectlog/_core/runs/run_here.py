@@ -1,0 +1,259 @@
+"""Implement ``log.run``, which creates or finds a run and executes it in the calling process.
+
+As in a worker, the run starts at its stored due time. Neither calling ``log.run`` again nor killing the
+process skips a delay or a retry's backoff.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import time
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
+from effectlog._base.user_warnings import warn
+from effectlog._core import telemetry
+from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.task import options_of, spec_of
+from effectlog._core.features.children.wait import wake_parents
+from effectlog._core.features.once.marks import joined_runs, undone_runs
+from effectlog._core.features.undo.declared import undos
+from effectlog._core.features.undo.request import undo_of
+from effectlog._core.features.undo.task import undo_task
+from effectlog._core.runs import patience
+from effectlog._core.runs.run import note_undo, why_held
+from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
+from effectlog._core.worker.shutdown import finish_alone
+from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
+from effectlog.errors import EffectLogError
+from effectlog.store import commands as c
+from effectlog.store.rules.holds_and_waits import FOREVER
+
+if TYPE_CHECKING:
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.engine.engine import Runtime
+    from effectlog._core.runs.enqueue import Enqueuer
+    from effectlog._core.runs.run import Run
+    from effectlog._core.runs.service import RunService
+    from effectlog._core.telemetry.settings import Traced
+    from effectlog._core.worker.takeover import Abandoned
+    from effectlog.store.rows import RunRow, StoredRun, StoredSummary
+
+logger = logging.getLogger("effectlog")
+
+_LOOK_INTERVAL = 0.05
+"""Polling interval in seconds while another owner has the run or a task limit blocks the claim."""
+_LONGEST_PAUSE = 1.0
+"""Polling interval in seconds for a waiting run when no change notification arrives."""
+
+
+class _Next(NamedTuple):
+    """A run to execute, and its task."""
+
+    run_id: str
+    task: TaskSpec
+
+
+class RunHere:
+    """One call of ``log.run`` outside attempts."""
+
+    def __init__(self, runtime: Runtime, enqueuer: Enqueuer, executor: RunningAttempts, task: Any) -> None:
+        self._engine = runtime.engine
+        self._enqueuer = enqueuer
+        self._service = enqueuer.service
+        self._executor = executor
+        self._task = task
+        self._spec = spec_of(task)
+        self._patience = patience.Patience(options_of(task).idempotency_key)
+        self._joined: dict[tuple[str, int], dict[str, str]] = {}
+        """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
+        self._finishing: asyncio.Task[None] | None = None
+        """The asyncio task that releases the run if the caller is cancelled."""
+
+    async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
+        """Execute the run, unless another worker claims it, and return it once it has ended or is held.
+
+        Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
+        With the key of an HTTP request, raises RunUnderWay in place of a long wait.
+        """
+        with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
+            create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
+            await self._enqueuer.check_moved(self._spec, create)
+            (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
+            run = self._enqueuer.handle(self._spec, create, created, None)
+            producer.made([run.id], created=run.created)
+            if not run.created and telemetry.traces():
+                await trace_joined(self._service, run.id, producer)
+        self._patience.follow(run.id)
+        if claimed is not None:
+            await self._execute(claimed, self._spec, sent)
+        elif run.created:
+            self._patience.begin()
+        state = await self._finish(_Next(run.id, self._spec))
+        may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
+        if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
+            note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
+        return run
+
+    async def _finish(self, run: _Next) -> RunState:
+        """Execute attempts until the run has ended or is held, and return that state."""
+        while isinstance(found := await self._wait_until_claimable(run), _Next):
+            claimed = None
+            if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
+                _, claimed, sent = await self._claim(found)
+            if claimed is None:  # A task limit blocked the claim, or another worker claimed the run first.
+                await asyncio.sleep(min(_LOOK_INTERVAL, self._patience.left()))
+            else:
+                await self._execute(claimed, found.task, sent)
+        return found
+
+    async def _claim(self, run: _Next, *before: c.Command) -> tuple[list[c.Outcome], StoredRun | None, float]:
+        """Commit ``before`` and a claim. Return their outcomes, the run if claimed, and the send time."""
+        claim = self._executor.claim_of(*run)
+        sent = time.monotonic()
+        committing = asyncio.ensure_future(self._engine.commit(*before, claim))
+        try:
+            *outcomes, claimed = await asyncio.shield(committing)
+        except asyncio.CancelledError:
+            # The commit continues despite the cancellation, so release any run that it claims.
+            await asyncio.shield(asyncio.ensure_future(self._give_back(committing)))
+            raise
+        taken = claimed.runs if isinstance(claimed, c.Claimed) else ()
+        return outcomes, taken[0] if taken else None, sent
+
+    async def _give_back(self, committing: asyncio.Future[list[c.Outcome]]) -> None:
+        with contextlib.suppress(EffectLogError):
+            claimed = (await committing)[-1]
+            if not isinstance(claimed, c.Claimed):
+                return
+            fences = [c.Fence(run.row.id, run.row.attempt) for run in claimed.runs]
+            released = [c.EndAttempt(f, AttemptOutcome.RELEASED, RunState.PENDING) for f in fences]
+            await self._engine.commit(*released)
+
+    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> None:
+        execution = self._executor.start(claimed, task, sent)
+        try:
+            while self._patience.limited and not execution.done():
+                await asyncio.wait({execution}, timeout=patience.PATIENCE)
+                if any(map(patience.backs_off, self._executor.attempts)):
+                    raise self._patience.under_way()  # The attempt goes on, until the log is closed.
+            await asyncio.shield(execution)
+        except asyncio.CancelledError:
+            # Web servers cancel a handler on disconnect, but effect requests may already be in flight.
+            self._finishing = asyncio.create_task(finish_alone(self._executor, self._executor.owner.lease))
+            await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
+            raise
+        self._patience.begin()
+
+    async def _wait_until_claimable(self, run: _Next) -> _Next | RunState:
+        """Return a run that may be claimed, or this run's state once it has ended or is held."""
+        news, loop = asyncio.Event(), asyncio.get_running_loop()
+
+        def on_change(_: bool) -> None:
+            with contextlib.suppress(RuntimeError):  # The loop has been closed.
+                loop.call_soon_threadsafe(news.set)
+
+        self._engine.changes.listen(on_change)
+        try:
+            return await self._poll_until_claimable(run, news)
+        finally:
+            self._engine.changes.unlisten(on_change)
+
+    async def _poll_until_claimable(self, run: _Next, news: asyncio.Event) -> _Next | RunState:
+        """Re-read the run after each change notification, and at least once a second."""
+        shown = 0.0
+        while True:
+            news.clear()
+            summary = await self._service.summary(run.run_id)
+            row = summary.row
+            if row.state.settled:
+                return row.state
+            wait = await claimable_in(self._service, row, run.task)
+            if wait == 0:
+                return run
+            if summary.awaited and (joined := await self._claimable_joined(summary)) is not None:
+                return joined
+            pause = min(wait, _LONGEST_PAUSE, self._patience.left(wait))
+            await asyncio.sleep(min(pause, _LOOK_INTERVAL))  # Throttle polling on a busy store.
+            if row.state is RunState.RUNNING:
+                continue  # No notification tells that an owner has died.
+            if shown != row.due_at:
+                shown = row.due_at
+                _report_wait(row, wait)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause - _LOOK_INTERVAL):
+                    await news.wait()
+
+    async def _claimable_joined(self, waiting: StoredSummary) -> _Next | None:
+        """Return a claimable run that this run waits for by ``once``, directly or through others.
+
+        Raises RunHeld if there is none, and one of those runs waits for a person.
+        """
+        todo, seen, held = [waiting], {waiting.row.id}, None
+        while todo:
+            for run_id in sorted(await self._awaited_by_once(todo.pop()) - seen):
+                seen.add(run_id)
+                run = await self._service.summary(run_id)
+                task = registered().get(run.row.task)
+                failed = task is not None and task.undoes and run.row.state is RunState.FAILED
+                if task is not None and failed and (undo := await undo_of(self._service, run_id)) is not None:
+                    run, task = undo, undo_task(task)
+                if task is not None and await claimable_in(self._service, run.row, task) == 0:
+                    return _Next(run.row.id, task)
+                held = run.row.id if run.row.state is RunState.HELD else held
+                todo.append(run)
+        if held is not None and (stored := await self._service.stored(held)).row.state is RunState.HELD:
+            raise await why_held(self._service, stored)
+        return None
+
+    async def _awaited_by_once(self, run: StoredSummary) -> set[str]:
+        parked = run.row.id, run.row.attempt
+        if run.awaited and parked not in self._joined:
+            marks, codec = (await self._service.stored(run.row.id)).marks, self._service.codec
+            self._joined[parked] = {one: one for one in joined_runs(marks, codec)} | undone_runs(marks, codec)
+        joined = self._joined.get(parked, {})
+        return {joined[one] for one in run.awaited if one in joined}
+
+
+def _report_wait(row: RunRow, seconds: float) -> None:
+    logger.info("effectlog: run %s of %s is due in %.1f s", row.id, row.task, seconds)
+    if row.error is not None and row.error.type == UNREADABLE_HERE:
+        # Without this warning, a script would hang for minutes with no explanation.
+        warn(f"run {row.id} of {row.task} waits for another process: {row.error.message}")
+
+
+async def claimable_in(service: RunService, row: RunRow, task: TaskSpec) -> float:
+    """Return the seconds until the run can be claimed, or infinity if no time is known.
+
+    Does for this run what a worker does for all: take it over from an owner that is gone, or end its wait.
+    """
+    engine = service.engine
+    if row.state.ended:
+        return math.inf
+    if row.state is RunState.RUNNING:
+        gone = await engine.read(_find_gone(service, row.id, task))
+        return math.inf if gone is None or await end_abandoned(engine, [gone]) else 0.0
+    if (
+        row.waiting is not None
+        and row.waiting.kind is MarkKind.RESULT
+        and await wake_parents(engine, [row.id])
+    ):
+        return 0.0
+    return math.inf if row.due_at >= FOREVER else row.due_in(engine.store.clock.wall())
+
+
+async def _find_gone(service: RunService, run_id: str, task: TaskSpec) -> Abandoned | None:
+    """Return the run's abandoned attempt, if any. Call this on the engine's loop."""
+    store = service.engine.store
+    dead = await dead_owners(store, await store.owners())
+    gone = [row for row in await store.lapsed(dead) if row.id == run_id]
+    return (await expire(store, gone[0], {gone[0].task: task}, service.codec, dead)) if gone else None
+
+
+async def trace_joined(service: RunService, run_id: str, producer: Traced) -> None:
+    """Link the caller's span to the run that it has found under its key."""
+    with contextlib.suppress(EffectLogError):
+        producer.joined((await service.stored(run_id)).trace)

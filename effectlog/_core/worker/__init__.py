@@ -1,0 +1,1 @@
+"""Claims runs, executes their attempts, renews leases and takes over abandoned runs."""

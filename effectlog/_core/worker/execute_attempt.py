@@ -1,0 +1,522 @@
+"""Starts an attempt for each claimed run, and executes its body."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import contextvars
+import inspect
+import logging
+import threading
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.model import RunState
+from effectlog._base.user_warnings import warn
+from effectlog._core import context as here
+from effectlog._core import telemetry
+from effectlog._core.attempt.attempt import Attempt, StopReason
+from effectlog._core.attempt.lease import trusted_until
+from effectlog._core.context import publish_task_status
+from effectlog._core.decorators.task import call_arguments
+from effectlog._core.effects import call
+from effectlog._core.engine.store_outage import is_unavailable
+from effectlog._core.features.children.wait import break_ring
+from effectlog._core.features.undo.task import is_undo_task, limit_names
+from effectlog._core.worker.outcome import (
+    BodyResult,
+    broken,
+    crashed_too_often,
+    damaged,
+    end_of,
+    failed_after_all,
+    has_crashed_too_often,
+    is_control,
+    report_end,
+    report_late_error,
+    report_left_behind,
+    report_unclaimed,
+    report_unused_marks,
+    report_unused_signals,
+    undone,
+    unreadable_arguments,
+)
+from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
+from effectlog.store import commands as c
+from effectlog.store.rules.undo import begun_mark
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.engine.engine import Runtime
+    from effectlog._core.worker.lease_renewal import Owner
+    from effectlog.store.rows import StoredRun
+
+logger = logging.getLogger("effectlog")
+
+
+OVERRUN_GRACE = 0.5
+"""Seconds that interrupted code may take to stop before it is reported."""
+LINGERS_AFTER = 5.0
+"""Seconds that a body may keep running after its run is parked or held, before a warning is logged."""
+STOP_GRACE = 0.7
+"""Seconds that interrupted code gets to stop before the worker stops waiting for it."""
+_MARK_WITHIN = 2.0
+"""Maximum seconds that a release waits for an unresponsive store."""
+_NAMED = 5
+
+
+class AttemptExecutor:
+    """Executes one attempt. ``threaded`` is true while a sync body is running on its thread."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self.attempt = attempt
+        self.threaded = False
+        self._loop = asyncio.get_running_loop()
+        self.body: asyncio.Future[Any] | None = None
+        self._over: asyncio.Future[None] = self._loop.create_future()
+        self._disturbed = False
+        self._lingers: asyncio.TimerHandle | None = None
+        self._error: BaseException | None = None
+        """The exception raised by the body or by the executor, kept for logging."""
+        attempt.interrupt = self._interrupt_soon
+
+    async def run(self) -> c.Outcome | None:
+        """Execute the attempt and record its end. Return the store's outcome, or None if the run was lost.
+
+        If the caller is cancelled, the body is interrupted and awaited, and the run is released.
+        """
+        here.running_attempts += 1
+        publish_task_status(load=True)
+        # Set in this asyncio task's context, which the body, its threads and its log lines inherit.
+        self.attempt.observer = telemetry.observe(self.attempt)
+        try:
+            return await self._run()
+        finally:
+            here.running_attempts -= 1
+            publish_task_status()
+            self.attempt.observer.over()
+            self.attempt.free_state()
+            self._error = None
+
+    async def _run(self) -> c.Outcome | None:
+        try:
+            with here.entered(here.hooks.around_async_attempt if self.attempt.task.is_async else ()):
+                command = await self._attempted()
+        except Exception as error:
+            # A custom codec or effectlog itself failed. End the attempt now rather than at lease expiry.
+            self._error = error
+            command = broken(self.attempt, error)
+        for _, coroutine in self.attempt.unawaited.values():
+            coroutine.close()
+        self.attempt.unawaited.clear()
+        if command is None:
+            self._log_lost()
+            return None
+        return await self._record(command)
+
+    async def _attempted(self) -> c.EndAttempt | None:
+        attempt = self.attempt
+        if attempt.run.damage is not None:
+            return damaged(attempt, attempt.run.damage)
+        if attempt.run.marks and begun_mark(attempt.run.marks) is not None:
+            return undone(attempt)
+        if (failed := failed_after_all(attempt)) is not None:
+            return failed
+        try:
+            args, kwargs = _arguments(attempt)
+        except (DecodingError, TypeError) as error:
+            return unreadable_arguments(attempt, error)
+        if has_crashed_too_often(attempt.task.retry, attempt.run):
+            return crashed_too_often(attempt)
+        began = time.monotonic()
+        body = await self._execute(args, kwargs)
+        self._error = body.error
+        await self._report_overrun(time.monotonic() - began)
+        if body.error is None and attempt.resting.others_bind(None):
+            attempt.leave_resting("its body ended while a call was still waiting for a decision")
+        attempt.end(StopReason.OVER)
+        await self._until_quiet()
+        if body.error is None and attempt.stop_reason is StopReason.OVER:
+            report_left_behind(attempt)
+            report_unclaimed(attempt)
+            if attempt.waits.marks:
+                report_unused_marks(attempt)
+                report_unused_signals(attempt)
+        return end_of(attempt, body)
+
+    async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> BodyResult:
+        if self.attempt.stop_reason is not None:
+            return BodyResult(error=self.attempt.signal(), disturbed=True)  # Stopped before the body began.
+        context = contextvars.copy_context()
+        context.run(here.place.set, self.attempt)
+        function = self.attempt.task.function
+        if self.attempt.task.is_async:
+            body = self.attempt.waits.run_body(function(*args, **kwargs))
+            self.body = self._loop.create_task(body, context=context)
+        else:
+            self.body = self._start_thread(partial(context.run, function, *args, **kwargs))
+        await self._wait_for_body()
+        return self._body_end()
+
+    def _start_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
+        """Run a sync body on its own daemon thread, so that a hung body can't block process exit."""
+        done: asyncio.Future[Any] = self._loop.create_future()
+        self.threaded = True
+
+        def settle(value: Any, error: BaseException | None) -> None:
+            self.threaded = False
+            if done.cancelled():
+                return
+            if isinstance(error, StopIteration):  # A future can't hold StopIteration.
+                error = RuntimeError(f"the task raised StopIteration: {error}")
+            if error is not None:
+                done.set_exception(error)
+            else:
+                done.set_result(value)
+
+        def main() -> None:
+            self.attempt.waits.body = threading.get_ident()
+            value, error = None, None
+            try:
+                with here.entered(here.hooks.around_thread):
+                    value = call()
+            except BaseException as raised:
+                error = raised
+            try:
+                self._loop.call_soon_threadsafe(settle, value, error)
+            except RuntimeError:
+                logger.debug("effectlog: a body outlived its loop", exc_info=True)
+
+        threading.Thread(target=main, name=f"effectlog-{self.attempt.task.name}", daemon=True).start()
+        return done
+
+    async def _wait_for_body(self) -> None:
+        assert self.body is not None  # noqa: S101 - just made
+        timeout = self.attempt.task.timeout
+        timer = None if timeout is None else self.attempt.timer(timeout, self._time_out)
+        self.body.add_done_callback(self._body_done)
+        try:
+            # Avoid asyncio.wait, which costs as much as a whole effect call.
+            while not self.body.done():
+                try:
+                    await self._over
+                except asyncio.CancelledError:
+                    # The caller was cancelled. Release the run, but only after the body has stopped.
+                    self.attempt.end(StopReason.RELEASED)
+                    if self.threaded:
+                        self.body.add_done_callback(self._outlived)
+                        raise
+                    self._over = self._loop.create_future()
+        finally:
+            if timer is not None:
+                timer.cancel()
+            if self._lingers is not None:
+                self._lingers.cancel()
+
+    def _body_done(self, _: object) -> None:
+        _set_done(self._over)
+
+    def _outlived(self, body: asyncio.Future[Any]) -> None:
+        report_late_error(self.attempt, body.exception())
+
+    def _time_out(self) -> None:
+        if self.body is not None and not self.body.done():
+            self.attempt.end(StopReason.TIMED_OUT)
+
+    def _body_end(self) -> BodyResult:
+        assert self.body is not None  # noqa: S101 - as above
+        try:
+            value = self.body.result()
+        except BaseException as error:
+            disturbed = self._disturbed or self.attempt.refused or is_control(error)
+            return BodyResult(error=error, disturbed=disturbed)
+        if inspect.isawaitable(value):
+            if inspect.iscoroutine(value):
+                value.close()
+            problem = "is a sync function and returned an awaitable; declare it with 'async def'"
+            return BodyResult(error=ConfigurationError(f"task {self.attempt.task.name} {problem}"))
+        return BodyResult(value=value, disturbed=self._disturbed or self.attempt.refused)
+
+    def _interrupt_soon(self, stop_reason: StopReason) -> None:
+        """Schedule the body's interruption from any thread."""
+        try:
+            self._loop.call_soon_threadsafe(self._interrupt, stop_reason)
+        except RuntimeError:
+            logger.debug("effectlog: the loop of an attempt is closed", exc_info=True)
+
+    def _interrupt(self, stop_reason: StopReason) -> None:
+        body = self.body
+        # These stop reasons raise a control exception in the body, so its other work may finish first.
+        gentle = stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.UNABLE)
+        if body is None or body.done():
+            return
+        if gentle and self._lingers is None:
+            self._lingers = self._loop.call_later(LINGERS_AFTER, self._report_lingering)
+        if gentle or not isinstance(body, asyncio.Task):
+            return
+        if stop_reason is StopReason.LOST and not self.attempt.when_quiet(
+            lambda: self._interrupt_soon(stop_reason)
+        ):
+            return  # Let the request finish: its response may be the only evidence of its outcome.
+        self._disturbed = True
+        body.cancel(f"effectlog: {stop_reason}")
+
+    def _report_lingering(self) -> None:
+        if self.attempt.under_way:  # The body may only be waiting for an effect call to finish.
+            self._lingers = self._loop.call_later(LINGERS_AFTER, self._report_lingering)
+            return
+        logger.warning(
+            "effectlog: the body of task %s is still running %.0f s after its attempt ended (run %s: %s), "
+            "and uses worker capacity; let it end: catch Exception instead of BaseException around waits",
+            self.attempt.task.name,
+            LINGERS_AFTER,
+            self.attempt.run_id,
+            self.attempt.reason,
+            extra=self.attempt.extra,
+        )
+
+    async def _report_overrun(self, took: float) -> None:
+        timeout = self.attempt.task.timeout
+        if timeout is None or took <= timeout:
+            return
+        # Async code gets a moment for its own clean-up.
+        allowed = timeout + (OVERRUN_GRACE if self._disturbed else 0.0)
+        if took - await self.attempt.pause_credit_by_now() <= allowed:
+            return
+        message = (
+            f"task {self.attempt.task.name} took {took:.3f} s with timeout={timeout:g}: code that doesn't "
+            f"await can't be interrupted (run {self.attempt.run_id}, attempt {self.attempt.fence.attempt})"
+        )
+        warn(message, self.attempt.task.function, **self.attempt.extra)
+
+    async def _until_quiet(self) -> None:
+        """Wait for requests that the body left in flight, unless the run was lost.
+
+        Each request gets its ``timeout``, or one lease period if it has none.
+        """
+        at_most = time.monotonic() + self.attempt.runtime.lease
+        while self.attempt.under_way and self.attempt.stop_reason is not StopReason.LOST:
+            if self.attempt.interrupted or time.monotonic() > self.attempt.requests_due_at(at_most):
+                self.attempt.cancel_requests()  # Requests of asyncio tasks that outlived the body.
+            quiet = self._loop.create_future()
+            if self.attempt.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
+                return
+            await asyncio.wait({quiet}, timeout=0.1)
+
+    def _notify_quiet(self, quiet: asyncio.Future[None]) -> None:
+        """Complete the future from any thread."""
+        with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
+            self._loop.call_soon_threadsafe(_set_done, quiet)
+
+    async def _record(self, command: c.EndAttempt) -> c.Outcome | None:
+        try:
+            (outcome,) = await self.attempt.engine.commit(
+                command, until=self.attempt.lease_until, insist=True, chain=self.attempt.chain
+            )
+        except EffectLogError as error:
+            counted = is_unavailable(error) and self.attempt.engine.outage.count_lost_run(error)
+            logger.log(
+                logging.DEBUG if counted else logging.ERROR,
+                "effectlog: the end of run %s, attempt %s could not be recorded; it is taken over when its "
+                "lease ends: %s",
+                self.attempt.run_id,
+                self.attempt.fence.attempt,
+                error,
+                extra=self.attempt.extra,
+            )
+            return None
+        if isinstance(outcome, c.Refused):
+            self.attempt.end(StopReason.LOST)
+            self._log_lost()
+            return None
+        self.attempt.observer.ended(command, outcome)
+        if isinstance(outcome, c.RunMoved):
+            report_end(self.attempt, command, outcome, self._error)
+            if outcome.state is RunState.WAITING and command.wait is not None and command.wait.runs:
+                with contextlib.suppress(StoreError):  # 'effectlog doctor' reports a remaining cycle.
+                    await break_ring(self.attempt.engine, self.attempt.run_id, command.wait.runs)
+        return outcome
+
+    def _log_lost(self) -> None:
+        level = logging.DEBUG if self.attempt.lost_to_store else logging.WARNING
+        logger.log(level, "effectlog: %s", self.attempt.signal(), extra=self.attempt.extra)
+
+
+def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    if is_undo_task(attempt.task):
+        return (), {}
+    return call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
+
+
+def _set_done(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+class RunningAttempts:
+    """The attempts that one owner is executing on the calling loop.
+
+    ``takes_up`` tells whether the owner resumes runs of a task by itself, without a caller of ``once``.
+    """
+
+    def __init__(
+        self, runtime: Runtime, owner: Owner, takes_up: Callable[[str], bool] = lambda _: True
+    ) -> None:
+        self.owner = owner
+        self.takes_up = takes_up
+        self.context = contextvars.copy_context()
+        """The context of an attempt that another attempt starts, so that the two share no state."""
+        self._guests: set[asyncio.Task[c.Outcome | None]] = set()
+        self._runtime = runtime
+        self._engine = runtime.engine
+        self._executions: dict[asyncio.Task[c.Outcome | None], AttemptExecutor] = {}
+        self._effects_ended = False
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The loop that executes the attempts, or None before the first attempt."""
+
+    def __len__(self) -> int:
+        return len(self._executions)
+
+    @property
+    def attempts(self) -> list[Attempt]:
+        """The attempts that are currently executing. Thread-safe."""
+        return [execution.attempt for execution in list(self._executions.values())]
+
+    @property
+    def has_suspect(self) -> bool:
+        """Whether an executing run has crashed repeatedly before, and so may crash this process."""
+        return any(attempt.run.row.crashes >= c.SUSPECT_CRASHES for attempt in self.attempts)
+
+    def room(self, concurrency: int) -> int:
+        """Return how many more attempts ``concurrency`` allows, or 0 after ``end_effects``."""
+        return 0 if self._effects_ended else concurrency - len(self._executions) + len(self._guests)
+
+    def doing(self, loop: asyncio.AbstractEventLoop) -> str:
+        """Describe the code that is running on the loop. Thread-safe."""
+        current = asyncio.current_task(loop)
+        executions = list(self._executions.values())
+        attempts = [e.attempt for e in executions if e.body is current] or [e.attempt for e in executions]
+        return named(attempts) or "code outside attempts"
+
+    def claim_of(self, run_id: str, task: TaskSpec) -> c.Claim:
+        """Return the claim that takes this one run, if it is due and its task has room."""
+        owner, names = self.owner, task.names if task.concurrency is None else limit_names(task)
+        limit = c.TaskLimit(names, task.concurrency, task.concurrency_key is not None)
+        return c.Claim(owner.id, owner.name, owner.lease, (limit,), 1, run_id=run_id)
+
+    def start(self, run: StoredRun, task: TaskSpec, sent: float) -> asyncio.Task[c.Outcome | None]:
+        """Begin to execute a run that was claimed at ``sent`` (monotonic)."""
+        attempt = Attempt(
+            self._runtime,
+            run,
+            task,
+            owner=self.owner,
+            others=self._others,
+            lease_until=trusted_until(sent, self._runtime.lease),
+            make_call=call.make,
+            host=self,
+        )
+        execution = AttemptExecutor(attempt)
+        self.owner.add(attempt)
+        self.loop = asyncio.get_running_loop()
+        running = self.loop.create_task(execution.run())
+        self._executions[running] = execution
+        running.add_done_callback(self._ended)
+        if self._effects_ended:
+            attempt.drain()
+        return running
+
+    def start_guest(self, run: StoredRun, task: TaskSpec, sent: float) -> tuple[Attempt, asyncio.Task[Any]]:
+        """Like ``start``, for a run that executes in the slot of the attempt that waits for it."""
+        running = self.start(run, task, sent)
+        self._guests.add(running)
+        return self._executions[running].attempt, running
+
+    def _others(self) -> int:
+        return len(self._executions) - 1
+
+    def _ended(self, running: asyncio.Task[c.Outcome | None]) -> None:
+        execution = self._executions.pop(running)
+        self._guests.discard(running)
+        if running.cancelled():
+            self.owner.leaves_code_behind = True  # The body's thread is still running; no end was recorded.
+        else:
+            running.exception()  # Mark any exception as retrieved. It was logged where it occurred.
+        self.owner.remove(execution.attempt)
+
+    async def wait(self, timeout: float | None = None) -> bool:
+        """Wait until no attempt is executing. Return False if ``timeout`` seconds pass first."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while self._executions:
+            left = None if deadline is None else deadline - time.monotonic()
+            if left is not None and left <= 0:
+                return False
+            await asyncio.wait(self._executions, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+        return True
+
+    def end_effects(self) -> None:
+        """Block new effects, and release the attempts that have no effect in flight. Thread-safe."""
+        self._effects_ended = True  # Set first, so that runs claimed meanwhile start no effects either.
+        for attempt in self.attempts:
+            attempt.drain()
+
+    async def mark_releasing(self) -> None:
+        """Mark the executing runs as being released, so that this process's death won't count as a crash.
+
+        If the store is unavailable, the write is retried for up to one lease period.
+        """
+        if marks := self._marks():
+            try:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_MARK_WITHIN):
+                        await self._engine.commit(*marks, until=time.monotonic() + self.owner.lease)
+            except EffectLogError as error:
+                name = self.owner.name
+                logger.warning("effectlog: %s could not mark its runs as released: %s", name, error)
+
+    async def release(self) -> bool:
+        """Release all runs. Return False if some task code failed to stop.
+
+        Other workers can claim a stopped run immediately. A run whose code is still running can be claimed
+        only after this process exits or the lease expires.
+        """
+        for attempt in self.attempts:
+            attempt.end(StopReason.RELEASED)
+        if await self.wait(STOP_GRACE):
+            return True
+        self.owner.leaves_code_behind = True
+        await self.mark_releasing()
+        for running in list(self._executions):
+            running.cancel()
+        return False
+
+    def mark_left(self) -> None:
+        """Mark the executing runs as being released, with a blocking write just before the process exits."""
+        if marks := self._marks():
+            with contextlib.suppress(EffectLogError):
+                self._engine.commit_sync(*marks)
+
+    def _marks(self) -> list[c.MarkReleasing]:
+        return [c.MarkReleasing(attempt.fence) for attempt in self.attempts]
+
+
+def named(attempts: Sequence[Attempt]) -> str:
+    """Describe the current activity of the first few attempts, for a log line."""
+    more = f" and {len(attempts) - _NAMED} more" if len(attempts) > _NAMED else ""
+    return "; ".join(attempt.doing() for attempt in attempts[:_NAMED]) + more
+
+
+def task_limits(tasks: Mapping[str, TaskSpec]) -> tuple[c.TaskLimit, ...]:
+    """Return what a claim needs to know of each task. One limit covers a task and its undo task."""
+    limits = []
+    for spec in {spec.name: spec for spec in tasks.values()}.values():
+        names = spec.names
+        if spec.concurrency is not None:
+            if is_undo_task(spec):
+                continue
+            names = tuple(name for name in limit_names(spec) if name in spec.names or name in tasks)
+        limits.append(c.TaskLimit(names, spec.concurrency, spec.concurrency_key is not None))
+    return tuple(limits)

@@ -1,0 +1,262 @@
+"""Renews an owner's leases with a heartbeat, and stops attempts whose lease is lost.
+
+The heartbeat runs on the engine's loop, so user code can't starve it. An owner stops trusting its lease
+before the lease expires in the store. This local deadline is the time just before the renewal was sent, plus
+the lease period, minus a margin (as in river's leadership leases). A failed renewal doesn't lose the run. The
+run is lost only when the store reports it lost or the local deadline passes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import time
+import uuid
+from typing import TYPE_CHECKING
+from weakref import WeakSet
+
+from effectlog._base.printable import counted
+from effectlog._base.validation import seconds
+from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.lease import INTERVAL, PauseDetector, trusted_until
+from effectlog._core.engine.store_outage import is_unavailable
+from effectlog.errors import ConfigurationError, EffectLogError
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.engine.engine import Runtime
+    from effectlog.clock import Duration
+
+logger = logging.getLogger("effectlog")
+
+
+SHORTEST_LEASE = 0.05
+"""The minimum lease in seconds. It only excludes unworkable values; practical leases are far longer."""
+
+
+def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, float]:
+    """Return the lease and heartbeat interval in seconds. Raises ConfigurationError for unworkable values."""
+    held = seconds(lease, "EffectLog(lease", positive=True)
+    if held < SHORTEST_LEASE:
+        raise ConfigurationError(
+            f"EffectLog(lease={lease!r}): give at least {SHORTEST_LEASE:g} s; a renewal is a durable "
+            "commit, and a shorter lease lapses while a healthy owner waits for it, so that runs are "
+            "executed twice"
+        )
+    beat = held / 3 if heartbeat is None else seconds(heartbeat, "EffectLog(heartbeat", positive=True)
+    if beat > held / 2:
+        raise ConfigurationError(
+            f"EffectLog(lease={held:g}, heartbeat={beat:g}): the heartbeat must be at most half of the lease "
+            f"({held / 2:g} s), so that one lost renewal does not lose the run"
+        )
+    return held, beat
+
+
+_owners: WeakSet[Owner] = WeakSet()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_owners.clear)  # A forked child doesn't run its parent's attempts.
+
+
+def attempts_at(run_id: str) -> list[Attempt]:
+    """Return the run's attempts that are executing in this process."""
+    found = (owner.attempt_of(run_id) for owner in list(_owners))
+    return [attempt for attempt in found if attempt is not None]
+
+
+def why_lapsed(owner_id: str) -> str:
+    """Return a clause that explains why this process let the owner's lease expire, or "" if unknown."""
+    for owner in [owner for owner in list(_owners) if owner.id == owner_id]:
+        if owner.paused_for:
+            return f" while its process was suspended for {owner.paused_for:.1f} s"
+        if trouble := owner.store_trouble():
+            return f" because the store did not renew it ({trouble})"
+    return ""
+
+
+class Owner:
+    """One owner of runs: a worker, or a log that executes ``run``. Its id is random, never a process id."""
+
+    def __init__(self, runtime: Runtime, name: str) -> None:
+        self.id = uuid.uuid4().hex
+        self.name = name
+        self.lease = runtime.lease
+        self.leaves_code_behind = False
+        """Whether an attempt's code failed to stop, and may keep running until the process exits."""
+        self._engine = runtime.engine
+        self._heartbeat = runtime.heartbeat
+        self._attempts: dict[str, Attempt] = {}
+        self._starting: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._beat_now: asyncio.Event | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self.pause_credit = 0.0
+        """The total seconds of process suspension that timers have counted since this owner started."""
+        self._pauses = PauseDetector()
+        self._suspension = self._suspension_until = 0.0
+        self._looked_at = time.monotonic()
+        self._renewal_sent_at: float | None = None
+        """When the renewal that is still in flight was sent."""
+        self._refused, self._refused_until = "", 0.0
+        """The store's error for a renewal, and the monotonic time until which it can explain a lost lease."""
+        _owners.add(self)
+
+    async def start(self) -> None:
+        """Register this owner as alive, visibly to other processes. May be called again from any loop."""
+        await self._engine.read(self._start())
+
+    async def _start(self) -> None:
+        if self._starting is None:
+            self._loop = asyncio.get_running_loop()
+            self._beat_now = asyncio.Event()
+            self._pauses = PauseDetector()
+            self._starting = self._loop.create_task(self._engine.store.liveness.hold(self.id))
+            self._task = self._loop.create_task(self._keep())
+        await asyncio.shield(self._starting)
+
+    async def stop(self) -> None:
+        """Stop the heartbeat. If task code is still running, the owner counts as alive until process exit."""
+        with contextlib.suppress(EffectLogError):
+            await self._engine.read(self._stop())
+
+    async def _stop(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+        if not self.leaves_code_behind and not self._attempts:
+            await self._engine.store.liveness.drop(self.id)
+
+    def add(self, attempt: Attempt) -> None:
+        """Start renewing this attempt's lease."""
+        self._attempts[attempt.run_id] = attempt
+
+    def remove(self, attempt: Attempt) -> None:
+        if self._attempts.get(attempt.run_id) is attempt:
+            del self._attempts[attempt.run_id]
+
+    def attempt_of(self, run_id: str) -> Attempt | None:
+        return self._attempts.get(run_id)
+
+    def beat(self) -> None:
+        """Renew now rather than at the next heartbeat; callable from any thread."""
+        if self._loop is not None and self._beat_now is not None:
+            with contextlib.suppress(RuntimeError):
+                self._loop.call_soon_threadsafe(self._beat_now.set)
+
+    @property
+    def paused_for(self) -> float:
+        """The length in seconds of the last process suspension, or 0 if none ended within a lease period."""
+        return self._suspension if time.monotonic() < self._suspension_until else 0.0
+
+    def store_trouble(self) -> str:
+        """Return why the store isn't renewing leases, or "" if it is or if this process caused the delay."""
+        now = time.monotonic()
+        if now - self._looked_at > self._heartbeat:
+            return ""
+        if now < self._refused_until:
+            return self._refused
+        waited = self._overdue(now)
+        return f"{self._engine.store.name} has not answered for {waited:.1f} s" if waited else ""
+
+    def _overdue(self, now: float) -> float:
+        """Return the seconds that the renewal in flight has taken, or 0 if that is not too long yet."""
+        waited = 0.0 if self._renewal_sent_at is None else now - self._renewal_sent_at
+        return waited if waited > self._heartbeat / 2 else 0.0
+
+    def _blame_store(self, otherwise: str = "") -> None:
+        """Keep the reason why the store refuses writes, to explain a lease that is lost."""
+        if why := self._engine.outage.causes.get("write", otherwise):
+            # Two lease periods: a renewal that commits too late for the owner still extends the stored lease.
+            self._refused, self._refused_until = why, time.monotonic() + 2 * self.lease
+
+    def _look(self) -> float:
+        """Return the monotonic time. If the heartbeat itself ran late, stop blaming the store for delays."""
+        now = time.monotonic()
+        if now - self._looked_at > self._heartbeat:
+            self._refused_until = 0.0
+            self._renewal_sent_at = self._renewal_sent_at and now
+        self._looked_at = now
+        return now
+
+    async def notice_pause(self) -> None:
+        """Detect a process suspension and credit it to every attempt. Runs on the engine's loop."""
+        pause_credit, seconds = self._pauses.look()
+        if not seconds:
+            return
+        self.pause_credit += pause_credit
+        self._suspension, self._suspension_until = seconds, time.monotonic() + self.lease
+        attempts = list(self._attempts.values())
+        for attempt in attempts:
+            attempt.pause_credit += pause_credit
+            attempt.paused_for += seconds
+        if attempts:
+            logger.warning(
+                "effectlog: the process of %s was suspended for %.1f s while it had %s under way: it or "
+                "its host was stopped, or some code slept while holding the interpreter lock. That time "
+                "counts against leases, but not against timeouts",
+                self.name,
+                seconds,
+                counted(len(attempts), "run"),
+            )
+
+    async def _keep(self) -> None:
+        assert self._beat_now is not None  # noqa: S101 - set before this task exists
+        renewing: asyncio.Task[None] | None = None
+        last = self._looked_at = time.monotonic()
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(self._heartbeat / 4, INTERVAL)):
+                    await self._beat_now.wait()
+            await self.notice_pause()
+            now = self._look()
+            if self._overdue(now):  # The engine may retry a refused renewal until the lease has run out.
+                self._blame_store()
+            due = self._beat_now.is_set() or now - last >= self._heartbeat
+            self._beat_now.clear()
+            # Renew in a separate task, so that a slow store doesn't delay the deadline checks.
+            if due and self._attempts and (renewing is None or renewing.done()):
+                last = now
+                renewing = asyncio.create_task(self._renew())
+            self._end_expired(now)
+
+    def _end_expired(self, now: float) -> None:
+        """Stop attempts whose lease expired. Inside ``_keep``, the loop variable would leak an attempt."""
+        for attempt in list(self._attempts.values()):
+            if attempt.lease_until <= now:
+                attempt.end(StopReason.LOST)
+
+    async def _renew(self) -> None:
+        attempts = dict(self._attempts)
+        sent = self._renewal_sent_at = time.monotonic()
+        command = c.Renew(self.id, self.lease, tuple(attempt.fence for attempt in attempts.values()))
+        try:
+            outcome = await self._engine.renew(command, until=sent + self._heartbeat)
+        except EffectLogError as error:
+            level = logging.DEBUG if is_unavailable(error) else logging.WARNING  # The engine logs outages.
+            logger.log(level, "effectlog: a heartbeat of %s failed and is tried again: %s", self.name, error)
+            self._blame_store(str(error))
+            self._beat_soon()
+            return
+        finally:
+            self._renewal_sent_at = None
+        if not isinstance(outcome, c.Renewed):
+            return
+        if outcome.blocked:
+            self._beat_soon()
+        for run_id, attempt in attempts.items():
+            if run_id in outcome.lost:
+                # An attempt that ended while the renewal was in flight has not lost its run.
+                if self._attempts.get(run_id) is attempt and attempt.stop_reason is not StopReason.OVER:
+                    attempt.end(StopReason.LOST)
+                continue
+            if run_id in outcome.blocked:
+                continue  # Another transaction has locked the run, so it is neither renewed nor lost.
+            attempt.lease_until = trusted_until(sent, self.lease)
+            if run_id in outcome.cancelling:
+                attempt.end(StopReason.CANCELLED)
+
+    def _beat_soon(self) -> None:
+        if self._loop is not None and self._beat_now is not None:
+            self._loop.call_later(min(self._heartbeat / 4, 1.0), self._beat_now.set)

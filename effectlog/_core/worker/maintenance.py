@@ -1,0 +1,244 @@
+"""A worker's background work: status reports, clean-up, and detection of a blocked event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import socket
+import time
+from collections import deque
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import RunState
+from effectlog._base.user_warnings import warn
+from effectlog._core import telemetry
+from effectlog._core.engine.store_outage import is_unavailable, log_level
+from effectlog._core.features.limits.upkeep import tidy_limits
+from effectlog._core.worker.claim_loop import is_set_within
+from effectlog._core.worker.takeover import forget_owners
+from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
+from effectlog.store import commands as c
+from effectlog.store.protocol import reported_tasks
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable
+
+    from effectlog._core.engine.engine import Engine, Runtime
+    from effectlog._core.worker.claim_loop import ClaimLoop
+    from effectlog._core.worker.execute_attempt import RunningAttempts
+    from effectlog._core.worker.lease_renewal import Owner
+
+logger = logging.getLogger("effectlog")
+
+
+PURGE_BATCH = 500
+"""The maximum number of runs deleted in one transaction."""
+_SMALLEST_BATCH = 20
+_BATCH_SECONDS = 0.05
+"""Target seconds per purge batch, since claims may wait for it. Runs with many effects shrink the batch."""
+_REST = 3
+FIRST_LOOK = 1.0
+"""Seconds that the worker's first status report waits for the first poll for work."""
+BEAT_INTERVAL = 20.0
+"""Maximum seconds between status reports, even if the heartbeat interval is longer."""
+SILENT_AFTER = 60.0
+"""Seconds without a status report until a worker counts as stopped or blocked, even if its process lives."""
+UPKEEP_INTERVAL = 60.0
+"""Seconds between rounds of cleanup and purging."""
+DEAL_INTERVAL = 5.0
+"""Seconds between checks for rate limits that are idle while runs wait for them."""
+AWAY_INTERVAL = 1.0
+"""Seconds between retries during a store outage, so that the worker notices recovery and reports in soon."""
+FORGOTTEN_AFTER = 86_400.0
+"""Seconds until a silent worker is unlisted, if it never deregistered and can't be proven dead."""
+ENDED = tuple(state for state in RunState if state.ended)
+
+
+async def purge(
+    engine: Engine, older_than: float, states: tuple[RunState, ...] = ENDED
+) -> AsyncIterator[int]:
+    """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
+
+    After each batch, the purge sleeps three times as long as the batch took, up to a second. Other writers
+    poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
+    run is deleted atomically, and the next purge deletes the rest.
+    """
+    limit = PURGE_BATCH
+    while True:
+        began = time.monotonic()
+        (outcome,) = await engine.commit(c.Purge(older_than, states, limit))
+        took = time.monotonic() - began
+        count = outcome.count if isinstance(outcome, c.Purged) else 0
+        yield count
+        if count < limit:
+            return
+        await asyncio.sleep(min(_REST * took, AWAY_INTERVAL))  # A batch may have waited through an outage.
+        limit = max(_SMALLEST_BATCH, min(PURGE_BATCH, int(limit * _BATCH_SECONDS / took)))
+
+
+class Upkeep:
+    """Runs periodic maintenance on the worker's loop. Never changes the state of an unfinished run."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        owner: Owner,
+        claim_loop: ClaimLoop,
+        *,
+        concurrency: int,
+        retention: float | None,
+    ) -> None:
+        self._engine = runtime.engine
+        self._owner = owner
+        self._claim_loop = claim_loop
+        self._concurrency = concurrency
+        self._retention = retention
+        self._tasks = [
+            asyncio.create_task(self._every(min(runtime.heartbeat, BEAT_INTERVAL), self.beat)),
+            asyncio.create_task(self._every(min(UPKEEP_INTERVAL, retention or UPKEEP_INTERVAL), self._tidy)),
+            asyncio.create_task(self._every(DEAL_INTERVAL, lambda: tidy_limits(self._engine))),
+        ]
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.wait(self._tasks)
+
+    async def beat(self) -> None:
+        """Report that this worker is alive, which tasks it can execute, and when it last polled for work."""
+        telemetry.serves(tuple(self._claim_loop.limits))
+        await is_set_within(self._claim_loop.looked, FIRST_LOOK)  # The first report should have a poll time.
+        host, pid = socket.gethostname(), os.getpid()
+        looked_at = self._claim_loop.looked_at
+        tasks = reported_tasks(self._claim_loop.limits)
+        beat = c.ReportWorker(
+            self._owner.id, self._owner.name, host, pid, self._concurrency, looked_at, tasks
+        )
+        await self._engine.commit(beat)
+
+    async def _tidy(self) -> None:
+        await forget_owners(self._engine, await self._engine.read(self._gone()))
+        if self._retention is not None:
+            async for _ in purge(self._engine, self._retention):
+                pass
+
+    async def _gone(self) -> list[str]:
+        """Return the dead or long-silent workers that own no runs. Runs on the engine's loop."""
+        store = self._engine.store
+        owners = await store.owners()
+        idle = {row.owner: row for row in await store.workers() if row.owner not in owners}
+        dead = await store.liveness.dead(frozenset(idle) - {self._owner.id})
+        old = store.clock.wall() - FORGOTTEN_AFTER
+        return [owner for owner, row in idle.items() if owner in dead or row.beat_at < old]
+
+    async def _every(self, seconds: float, action: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            pause = seconds
+            try:
+                await action()
+            except StoreClosed:
+                return
+            except EffectLogError as error:
+                if isinstance(error, StoreError) and error.reason is StoreTrouble.STORE_GONE:
+                    return  # The claim loop reports this error.
+                if is_unavailable(error):
+                    pause = min(seconds, AWAY_INTERVAL)  # An idle worker has nothing else to write.
+                message = "effectlog: upkeep of %s failed and is tried again: %s"
+                logger.log(log_level(error), message, self._owner.name, error)
+            except Exception:
+                logger.exception("effectlog: upkeep of %s failed and is tried again", self._owner.name)
+            await asyncio.sleep(pause)
+
+
+# --- Blocked event loops ------------------------------------------------------------------------------------
+# ``LoopWatch`` runs on the engine's thread, which a blocked loop can't stall. It does not renew leases.
+
+_REMEMBERED = 1_000
+"""How many blocking (attempt, effect) pairs are remembered, so that each is reported only once."""
+
+
+class LoopWatch:
+    """Pings an event loop, and warns if the loop takes a third of the lease period to respond."""
+
+    def __init__(self, runtime: Runtime, executor: RunningAttempts) -> None:
+        self._engine = runtime.engine
+        self._executor = executor
+        self._lease = runtime.lease
+        # Ping often enough to catch any code that blocks for a third of the lease period.
+        self._pause = runtime.lease / 30
+        self._limit = runtime.lease / 3 - self._pause
+        self._reported: deque[str] = deque(maxlen=_REMEMBERED)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    def start(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Start watching this loop. Thread-safe."""
+        self._loop = loop
+        self._engine.call(self._begin())
+
+    def stop(self) -> None:
+        """Stop watching. Thread-safe."""
+        self._loop = None
+
+    async def _begin(self) -> None:
+        self._task = asyncio.get_running_loop().create_task(self._watch())
+
+    async def _watch(self) -> None:
+        while (watched := self._loop) is not None:
+            pinged_at, pause_credit = time.monotonic(), await self._excused()
+            try:
+                culprits = await self._ping(watched)
+            except RuntimeError:
+                return  # The loop is closed.
+            blocked = time.monotonic() - pinged_at - (await self._excused() - pause_credit)
+            # Check the elapsed time too, because code that holds the GIL also stalls this thread's timers.
+            if blocked > self._limit and self._loop is not None:
+                culprits = culprits or self._executor.doing(watched)
+                self._report(watched, culprits, blocked)
+            await asyncio.sleep(self._pause)
+
+    def _report(self, watched: asyncio.AbstractEventLoop, culprits: str, blocked: float) -> None:
+        if culprits not in self._reported:
+            self._reported.append(culprits)
+            with contextlib.suppress(RuntimeError):
+                watched.call_soon_threadsafe(_warn_blocked, culprits, blocked, self._lease)
+
+    async def _excused(self) -> float:
+        """Return the seconds for which the whole process was suspended, which don't count as blocking."""
+        owner = self._executor.owner
+        await owner.notice_pause()
+        return owner.pause_credit
+
+    async def _ping(self, watched: asyncio.AbstractEventLoop) -> str | None:
+        """Ping the loop and wait. If it responds too slowly, return a description of the running code."""
+        here = asyncio.get_running_loop()
+        answered = asyncio.Event()
+
+        def answer() -> None:
+            with contextlib.suppress(RuntimeError):
+                here.call_soon_threadsafe(answered.set)
+
+        pause_credit = await self._excused()
+        watched.call_soon_threadsafe(answer)
+        if await is_set_within(answered, self._limit):
+            return None
+        if await self._excused() > pause_credit and await is_set_within(answered, self._limit):
+            return None
+        culprits = self._executor.doing(watched)
+        if culprits not in self._reported:
+            logger.warning(
+                "effectlog: the event loop has been blocked for %.2f s by %s", self._limit, culprits
+            )
+        while self._loop is not None and not await is_set_within(answered, 1.0):
+            pass
+        return culprits
+
+
+def _warn_blocked(culprits: str, seconds: float, lease: float) -> None:
+    kept = "was kept" if seconds < lease else "is kept as long as that thread gets to run"
+    warn(
+        f"the event loop was blocked for {seconds:.2f} s by {culprits}. The lease of {lease:g} s is renewed "
+        f"from another thread and {kept}; move blocking code to asyncio.to_thread or a sync task"
+    )

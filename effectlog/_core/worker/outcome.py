@@ -1,0 +1,666 @@
+"""Decides how an attempt ended, builds the command that records the end, and reports it.
+
+The decision uses the attempt's own state too, because user code may swallow or wrap exceptions.
+"""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import logging
+import time
+import traceback
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, TypeGuard
+
+from msgspec import Struct
+
+from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable, with_causes, without_our_frames
+from effectlog._base.model import (
+    BODY_MARKS,
+    DAMAGED,
+    SHUT_OUT,
+    TRANSACTION_LOST,
+    UNFIT_SIGNAL,
+    UNREADABLE_HERE,
+    WORKER_LOST,
+    AttemptOutcome,
+    EffectState,
+    ErrorInfo,
+    MarkKind,
+    Policy,
+    RunState,
+)
+from effectlog._base.printable import sent_by_retry
+from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.features.undo.task import undo_run
+from effectlog._core.keys import new_run_id
+from effectlog.errors import (
+    NEVER_RETRIED,
+    ConfigurationError,
+    DecodingError,
+    EffectLogControl,
+    EncodingError,
+    StoreError,
+    StoreTrouble,
+)
+from effectlog.store import commands as c
+from effectlog.store.from_url import store_flag
+from effectlog.store.rows import NewRun
+from effectlog.store.rules.effects import is_decided
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
+from effectlog.store.rules.undo import NO_WAY_BACK, is_child
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from types import TracebackType
+
+    from effectlog._base.retry import Retry
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.decorators.spec import ErrorTypes, TaskSpec
+    from effectlog.codec import Codec
+    from effectlog.store.rows import EffectRow, StoredRun
+
+logger = logging.getLogger("effectlog")
+
+
+MAX_DEPTH = 100
+"""The maximum length of a chain of runs in which each run creates the next."""
+_MOST_NAMED = 5
+"""The maximum number of effects named in one warning."""
+GIVE_BACK_DELAY = 5.0
+"""Seconds until a run that this process couldn't continue becomes due again."""
+LOSSES_OF_THE_STORE = 3
+"""How many consecutive attempts may lose an effect's database connection before it counts as a task error."""
+
+
+class BodyResult(Struct, frozen=True):
+    """The body's return value or exception. ``disturbed``: it was interrupted or had a call refused."""
+
+    value: Any = None
+    error: BaseException | None = None
+    disturbed: bool = False
+
+
+def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
+    """Return the command that ends this attempt, or None if the attempt has lost its run."""
+    stop_reason = attempt.stop_reason
+    if stop_reason is StopReason.LOST:
+        return None
+    if _is_held(attempt):
+        holds, asks = dict(attempt.resting.doubts), tuple(sorted(attempt.resting.questions))
+        reasons = _hold_reasons(holds | dict.fromkeys(asks, "it waits for an approval"))
+        return _end(
+            attempt,
+            AttemptOutcome.HELD,
+            RunState.HELD,
+            holds=tuple(holds),
+            asks=asks,
+            error=reasons,
+            delay=attempt.waits.look_up_in,
+        )
+    if stop_reason is StopReason.WAITING and attempt.waits.parked is not None:
+        return _end(
+            attempt,
+            AttemptOutcome.WAITED,
+            RunState.WAITING,
+            wait=attempt.waits.parked,
+            error=attempt.waits.why,
+            got_on=attempt.waits.recorded or _recorded_effects(attempt),
+        )
+    left = [] if body.error is None else list(_leaves(body.error))
+    if (shut_out := shut_out_by(attempt, left)) is not None:
+        if not lock_ends_with_body(attempt, [shut_out, *left]):
+            return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
+        blocked = replace(describe(shut_out), type=SHUT_OUT)
+        if attempt.run.ended_in_a_row(SHUT_OUT):
+            return _after_error(attempt, blocked, AttemptOutcome.ERROR, give_up=False)
+        # Don't blame the task the first time: another caller's transaction may have just ended.
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=blocked)
+    undisturbed = body.error is None and not body.disturbed
+    if stop_reason in (None, StopReason.OVER) or undisturbed:
+        return _end_by_body(attempt, body)
+    reason = ErrorInfo("effectlog.AttemptOver", storable(attempt.reason))
+    if stop_reason is StopReason.CANCELLED:
+        return _end(attempt, AttemptOutcome.CANCELLED, RunState.CANCELLED)
+    if stop_reason in (StopReason.RELEASED, StopReason.RELEASING, StopReason.UNABLE):
+        if stop_reason is StopReason.UNABLE and attempt.unreadable_here:
+            reason = ErrorInfo(UNREADABLE_HERE, reason.message)
+        delay = 0.0 if attempt.reason == str(stop_reason) else max(GIVE_BACK_DELAY, attempt.back_in)
+        delay = max(delay, attempt.not_before - time.monotonic())
+        error = reason if delay else None
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
+    if stop_reason is StopReason.HELD:  # The call that closed the attempt has had its answer since.
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
+    message = f"attempt {attempt.fence.attempt} took longer than timeout={attempt.task.timeout:g} s"
+    if attempt.paused_for:
+        message += f", apart from {attempt.paused_for:.1f} s for which its process was suspended"
+    timeout = ErrorInfo("TimeoutError", message)
+    return _after_error(attempt, timeout, AttemptOutcome.TIMED_OUT, give_up=False)
+
+
+def _is_held(attempt: Attempt) -> bool:
+    """Whether an unfinished call needs a person's decision. If so, any error from the body came later."""
+    left = attempt.resting.doubts or attempt.resting.questions
+    return bool(left) and attempt.stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.TIMED_OUT)
+
+
+def _recorded_effects(attempt: Attempt) -> bool:
+    """Whether an effect completed or failed permanently in this attempt."""
+    mine = attempt.fence.attempt
+    return any(effect.attempt == mine and effect.settled_for_good for effect in attempt.journal.values())
+
+
+def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
+    error = body.error or _forgotten_effects(attempt)
+    if error is None:
+        return _success(attempt, body.value)
+    if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
+        return _after_store_trouble(attempt, error)
+    if attempt.waits.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
+        # The next attempt waits for the destination's rate limit like any other caller.
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error), delay=pause)
+    if (unfit := attempt.waits.unfit) is not None and unfit is error:
+        # A retry would read the same unusable signal, but an operator can send a new value.
+        info = replace(describe(unfit), type=UNFIT_SIGNAL)
+        return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
+    pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
+    give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
+    return _after_error(
+        attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
+    )
+
+
+def _waits_for_a_person(attempt: Attempt) -> bool:
+    """Whether an effect is in doubt and must not be resent, so that an operator should be notified now."""
+    return any(effect.unsettled and effect.policy is Policy.HOLD for effect in attempt.journal.values())
+
+
+def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt:
+    """Release the run after a store error, without using up one of the task's attempts.
+
+    If consecutive transactions lose their connection, the effect is the likely cause and the attempt counts.
+    """
+    info = describe(error)
+    if any(getattr(leaf, "reason", None) is StoreTrouble.TRANSACTION_LOST for leaf in _leaves(error)):
+        info = ErrorInfo(TRANSACTION_LOST, info.message, info.traceback)
+        if attempt.run.ended_in_a_row(TRANSACTION_LOST) >= LOSSES_OF_THE_STORE:
+            return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=False)
+    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=info, delay=GIVE_BACK_DELAY)
+
+
+def _is_unstorable(error: BaseException) -> bool:
+    """Whether an effect completed but its result can't be stored, so a retry would fail the same way."""
+    return isinstance(error, EncodingError) and error.effect_key is not None
+
+
+def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
+    # A coroutine that was closed, or cancelled before it started, was not forgotten.
+    calls = list(attempt.unawaited.values())
+    names = sorted({name for name, call in calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED})
+    if not names:
+        return None
+    return ConfigurationError(
+        f"task {attempt.task.name} called {', '.join(names)} without awaiting it, so it never ran; "
+        f"{_how_to_wait(names[0], attempt.task)}"
+    )
+
+
+def _how_to_wait(name: str, task: TaskSpec) -> str:
+    """Return advice for fixing a call that wasn't awaited. For a wait, ``name`` includes the arguments."""
+    call = name if name.endswith(")") else f"{name}(...)"
+    if task.is_async:
+        return f"write 'await {call}'"
+    if call == name and call.startswith("sleep"):
+        return f"a task without 'async' can't await: write 'blocking.{call}' with 'from effectlog import blocking'"
+    return f"only a task with 'async def' can write 'await {call}'"
+
+
+def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
+    try:
+        what = f"the result of task {attempt.task.name} takes"
+        data = attempt.runtime.stored(value, what, path="result")
+    except EncodingError as error:
+        # Running again would replay every effect and fail here again.
+        return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+    return _end(attempt, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=data)
+
+
+def _after_error(
+    attempt: Attempt, error: ErrorInfo, outcome: AttemptOutcome, *, give_up: bool, not_within: float = 0.0
+) -> c.EndAttempt:
+    errors = attempt.run.row.errors + 1
+    retry = attempt.task.retry
+    if give_up or retry.ends_after_error(errors):
+        return _end(
+            attempt,
+            outcome,
+            RunState.FAILED,
+            error=error,
+            on_dead=dead_letter_run(attempt.task, attempt.run, error, attempt.runtime.codec),
+        )
+    delay = retry.delay_after(errors, not_within)
+    side_by_side = attempt.waits.side_by_side and len(attempt.called) > 1
+    return _end(attempt, outcome, RunState.PENDING, error=error, delay=delay, side_by_side=side_by_side)
+
+
+def _hold_reasons(holds: dict[str, str]) -> ErrorInfo:
+    reasons = "; ".join(f"effect {key!r}: {reason}" for key, reason in holds.items())
+    return ErrorInfo("effectlog.EffectHeld", storable(reasons[:MESSAGE_LIMIT]))
+
+
+def _end(attempt: Attempt, outcome: AttemptOutcome, state: RunState, **more: Any) -> c.EndAttempt:
+    return c.EndAttempt(attempt.fence, outcome, state, **more)
+
+
+def unreadable_arguments(attempt: Attempt, error: DecodingError | TypeError) -> c.EndAttempt:
+    """Make the run a dead letter because this process can't use its stored arguments."""
+    return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+
+
+def damaged(attempt: Attempt, damage: str) -> c.EndAttempt:
+    """Fail a run that has unreadable records, because executing it could resend completed effects."""
+    error = ErrorInfo(DAMAGED, storable(damage))
+    return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
+
+
+def undone(attempt: Attempt) -> c.EndAttempt:
+    """Fail a run that a build without undo has retried, because its recorded results no longer hold."""
+    error = ErrorInfo("effectlog.ActionRefused", f"run {attempt.run_id} is not retried: {NO_WAY_BACK}")
+    return _end(attempt, AttemptOutcome.ERROR, RunState.FAILED, error=error)
+
+
+def failed_after_all(attempt: Attempt) -> c.EndAttempt | None:
+    """Fail a run that was held instead of undone, once its last error has turned out to be a real failure.
+
+    If any effect in doubt was applied instead, the error may have meant nothing, and the body continues.
+    """
+    run = attempt.run
+    if not attempt.task.undoes or not attempt.task.retry.ends_after_error(run.row.errors):
+        return None
+    last = next((earlier for earlier in reversed(run.attempts) if earlier.error is not None), None)
+    if last is None or last.error is None:
+        return None
+    settled = [
+        effect
+        for effect in run.effects
+        if effect.resolved_by is not None and (effect.finished_at or 0.0) >= (last.ended_at or 0.0)
+    ]
+    if not any(map(is_decided, settled)) or any(one.state is EffectState.COMPLETED for one in settled):
+        return None
+    return _after_error(attempt, last.error, AttemptOutcome.ERROR, give_up=True)
+
+
+def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:
+    """End an attempt after an unexpected failure outside the task body. The failure counts as an error."""
+    return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=False)
+
+
+def crashed_too_often(attempt: Attempt) -> c.EndAttempt:
+    """Fail a run that reached its crash limit but was taken over by a worker that didn't know the limit."""
+    crashes = attempt.run.row.crashes
+    error = ErrorInfo(WORKER_LOST, f"worker lost: {crashes} attempt(s) did not end by themselves")
+    return _after_error(attempt, error, AttemptOutcome.ERROR, give_up=True)
+
+
+def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Codec) -> NewRun | None:
+    """Build the task's undo or ``on_dead`` run, which is created in the transaction that fails the run."""
+    if task.undoes:
+        return undo_run(run)
+    if task.on_dead is None:
+        return None
+    if run.depth >= MAX_DEPTH:
+        logger.error(
+            "effectlog: run %s ends a chain of %s runs, so no run of %s is made",
+            run.row.id,
+            MAX_DEPTH,
+            task.on_dead,
+            extra={"run_id": run.row.id, "task": run.row.task, "attempt": run.row.attempt},
+        )
+        return None
+    text = f"{error.type}: {error.message}"
+    return NewRun(
+        id=new_run_id(),
+        task=task.on_dead,
+        args=codec.encode({"run_id": run.row.id, "error": text}),
+        scope=f"task:{task.on_dead}",
+        idempotency_key=f"dead:{run.row.id}:{run.row.attempt}",
+        parent_id=run.row.id,
+        depth=run.depth + 1,
+        correlation_id=run.correlation_id,
+        trace=run.last_trace,
+    )
+
+
+def is_control(error: BaseException | None) -> bool:
+    """Whether the exception is an ``EffectLogControl``, or is a group that contains one."""
+    return error is not None and any(isinstance(leaf, EffectLogControl) for leaf in _leaves(error))
+
+
+def _leaves(error: BaseException) -> Iterator[BaseException]:
+    if isinstance(error, BaseExceptionGroup):
+        for inner in error.exceptions:
+            yield from _leaves(inner)
+    else:
+        yield error
+
+
+# --- Lockout by the body's transaction ----------------------------------------------------------------------
+# The check runs after the body has ended, which also ends the body's transaction. If the store is writable
+# again, the body held the lock. If the store is still locked, other code holds the lock.
+
+
+def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
+    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
+    return attempt.shut_out or next(filter(_is_shut_out, left), None)
+
+
+def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
+    return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
+
+
+def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
+    """Free any connection that the body left open. Return whether the store is writable again."""
+    for error in errors:
+        traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
+    transactions = attempt.engine.own_transactions
+    if transactions.still_open():
+        gc.collect()
+    if not transactions.still_open():
+        return True
+    attempt.engine.shut_out_next()
+    return False
+
+
+# --- Crashes without progress -------------------------------------------------------------------------------
+# A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
+# record that no later attempt has to write again:
+# - An effect that completed or failed permanently. A request that only started is not progress. Nor is an
+#   effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
+#   whose keys change with each attempt would repeat the same request forever.
+# - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
+#   progress, and neither are the marks written for each look-up or question.
+
+_OWN_MARKS = (*BODY_MARKS, MarkKind.OVER)
+
+
+def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
+    """Whether the run's earlier attempts have reached the task's crash limit.
+
+    The takeover can't always check this, because that worker may not know the task or its limit.
+    """
+    row = claimed.row
+    return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
+        crashes_without_progress(claimed, row.attempt - 1)
+    )
+
+
+def crashes_without_progress(run: StoredRun, last: int) -> int:
+    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
+
+    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
+    """
+    got_on = max(_attempts_with_progress(run), default=0)
+    return sum(
+        got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
+        for attempt in run.attempts
+    )
+
+
+def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
+    first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
+    for effect in run.effects:
+        if effect.settled_for_good:
+            operation = effect.name, frozenset(effect.fingerprints.items())
+            number = _settled_in(run, effect)
+            first[operation] = min(number, first.get(operation, number))
+    yield from first.values()
+    for mark in run.marks:
+        if mark.kind in _OWN_MARKS:
+            yield _under_way_at(run, mark.at)
+
+
+def _settled_in(run: StoredRun, effect: EffectRow) -> int:
+    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
+    if effect.resolved_by is None or effect.finished_at is None:
+        return effect.attempt
+    return max(effect.attempt, _under_way_at(run, effect.finished_at))
+
+
+def _under_way_at(run: StoredRun, moment: float) -> int:
+    """Return the number of the attempt that was running at this time, or 0 if none was.
+
+    If the clock was set back and several match, the first wins, so old records don't count as new progress.
+    """
+    for attempt in run.attempts:
+        if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):
+            return attempt.number
+    return 0
+
+
+# --- Warnings about unused work -----------------------------------------------------------------------------
+
+
+def report_left_behind(attempt: Attempt) -> None:
+    """Warn about effects that were never sent because the body ended without waiting for them."""
+    if attempt.cut_off:
+        warn(
+            f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) ended before "
+            f"effect {', '.join(sorted(attempt.cut_off))} could begin, so nothing was sent; wait for or "
+            "cancel the task or thread that calls the effect",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def report_unused_marks(attempt: Attempt) -> None:
+    """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
+    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT)]
+    if left:
+        warn(
+            f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not ask "
+            f"for what an earlier attempt recorded: {', '.join(left)}; a renamed key is a new wait, and "
+            "starts from the beginning",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def report_unused_signals(attempt: Attempt) -> None:
+    """Warn about signals that the run never waited for, so that a mistyped key is noticed."""
+    for mark in attempt.waits.not_reached(MarkKind.SIGNAL):
+        logger.warning(
+            "effectlog: run %s of %s has ended and never asked for signal %r, which %s sent",
+            attempt.run_id,
+            attempt.task.name,
+            mark.key,
+            mark.by,
+            extra=attempt.extra,
+        )
+
+
+def report_unclaimed(attempt: Attempt) -> None:
+    """Warn of recorded effects that this attempt did not call: the code may have changed."""
+    left = [effect for key, effect in attempt.journal.items() if key not in attempt.called]
+    if not left:
+        return
+    new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]
+    parts = []
+    for effect in left[:_MOST_NAMED]:
+        part = f"{effect.key!r} ({effect.name})"
+        for other in new:
+            # Different arguments mean a different operation, not a changed key.
+            same = (other.name, other.fingerprints) == (effect.name, effect.fingerprints)
+            if same and effect.state is not EffectState.FAILED:
+                part += f", while the same call was sent as {other.key!r}, which may be a duplicate"
+                break
+        parts.append(part)
+    if len(left) > _MOST_NAMED:
+        parts.append(f"and {len(left) - _MOST_NAMED:,} more")
+    warn(
+        f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not call "
+        f"effects that an earlier attempt recorded: {'; '.join(parts)}. If their keys were changed, check "
+        "the destination for duplicates, and restore the keys for the runs that exist",
+        attempt.task.function,
+        **attempt.extra,
+    )
+
+
+# --- Logging an unsuccessful attempt ------------------------------------------------------------------------
+# The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
+# the first try, for a dead letter, and whenever the error type is new for the run.
+
+_ENDLESS = 1_000_000
+"""A ``max_attempts`` this high is effectively unlimited, so log lines omit it."""
+
+
+def report_end(
+    attempt: Attempt, command: c.EndAttempt, moved: c.RunMoved, error: BaseException | None
+) -> None:
+    """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
+    if not moved.changed:
+        return  # Another process already ended the attempt and logged it.
+    if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED):
+        report_late_error(attempt, error)
+    if moved.state is RunState.HELD:
+        logger.warning(
+            # Omit the reasons for the hold, because they may contain a destination's response.
+            "effectlog: %s %s",
+            _named(attempt),
+            _held_message(attempt, command),
+            exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
+            extra=attempt.extra,
+        )
+    elif moved.state is RunState.FAILED:
+        logger.error(
+            "effectlog: %s failed (%s), and the run is a dead letter; %s%s",
+            _named(attempt),
+            _try(attempt, command),
+            retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
+            _why(attempt, command, ". The cause"),
+            exc_info=_raised(error),
+            extra=_about_error(attempt, command),
+        )
+    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
+        logger.info(
+            "effectlog: %s was answered while the run was being held, so the run resumes at once",
+            _named(attempt),
+            extra=attempt.extra,
+        )
+    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.RELEASED and command.error:
+        logger.warning(  # Nothing is wrong with the task.
+            "effectlog: %s was released, and the run is tried again in %.1f s%s",
+            _named(attempt),
+            command.delay,
+            _why(attempt, command),
+            extra=_about_error(attempt, command),
+        )
+    elif moved.state is RunState.PENDING and command.outcome is not AttemptOutcome.WAITED and command.error:
+        logger.warning(
+            "effectlog: %s failed (%s), and the run is tried again in %.1f s%s",
+            _named(attempt),
+            _try(attempt, command),
+            command.delay,
+            _why(attempt, command),
+            exc_info=_raised(error) if _is_new_error(attempt, command) else None,
+            extra=_about_error(attempt, command),
+        )
+
+
+def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
+    """Log an error that the body raised after its attempt had ended, because no record shows it."""
+    for leaf in () if error is None else _leaves(error):
+        # A control signal or a cancellation among its causes means that the end itself provoked it.
+        if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
+            info = describe(leaf)
+            logger.warning(
+                "effectlog: %s had already ended when its body raised an error, which uses up no try; check "
+                "whether the next attempt would raise it too. The error: %s: %s",
+                _named(attempt),
+                info.type,
+                info.message,
+                exc_info=_raised(leaf),
+                extra=attempt.extra,
+            )
+            return
+
+
+def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:
+    """Return advice with the command that retries a dead letter and the requests that it would send.
+
+    ``child`` is the run that the failure created, which may reverse effects that a retry would replay.
+    """
+    if child is not None and is_child(run_id, child.idempotency_key):
+        return f"run {child.id} undoes its effects"
+    store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
+    first = "" if child is None else f"; see first what run {child.id} of {child.task} does about it"
+    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}{first}"
+
+
+def _named(attempt: Attempt) -> str:
+    key = attempt.run.idempotency_key
+    order = "" if key is None else f" for {key!r}"
+    return f"attempt {attempt.fence.attempt} of run {attempt.run_id} ({attempt.task.name}){order}"
+
+
+def _try(attempt: Attempt, command: c.EndAttempt) -> str:
+    """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
+    retry = attempt.task.retry
+    made = min(attempt.run.row.errors + 1, retry.max_attempts)
+    if command.error is not None and command.error.type == WORKER_LOST:
+        return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
+    text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
+    in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
+    return f"{text}, and another would fail the same" if in_vain else text
+
+
+def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
+    """Whether this is the first try, or the error type is new for this run."""
+    before = {earlier.error.type for earlier in attempt.run.attempts if earlier.error is not None}
+    return attempt.run.row.errors == 0 or command.error is None or command.error.type not in before
+
+
+def _raised(
+    error: BaseException | None,
+) -> tuple[type[BaseException], BaseException, TracebackType | None] | None:
+    return None if error is None else (type(error), error, without_our_frames(error))
+
+
+def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:
+    if command.error is None:
+        return ""
+    failed = _failed_effect(attempt, command)
+    where = "" if failed is None else f"effect {failed!r} raised "
+    return f"{before}: {where}{command.error.type}: {command.error.message}"
+
+
+def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
+    """Return the key of the effect whose error ended the attempt."""
+    ended_with, mine = command.error, attempt.fence.attempt
+    for effect in attempt.journal.values():
+        error = effect.error if effect.attempt == mine else None
+        if error is not None and ended_with is not None and error.message == ended_with.message:
+            return effect.key
+    return None
+
+
+def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
+    failed = _failed_effect(attempt, command)
+    return attempt.extra if failed is None else {**attempt.extra, "effect_key": failed}
+
+
+def _held_message(attempt: Attempt, command: c.EndAttempt) -> str:
+    """Describe the decision that the run needs, and the command that shows the details."""
+    show, asked = f"'effectlog show {attempt.run_id}{store_flag(attempt.store_name)}'", command.asks
+    asks = (
+        f"asks whether effect {', '.join(map(repr, asked))} may be sent, and the run waits for the answer; {show} "
+        "prints the question, and the commands that approve and reject it"
+    )
+    doubts = command.holds or doubts_that_hold(attempt.journal.values(), asked=bool(asked))
+    if not doubts:
+        return asks
+    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} shows why"
+    return f"{held}. It also {asks}" if asked else held

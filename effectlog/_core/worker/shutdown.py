@@ -1,0 +1,390 @@
+"""Stops a worker: handles SIGTERM and SIGINT, and drains or releases its attempts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from effectlog._core.engine.engine import own_socket
+from effectlog._core.worker.execute_attempt import STOP_GRACE, named
+from effectlog.errors import ConfigurationError, EffectLogError
+
+if TYPE_CHECKING:
+    import concurrent.futures
+    from collections.abc import Callable, Coroutine
+    from types import FrameType
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.engine.engine import Engine
+    from effectlog._core.worker.execute_attempt import RunningAttempts
+
+logger = logging.getLogger("effectlog")
+
+# --- Draining -----------------------------------------------------------------------------------------------
+# An interrupted request leaves its effect in doubt, and the next worker resends it. At the time limit, the
+# worker therefore marks its runs as being released and blocks new effects. It then waits for requests in
+# flight, and interrupts each body once that body has none left.
+
+MARK_AFTER = 8.0
+"""Seconds into a drain by which a kill stops counting as a crash. Docker kills after ten seconds."""
+LOG_INTERVAL = 10.0
+"""Seconds between log lines about requests that are still in flight."""
+REMIND_INTERVAL = 60.0
+"""Seconds between log lines about unfinished runs, in a drain without a time limit."""
+_LOOK = 0.1
+"""Seconds between checks for requests in flight."""
+
+
+class Drain:
+    """Drains running attempts. Task bodies get ``limit`` seconds to finish, or unlimited time if None."""
+
+    def __init__(self, engine: Engine, running: RunningAttempts, limit: float | None) -> None:
+        self._engine = engine
+        self._running = running
+        self._limit = limit
+        self._counting: concurrent.futures.Future[None] | None = None
+        self._logging: asyncio.Task[None] | None = None
+        self._lock = threading.Lock()
+        self._too_long = False
+        """Whether an attempt was still running when the time limit expired."""
+
+    def begin(self) -> concurrent.futures.Future[None]:
+        """Start the countdown if it hasn't started, and return a future that completes when it expires.
+
+        Thread-safe. Raises StoreClosed if the log is closed.
+        """
+        with self._lock:
+            if self._counting is None:
+                self._counting = self._engine.call(self._count_down())
+            return self._counting
+
+    async def _count_down(self) -> None:
+        """Enforce the time limit on the engine's loop, because user code may block the worker's loop."""
+        limit, running = self._limit, self._running
+        await asyncio.sleep(MARK_AFTER if limit is None else min(limit, MARK_AFTER))
+        await running.mark_releasing()
+        if limit is None:
+            await self._log_unfinished()
+        await asyncio.sleep(limit - MARK_AFTER)
+        late = named(running.attempts)
+        self._too_long = bool(late)
+        running.end_effects()
+        if late:
+            logger.warning(
+                "effectlog: %s: its time to drain is over (%g s): no new effect starts, and these runs are "
+                "released as soon as their requests have returned; no attempt is used up: %s",
+                *(running.owner.name, limit, late),
+            )
+            self._logging = asyncio.create_task(self._log_awaited())
+
+    async def _log_unfinished(self) -> NoReturn:
+        while True:
+            if left := named(self._running.attempts):
+                logger.info(
+                    "effectlog: %s waits for its runs before it exits, for as long as they take; a second "
+                    "signal releases them, and leaves their requests in doubt: %s",
+                    *(self._running.owner.name, left),
+                )
+            await asyncio.sleep(REMIND_INTERVAL)
+
+    async def _log_awaited(self) -> None:
+        while True:
+            await asyncio.sleep(LOG_INTERVAL)
+            busy = _busy(self._running)
+            if not busy:
+                return
+            logger.warning(
+                "effectlog: %s still awaits requests, whose effects would be in doubt if it exited now: %s",
+                *(self._running.owner.name, named(busy)),
+            )
+
+    async def finish(self, patience: float | None) -> bool:
+        """Wait for running attempts until the time limit, and after that only for their requests.
+
+        After the limit, a request without ``timeout=`` gets ``patience`` seconds. If ``patience`` is None,
+        all requests are awaited indefinitely. Returns True if every attempt finished in time.
+        """
+        finished = asyncio.ensure_future(self._running.wait())
+        counting = asyncio.ensure_future(self._counted())
+        try:
+            await asyncio.wait({finished, counting}, return_when=asyncio.FIRST_COMPLETED)
+            if finished.done() and not self._too_long:
+                return True
+            await _finish_requests(self._running, finished, patience)
+            return False
+        finally:
+            finished.cancel()
+            counting.cancel()
+
+    async def _counted(self) -> None:
+        with contextlib.suppress(EffectLogError):  # Without the engine, no effect can start or be recorded.
+            await asyncio.wrap_future(self.begin())
+
+
+def _busy(running: RunningAttempts) -> list[Attempt]:
+    """Return the attempts that are in a request or in another phase of an effect call."""
+    return [attempt for attempt in running.attempts if attempt.under_way]
+
+
+async def _finish_requests(
+    running: RunningAttempts, finished: asyncio.Future[bool], patience: float | None
+) -> None:
+    """Wait until every effect call has finished or run out of time."""
+    at_most = math.inf if patience is None else time.monotonic() + patience
+    while busy := _busy(running):
+        due_at = max(attempt.requests_due_at(at_most) for attempt in busy)
+        if patience is not None and time.monotonic() > due_at + STOP_GRACE:
+            return
+        await asyncio.wait({finished}, timeout=_LOOK)
+
+
+async def finish_alone(running: RunningAttempts, patience: float) -> None:
+    """Release attempts that their caller abandoned, once their requests have returned or timed out.
+
+    No new effect starts meanwhile.
+    """
+    running.end_effects()
+    finished = asyncio.ensure_future(running.wait())
+    try:
+        if _busy(running):
+            await running.mark_releasing()
+            await _finish_requests(running, finished, patience)
+    finally:
+        finished.cancel()
+        await running.release()
+
+
+async def abandon(engine: Engine, running: RunningAttempts, patience: float) -> None:
+    """Drain the attempts of ``log.run`` on their own event loop, with no grace period for task bodies."""
+
+    async def drain() -> None:
+        try:
+            await Drain(engine, running, 0).finish(patience)
+        finally:
+            await running.release()
+
+    if running.loop is None:
+        running.end_effects()  # ``log.run`` is still waiting for its run to become due.
+    else:
+        await on_loop(running.loop, drain)
+
+
+async def on_loop(loop: asyncio.AbstractEventLoop, drain: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    """Run ``drain`` on ``loop``. Return early if that loop is on another thread and stops meanwhile."""
+    if loop is asyncio.get_running_loop():
+        await drain()
+        return
+    if not loop.is_running():
+        return
+    draining = asyncio.wrap_future(asyncio.run_coroutine_threadsafe(drain(), loop))
+    try:
+        while loop.is_running() and not draining.done():
+            await asyncio.wait({draining}, timeout=0.1)
+    finally:
+        draining.cancel()
+    if not draining.cancelled():
+        draining.result()
+
+
+# --- SIGTERM and SIGINT -------------------------------------------------------------------------------------
+# Handlers are installed with ``signal.signal``, because Windows loops lack ``add_signal_handler``. A blocked
+# event loop handles no signals, and the OS may deliver a signal to any thread. A dedicated thread therefore
+# reads Python's wakeup socket, counts the signals and wakes the loop. After a second signal, the process
+# exits within ``LEAVE_WITHIN`` seconds unless the worker shut down cleanly. SIGTERM stays handled until the
+# log has closed, so that its default action can't kill the process during the close.
+
+LEAVE_WITHIN = 1.2
+"""Seconds after a second signal until the process is forced to exit, even if code is still running."""
+_GIVE_BACK_WITHIN = 0.4
+"""Seconds allowed for marking the runs as released in the store before a forced exit."""
+_NUMBERS = [signal.SIGTERM, signal.SIGINT]
+if sys.platform == "win32":
+    _NUMBERS.append(signal.SIGBREAK)  # On Windows, other processes can send SIGBREAK but not SIGTERM.
+
+
+class Signals:
+    """A context manager that handles SIGTERM and SIGINT for the running loop: drain, then exit.
+
+    ``await next()`` returns the next signal. ``drain`` is called on the first signal, even if the loop is
+    blocked. ``give_back`` is called before a forced exit. Both callbacks run on other threads.
+
+    If SIGTERM ended the block and has no other handler, it stays handled until ``let_go(engine)``. Raises
+    ConfigurationError outside the main thread, because Python handles signals only on that thread. Also
+    raises it if another instance is active, because a signal has only one handler.
+    """
+
+    taking: Signals | None = None
+
+    def __init__(self, drain: Callable[[], object], give_back: Callable[[], None], engine: object) -> None:
+        self.engine = engine
+        self.serving = False
+        self._drain = drain
+        self._give_back = give_back
+        self._loop = asyncio.get_running_loop()
+        self._received: asyncio.Queue[int] = asyncio.Queue()
+        self._earlier: dict[int, Any] = {}
+        self._loops_fd = -1
+        self._end_at: float | None = None
+        self._signalled_twice = self._left = self._in_order = self._terminated = False
+
+    def __enter__(self) -> Signals:
+        if Signals.taking is not None and not Signals.taking.serving:
+            Signals.taking.close()
+        if Signals.taking is not None or threading.current_thread() is not threading.main_thread():
+            raise ConfigurationError(
+                "serve() handles the process's signals, so only one worker at a time can call it, on the "
+                "main thread; wrap that call in 'async with log.worker():' for each additional worker"
+            )
+        with contextlib.ExitStack() as undo:
+            self._reads, self._written = socket.socketpair()
+            undo.callback(self._reads.close)
+            undo.callback(self._written.close)
+            self._written.setblocking(False)
+            undo.callback(self._restore_all)
+            for number in _NUMBERS:
+                self._earlier[number] = signal.signal(number, self._handle)
+                if sys.platform != "win32":
+                    signal.siginterrupt(number, False)  # Like asyncio, restart interrupted system calls.
+            self._loops_fd = signal.set_wakeup_fd(self._written.fileno())
+            undo.callback(signal.set_wakeup_fd, self._loops_fd)
+            threading.Thread(target=self._watch, name="effectlog-signals", daemon=True).start()
+            # Setup succeeded. After a failure, the stack undoes it so that another worker can serve.
+            undo.pop_all()
+        Signals.taking = self
+        self.serving = True
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self.serving = False
+        self._in_order = self._left or self._end_at is None
+        would_end = self._earlier[signal.SIGTERM] is signal.SIG_DFL
+        if kind is None and self._terminated and would_end:
+            self._restore(signal.SIGINT)
+        else:
+            self._left = self._in_order
+            self.close()
+
+    def closed(self) -> None:
+        """Stop handling signals after the log has closed without a forced exit."""
+        if self._in_order:
+            self.left()
+        self.close()
+
+    def close(self) -> None:
+        """Restore the previous signal handlers and wakeup descriptor."""
+        Signals.taking = None
+        signal.set_wakeup_fd(-1 if self._loop.is_closed() else self._loops_fd)
+        self._restore_all()
+        self._written.close()
+
+    def leave_to_the_parent(self) -> None:
+        """Restore the handlers in a forked child, so its signals don't reach the parent's shared socket."""
+        Signals.taking = None
+        signal.set_wakeup_fd(-1)
+        self._restore_all()
+
+    def _restore_all(self) -> None:
+        for number in list(self._earlier):
+            self._restore(number)
+
+    def _restore(self, number: int) -> None:
+        handler = self._earlier.pop(number)
+        # None means that the handler was installed outside Python and can't be restored.
+        signal.signal(number, signal.SIG_DFL if handler is None else handler)
+
+    def _handle(self, number: int, _frame: FrameType | None) -> None:
+        try:
+            self._loop.call_soon_threadsafe(self._received.put_nowait, number)
+        except RuntimeError:  # The loop was closed, but the log never was.
+            self.close()
+            signal.raise_signal(number)
+
+    async def next(self) -> int:
+        number = await self._received.get()
+        self._terminated |= number == signal.SIGTERM
+        return number
+
+    def left(self) -> None:
+        """Cancel the forced exit, unless a second signal arrived and a non-daemon thread is still alive."""
+        self._left = not self._signalled_twice or not _others_keep_the_process()
+
+    def _watch(self) -> None:
+        count = 0
+        self._reads = own_socket(self._reads)
+        with self._reads:
+            while (received := self._receive()) != b"":
+                before, count = count, count + sum(number in _NUMBERS for number in received)
+                if count > before:
+                    self._signalled_twice = count > 1
+                    if self._signalled_twice:
+                        self._count_down()
+                    else:
+                        with contextlib.suppress(EffectLogError):  # A stopped engine starts no effects.
+                            self._drain()
+                self._wake(received)
+        # Code that doesn't stop would block interpreter shutdown, so exit without waiting for it.
+        if self._end_at is not None and not self._left:
+            time.sleep(max(0.0, self._end_at - time.monotonic()))
+            last = threading.Thread(target=self._give_back, daemon=True)
+            last.start()
+            last.join(_GIVE_BACK_WITHIN)
+            os._exit(128 + signal.SIGTERM)
+
+    def _count_down(self) -> None:
+        if self._end_at is None or self._left:
+            # While the log closes, no task code is left, but the countdown is needed as closing may hang.
+            self._left = self._left and self.serving
+            self._end_at = time.monotonic() + LEAVE_WITHIN
+
+    def _wake(self, received: bytes) -> None:
+        """Wake the main thread to run its handlers, and forward other signals to the event loop."""
+        with contextlib.suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(lambda: None)
+        others = received.translate(None, bytes(_NUMBERS))
+        with contextlib.suppress(OSError):  # The loop's wakeup descriptor is missing or full.
+            os.write(self._loops_fd, others)
+
+    def _receive(self) -> bytes:
+        """Return the next signal numbers, or no bytes once the socket closes or the countdown expires."""
+        while True:
+            left = None if self._end_at is None else max(0.001, self._end_at - time.monotonic())
+            self._reads.settimeout(left)
+            try:
+                return self._reads.recv(64)
+            except TimeoutError:
+                if not self._left:
+                    return b""
+                self._end_at = None
+
+
+def _in_forked_child() -> None:
+    if Signals.taking is not None:
+        Signals.taking.leave_to_the_parent()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_in_forked_child)
+
+
+def let_go(engine: object) -> None:
+    """Restore the original signal handlers after this engine's log has closed."""
+    signals = Signals.taking
+    if signals is None or signals.engine is not engine or signals.serving:
+        return
+    if threading.current_thread() is threading.main_thread():
+        signals.closed()
+
+
+def _others_keep_the_process() -> bool:
+    """Whether a live thread would delay interpreter exit, such as a thread of ``asyncio.to_thread``."""
+    here = (threading.main_thread(), threading.current_thread())
+    return any(not thread.daemon and thread not in here for thread in threading.enumerate())

@@ -1,0 +1,1 @@
+"""Private. What the commands ``doctor``, ``reconcile`` and ``demo`` do. The core never needs them."""

@@ -1,0 +1,570 @@
+"""Collects facts about a store, its workers and its runs, and finds the problems that need a person."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.model import UNREADABLE_HERE, RunState
+from effectlog._base.printable import counted, moment, sent_by_retry, shell_word, size, span
+from effectlog._core.features.approvals.answers import open_questions
+from effectlog._core.features.children.tree import aftermath_among
+from effectlog._core.features.children.wait import any_ring
+from effectlog._core.features.undo.request import undos_of
+from effectlog._core.runs.records import run_summary
+from effectlog._core.worker.maintenance import SILENT_AFTER
+from effectlog.clock import utc
+from effectlog.store.commands import SUSPECT_CRASHES
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.schedules import is_ahead
+from effectlog.store.rules.undo import PREFIX
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+    from datetime import datetime, timedelta
+
+    from effectlog._base.model import RunSummary
+    from effectlog._core.runs.service import RunService
+    from effectlog.store.rows import StoredDoubt
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerFacts:
+    """A worker that is currently registered in the store.
+
+    ``silent``: the worker let a lease expire or has not reported for a minute, though it may still exist.
+    ``cut_off``: the worker lacks the database session that shows other processes that it is alive.
+    """
+
+    name: str
+    host: str
+    pid: int
+    concurrency: int
+    alive: bool
+    reported_at: datetime
+    claimed_at: datetime | None
+    tasks: tuple[str, ...]
+    silent: bool = False
+    cut_off: bool = False
+    limits: dict[str, int] = field(default_factory=dict)
+    """The ``concurrency=`` setting of each of the worker's tasks that has one."""
+
+    @property
+    def main_tasks(self) -> tuple[str, ...]:
+        """The worker's task names for display, omitting ``srv.shop.sell`` if ``shop.sell`` is also listed.
+
+        A task has both names if its module was imported from the module's own directory. The tasks that
+        undo these are omitted too.
+        """
+        names = set(self.tasks)
+        own = (task for task in self.tasks if not task.startswith(PREFIX))
+        return tuple(task for task in own if names.isdisjoint(_suffixes(task)))
+
+
+def _suffixes(task: str) -> Iterator[str]:
+    while task:
+        task = task.partition(".")[2]
+        yield task
+
+
+@dataclass(frozen=True, slots=True)
+class PendingFacts:
+    """The pending runs of one task.
+
+    ``known``: a responsive worker can execute the task. ``executing``: a run of the task is running now.
+    """
+
+    task: str
+    count: int
+    due_at: datetime
+    known: bool
+    executing: bool
+    waits: str = ""
+    """The reason that the task's due runs have not started, or empty if they are about to start."""
+
+
+@dataclass(frozen=True, slots=True)
+class Health:
+    """The report that ``doctor`` prints. ``problems`` lists the findings that an operator must act on."""
+
+    store: dict[str, Any]
+    clock: dict[str, Any]
+    states: dict[str, int]
+    pending: tuple[PendingFacts, ...]
+    workers: tuple[WorkerFacts, ...]
+    stuck: tuple[str, ...]
+    """Ids of running runs that have lost their owner."""
+    held: tuple[str, ...]
+    oldest_doubt_at: datetime | None
+    dead_letters: dict[str, int] = field(default_factory=dict)
+    """The number of recent dead letters per task that have not been retried or purged."""
+    dead_in_doubt: int = 0
+    """The number of effects in doubt in recent dead letters. A retry may resend these effects."""
+    doubts: int = 0
+    """The number of effects in doubt that no attempt will resolve, because their run is held or has ended."""
+    questions: int = 0
+    """The number of open approval questions."""
+    unreadable: tuple[RunSummary, ...] = ()
+    """Pending runs that were released because no worker that claimed them could decode their stored data."""
+    ring: tuple[str, ...] = ()
+    """A cycle of runs: each run waits for the next, and the last waits for the first."""
+    unserved_waits: dict[str, int] = field(default_factory=dict)
+    """The number of waiting runs for each task that no responsive worker can execute."""
+    unserved_schedules: tuple[str, ...] = ()
+    """Scheduled tasks that no responsive worker declares."""
+    paused: tuple[str, ...] = ()
+    """Tasks whose schedule is paused."""
+    schedules_ahead: tuple[str, ...] = ()
+    """Tasks whose stored next tick is later than their schedule specifies."""
+    dead_undone: int = 0
+    """The number of the newest dead letters whose undo has begun."""
+    aftermath: str | None = None
+    """Describes the effects of ``on_dead=`` runs for recent dead letters. A retry ignores these effects."""
+    problems: list[str] = field(default_factory=list)
+
+    @property
+    def alive(self) -> tuple[WorkerFacts, ...]:
+        """The workers that are not known to be dead."""
+        return tuple(worker for worker in self.workers if worker.alive)
+
+    @property
+    def working(self) -> tuple[WorkerFacts, ...]:
+        """The live workers that are still sending heartbeats."""
+        return tuple(worker for worker in self.alive if not worker.silent)
+
+
+# --- Collecting the facts -----------------------------------------------------------------------------------
+
+_NEWEST = 500
+"""Maximum number of pending or waiting runs to inspect individually."""
+_DEAD = 100
+"""Maximum number of dead letters to check for later effects of ``on_dead=`` runs."""
+_DOUBTS = 5_000
+"""Maximum number of effects in doubt to inspect, oldest first."""
+_APART = frozenset({"states", "pending", "waiting_tasks", "oldest_doubt_at", "clock", "without_session"})
+
+
+async def examine(log: RunService, since: timedelta) -> Health:
+    """Collect health data and identify problems. Ignore dead letters that are older than ``since``."""
+    store = log.engine.store
+    health: dict[str, Any] = await log.engine.read(store.health())
+    lapsed = await log.engine.read(log.lapsed())
+    workers = await workers_of(log, {run.owner for run in lapsed}, health.get("without_session", ()))
+    known = known_tasks(worker for worker in workers if not worker.silent)
+    slots = await slot_usage(log, [row["task"] for row in health["pending"]], workers)
+    now = store.clock.wall()
+    pending = [
+        await _read_pending(log, row, slots[row["task"]], now, known=row["task"] in known)
+        for row in health["pending"]
+    ]
+    all_schedules = await log.engine.read(store.schedules())
+    schedules = [row for row in all_schedules if not row.paused]
+    doubt, left = health["oldest_doubt_at"], await _left_in_doubt(log)
+    failed_after = now - since.total_seconds()
+    dead = [
+        one
+        for one in left
+        if one.run.state is RunState.FAILED and (one.run.finished_at or 0.0) >= failed_after
+    ]
+    found = Health(
+        store={name: value for name, value in health.items() if name not in _APART},
+        clock={"clock": health.get("clock"), "wall": utc(now)},
+        states=health["states"],
+        pending=tuple(pending),
+        workers=workers,
+        stuck=tuple(run.id for run in lapsed),
+        held=tuple(run.row.id for run in await log.find(RunFilter(RunState.HELD))),
+        oldest_doubt_at=None if doubt is None else utc(doubt),
+        dead_letters=(dead_letters := await log.engine.read(log.engine.reads.dead_letters(failed_after))),
+        dead_in_doubt=len(dead),
+        dead_undone=await _count_undone(log, failed_after) if dead_letters else 0,
+        doubts=len(left),
+        questions=len(await open_questions(log.engine)),
+        aftermath=await aftermath_among(log, RunFilter(RunState.FAILED), limit=_DEAD)
+        if dead_letters
+        else None,
+        unreadable=await unreadable(log),
+        ring=await any_ring(log.engine, health, _NEWEST),
+        unserved_waits={
+            task: count for task, count in health.get("waiting_tasks", {}).items() if task not in known
+        },
+        unserved_schedules=tuple(row.task for row in schedules if row.task not in known),
+        paused=tuple(row.task for row in all_schedules if row.paused),
+        schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
+    )
+    found.problems.extend(problems(found, now, _since_option(since)))
+    return found
+
+
+async def _count_undone(log: RunService, failed_after: float) -> int:
+    newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
+    return len(await undos_of(log, (run for run in newest if (run.finished_at or 0.0) >= failed_after)))
+
+
+def _since_option(span: timedelta) -> str:
+    """Format a duration as a value for ``--since``."""
+    seconds = round(span.total_seconds())
+    return f"{seconds}s" if seconds % 86400 else f"{seconds // 86400}d"
+
+
+async def _left_in_doubt(log: RunService) -> list[StoredDoubt]:
+    """Return the doubts, among the oldest ``_DOUBTS``, that no attempt will resolve without an operator."""
+    if "unsettled" not in log.engine.reads.native:
+        return []
+    found = await log.engine.read(log.engine.reads.unsettled(_DOUBTS))
+    return [doubt for doubt in found if doubt.run.state.settled]
+
+
+async def unreadable(log: RunService) -> tuple[RunSummary, ...]:
+    """Return recent pending runs that workers released repeatedly because they could not decode the data."""
+    found = await log.find(RunFilter(RunState.PENDING, limit=_NEWEST))
+    given_back = [one for one in found if one.row.error and one.row.error.type == UNREADABLE_HERE]
+    return tuple(run_summary(one) for one in given_back if one.attempts > 1)
+
+
+async def _read_pending(
+    log: RunService, row: dict[str, Any], slots: SlotUsage, now: float, *, known: bool
+) -> PendingFacts:
+    waits = slots.awaited() if known and row["due_at"] <= now else ""
+    if not waits and known and slots.running:
+        newest = await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
+        waits = slots.awaited(key_busy=any(run.key_busy for run in newest))
+    return PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, slots.running > 0, waits)
+
+
+async def workers_of(
+    log: RunService, late: Container[str | None] = (), cut_off: Container[str] = ()
+) -> tuple[WorkerFacts, ...]:
+    """Return every worker registered in the store. A worker counts as alive unless it is provably dead.
+
+    ``late`` holds the owners with an expired lease. ``cut_off`` holds the owners without a database session.
+    """
+    store = log.engine.store
+    rows = await log.engine.read(store.workers())
+    dead = await log.engine.read(store.liveness.dead(frozenset(row.owner for row in rows)))
+    oldest = store.clock.wall() - SILENT_AFTER
+    return tuple(
+        WorkerFacts(
+            row.worker,
+            row.host,
+            row.pid,
+            row.concurrency,
+            alive=row.owner not in dead,
+            reported_at=utc(row.beat_at),
+            claimed_at=None if row.claimed_at is None else utc(row.claimed_at),
+            tasks=row.tasks,
+            silent=row.owner in late or row.beat_at < oldest,
+            cut_off=row.owner in cut_off,
+            limits=row.limits,
+        )
+        for row in rows
+    )
+
+
+def known_tasks(workers: Iterable[WorkerFacts]) -> frozenset[str]:
+    """Return the tasks that at least one live worker can execute."""
+    return frozenset(task for worker in workers if worker.alive for task in worker.tasks)
+
+
+# --- Concurrency slots --------------------------------------------------------------------------------------
+# Run lists, ``show``, the web page and ``doctor`` all share these messages.
+
+_MOST_RUNNING = 10_000
+"""Maximum number of running runs to count per task."""
+
+
+@dataclass(frozen=True, slots=True)
+class SlotUsage:
+    """The usage of the concurrency slots that are available to one task."""
+
+    running: int
+    """The number of the task's runs that are running."""
+    example: str | None
+    """The id of the task's newest running run."""
+    limit: int | None
+    """The lowest ``concurrency=`` setting that live workers report for the task."""
+    workers: int
+    """The total slots of the responsive workers that can execute the task. Other tasks share these slots."""
+    free: int
+    """The number of unused slots in the workers that can execute the task."""
+
+    def awaited(self, *, key_busy: bool = False, crashes: int = 0, short: Callable[[str], str] = str) -> str:
+        """Explain why a due run has not started, or return "" if a slot is free and it is about to start."""
+        if not self.workers:
+            return "waits for a worker: none that knows it gives a sign of life"
+        if self.limit is not None and self.running >= self.limit and self.example is not None:
+            others = f" and {counted(self.running - 1, 'other')}" if self.running > 1 else ""
+            runs = "run" if others else "runs"
+            return f"waits for a slot: concurrency={self.limit}, run {short(self.example)}{others} {runs}"
+        if key_busy:
+            return "waits for a slot: another run with its concurrency_key= runs"
+        if not self.free:
+            taken = f"all {self.workers:,} are" if self.workers > 1 else "the only one is"
+            return f"waits for a slot in a worker: {taken} taken"
+        if crashes >= SUSPECT_CRASHES:
+            return f"waits to be tried alone, because {crashes} attempts lost their worker"
+        return ""
+
+
+async def slot_usage(
+    log: RunService, tasks: Iterable[str], workers: Sequence[WorkerFacts]
+) -> dict[str, SlotUsage]:
+    """Return the slot usage of each task. ``workers`` must list every worker registered in the store."""
+    wanted = sorted(set(tasks))
+    working = [one for one in workers if one.alive and not one.silent]
+    able = {task: [one for one in working if task in one.tasks] for task in wanted}
+    shared = {task: {other for one in able[task] for other in one.tasks} for task in wanted}
+    names = sorted(set(wanted).union(*shared.values()))
+    running = dict(
+        zip(
+            names,
+            await asyncio.gather(
+                *(log.count(RunFilter(RunState.RUNNING, name, limit=_MOST_RUNNING)) for name in names)
+            ),
+            strict=True,
+        )
+    )
+    usage = {}
+    for task in wanted:
+        newest = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
+        slots = sum(one.concurrency for one in able[task])
+        usage[task] = SlotUsage(
+            running=running[task],
+            example=newest[0].row.id if newest else None,
+            limit=min((one.limits[task] for one in able[task] if task in one.limits), default=None),
+            workers=slots,
+            free=max(0, slots - sum(running[name] for name in shared[task])),
+        )
+    return usage
+
+
+# --- Finding the problems -----------------------------------------------------------------------------------
+# Every problem message says what to do. Conditions that workers handle automatically are not reported.
+
+_LATE = 60.0
+"""Seconds that a run may be overdue before it is reported."""
+_TOO_LATE = 600.0
+"""Seconds that a due run may wait for a slot before it is reported, as in the alert in docs/deployment.md."""
+_HANGS = (
+    "'effectlog runs --state running' says since when each run has been running. If a run hangs, "
+    "'effectlog cancel RUN --force' ends it and leaves its request in doubt; restart its worker to stop "
+    "code that never returns. If no run hangs, start more workers or raise the concurrency"
+)
+_OLD_DOUBT = 3600.0
+"""Seconds after which a doubt is reported, because the next attempt is then unlikely to resolve it."""
+_MANY = 5
+"""The number of doubts from which the report suggests the bulk commands."""
+_NAMED = 3
+"""Maximum number of tasks named in one message."""
+_UNKNOWN = "no live worker knows the task: start one that imports it, or give the renamed task aliases="
+_LARGE_WAL = 256 * 1024 * 1024
+_STEPPED = 60.0
+"""If a worker's report is more than this many seconds in the future, a clock is assumed to have moved back.
+"""
+
+
+def problems(found: Health, now: float, since: str = "7d") -> list[str]:
+    """Return the problems that need an operator, most urgent first.
+
+    ``now`` is the store's wall-clock time. ``since`` is the maximum age of dead letters, such as ``7d``.
+    """
+    noted = [
+        _held(found),
+        _stuck(found),
+        about_unreadable(found.unreadable),
+        _dead_letters(found, since),
+        _ring(found),
+    ]
+    noted += (
+        [_pending(row, found, now) for row in found.pending] if found.working else [_unserved(found, now)]
+    )
+    noted += [_worker(worker, found, now) for worker in found.alive]
+    noted += [_waiting(task, count, found) for task, count in found.unserved_waits.items()]
+    noted += [_schedule(task) for task in found.unserved_schedules]
+    noted += [_schedule_ahead(task) for task in found.schedules_ahead]
+    noted += [_wal(found), _doubt(found, now)]
+    noted += [_foreign_lock(row) for row in found.store.get("turns_of_strangers", [])]
+    noted += [_transaction(row) for row in found.store.get("open_transactions", [])]
+    return [problem for problem in noted if problem]
+
+
+def _held(found: Health) -> str:
+    count = found.states.get(RunState.HELD, 0)
+    if not count:
+        return ""
+    lists = [f"'effectlog {name}'" for name in ("doubts", "questions") if getattr(found, name)]
+    text = f"{counted(count, 'run')} held for a decision: "
+    if lists:
+        text += f"{' and '.join(lists)} {'list' if len(lists) > 1 else 'lists'} what to decide, "
+    text += f"'effectlog show {shell_word(found.held[0])}' shows one of them"
+    if found.doubts < _MANY:
+        return text
+    return f"{text}; after an outage, 'effectlog ask' and 'effectlog reconcile' resolve many doubts at once"
+
+
+def _dead_letters(found: Health, since: str) -> str:
+    count = sum(found.dead_letters.values())
+    if not count:
+        return ""
+    tasks = ", ".join(f"{task} ({number})" for task, number in found.dead_letters.items())
+    text = (
+        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why; fix the "
+        f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
+        f"{sent_by_retry(found.dead_in_doubt)}"
+    )
+    if found.dead_undone:
+        text += f". Undo has begun for {found.dead_undone:,} of the newest; those are over, and a retry skips them"
+    return text if found.aftermath is None else f"{text}. But look first: {found.aftermath}"
+
+
+def _ring(found: Health) -> str:
+    if not found.ring:
+        return ""
+    runs = ", ".join(found.ring)
+    return f"runs {runs} wait for each other: 'effectlog cancel {found.ring[0]}' ends the deadlock"
+
+
+def about_unreadable(runs: Sequence[RunSummary]) -> str:
+    """Describe the runs whose stored data no worker could decode, or return "" if there are none."""
+    if not runs:
+        return ""
+    run = runs[0]
+    message = run.error.message if run.error else ""
+    return (
+        f"{counted(len(runs), 'pending run')} could not be read by any worker that tried, such as {run.id} "
+        f"of {run.task}: {message}. Next try: {moment(run.due_at)}"
+    )
+
+
+def _doubt(found: Health, now: float) -> str:
+    """Report doubts that no attempt is resolving, such as those of a cancelled run.
+
+    Held runs and dead letters are reported separately.
+    """
+    if found.states.get(RunState.HELD) or found.dead_in_doubt:
+        return ""
+    if found.doubts:
+        return f"{counted(found.doubts, 'effect')} in doubt of runs that have ended: 'effectlog doubts' lists what to decide"
+    if found.oldest_doubt_at is None or (age := now - found.oldest_doubt_at.timestamp()) < _OLD_DOUBT:
+        return ""
+    return f"an effect has been in doubt for {span(age)}: 'effectlog doubts' says why"
+
+
+def _stuck(found: Health) -> str:
+    if not found.stuck or found.working:
+        return ""  # A live worker takes over these runs automatically.
+    lost = "1 run lost its owner" if len(found.stuck) == 1 else f"{len(found.stuck):,} runs lost their owners"
+    return f"{lost} and {_no_worker(found)} to take over: start one"
+
+
+def _no_worker(found: Health) -> str:
+    return "no worker that is alive gives a sign of life" if found.alive else "no worker is alive"
+
+
+def _unserved(found: Health, now: float) -> str:
+    """Report the due runs of all tasks when no responsive worker exists."""
+    due = [row for row in found.pending if row.due_at.timestamp() < now]
+    if not due:
+        return ""
+    tasks = ", ".join(row.task for row in due[:_NAMED])
+    if len(due) > _NAMED:
+        tasks += f" and {counted(len(due) - _NAMED, 'other task')}"
+    runs = counted(sum(row.count for row in due), "pending run")
+    return f"{runs} of {tasks}, and {_no_worker(found)}: start one"
+
+
+def _pending(row: PendingFacts, found: Health, now: float) -> str:
+    what = f"{counted(row.count, 'pending run')} of {row.task}"
+    if not row.known:
+        if any(worker.silent and row.task in worker.tasks for worker in found.alive):
+            return f"{what}, and no worker that knows it gives a sign of life: start one"
+        return f"{what}, and {_UNKNOWN}"
+    seconds = now - row.due_at.timestamp()
+    late = f"{what} due for {span(seconds)}"
+    if row.executing or _full(found):
+        # A backlog caused by busy workers or the task's concurrency limit clears unless a run hangs.
+        return f"{late}: {row.waits}; {_HANGS}" if seconds > _TOO_LATE and row.waits else ""
+    return (
+        f"{late}, and none is running, though a worker knows the task: restart that worker, because hung "
+        "code may be occupying its slots"
+        if _late(row, now)
+        else ""
+    )
+
+
+def _waiting(task: str, count: int, found: Health) -> str:
+    if not found.working:
+        return ""  # Runs that need a worker now are pending, and are reported separately.
+    return f"{counted(count, 'waiting run')} of {task}, and {_UNKNOWN}"
+
+
+def _schedule(task: str) -> str:
+    return (
+        f"the schedule of {task} makes no runs, because no live worker declares the task: start one, or "
+        f"'effectlog pause {shell_word(task)}'"
+    )
+
+
+def _schedule_ahead(task: str) -> str:
+    return (
+        f"the schedule of {task} has its next tick too late, perhaps because a clock ran ahead: 'effectlog "
+        f"resume {shell_word(task)}' restarts it from now"
+    )
+
+
+def _worker(worker: WorkerFacts, found: Health, now: float) -> str:
+    who = f"worker {worker.name} (pid {worker.pid} on {worker.host})"
+    ahead = worker.reported_at.timestamp() - now
+    if ahead > _STEPPED:
+        return f"worker {worker.name} reported {span(ahead)} in the future: a wall clock was stepped back"
+    if worker.silent:
+        # Reported only if no other worker is responsive, or if pending runs depend on this one.
+        missed = any(row.task in worker.tasks and not row.known for row in found.pending)
+        if found.working and not missed:
+            return ""
+        return (
+            f"{who} gave its last sign of life {span(max(0.0, -ahead))} ago, and its process was not seen to "
+            "end: it is stopped (SIGSTOP, a debugger, a paused machine) or its loop is blocked. Resume it, "
+            f"or start another and kill this one once 'ps -p {worker.pid}' there shows that this is "
+            "still the worker"
+        )
+    if worker.cut_off:
+        return (
+            f"{who} has no session with the server, so it claims no run and starts no effect: its log says "
+            "why; free a connection for it (max_connections, its role's limit)"
+        )
+    waiting = any(row.task in worker.tasks and _late(row, now) for row in found.pending)
+    looked = worker.claimed_at
+    if waiting and not _full(found) and (looked is None or now - looked.timestamp() > _LATE):
+        return f"{who} is alive but does not claim: restart it"
+    return ""
+
+
+def _late(row: PendingFacts, now: float) -> bool:
+    return now - row.due_at.timestamp() > _LATE
+
+
+def _full(found: Health) -> bool:
+    """Whether every slot of every responsive worker is in use."""
+    return found.states.get(RunState.RUNNING, 0) >= sum(worker.concurrency for worker in found.working)
+
+
+def _wal(found: Health) -> str:
+    wal = found.store.get("wal_bytes", 0)
+    if not isinstance(wal, int) or wal < _LARGE_WAL:
+        return ""
+    return f"the write-ahead log takes {size(wal)}: some process keeps an old read transaction open; end it"
+
+
+def _foreign_lock(row: dict[str, Any]) -> str:
+    return (
+        f"no run of {row['task']} is claimed: a session of the role {row['role']} holds the lock that "
+        f"workers need to claim runs. End the session with pg_terminate_backend({row['pid']}), and let only "
+        "workers connect to the database"
+    )
+
+
+def _transaction(row: dict[str, Any]) -> str:
+    who = f"pid {row['pid']}" + (f", {row['application']}" if row["application"] else "")
+    return f"a transaction ({who}) has kept runs locked for {span(row['seconds'])}: end it"

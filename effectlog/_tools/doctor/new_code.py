@@ -1,0 +1,157 @@
+"""Compares the declared tasks and effects with a store, before a deploy. Executes and writes nothing."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass, field
+from functools import cache
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import RunState
+from effectlog._base.printable import counted, shell_word
+from effectlog._core.decorators.registry import effects_named, registered
+from effectlog._core.decorators.task import call_arguments
+from effectlog._core.effects.journal import as_answered
+from effectlog._core.keys import differing, shown
+from effectlog._core.runs.moved_tasks import may_have_moved
+from effectlog.codec import JsonCodec, declared, misfit
+from effectlog.errors import DecodingError
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rules.late_outcomes import is_late_outcome
+from effectlog.store.rules.undo import PREFIX, begun_mark
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+    from effectlog._core.decorators.registry import DeclaredEffect
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog.store.rows import EffectRow, StoredRun
+    from effectlog.store.sql.reads import SqlReads
+
+_OLDEST = 1000
+"""The number of each task's runs to compare."""
+_AT_ONCE = 20
+_ALL = 2**31
+
+
+@dataclass(slots=True)
+class Comparison:
+    """The report that ``doctor --module`` prints."""
+
+    compared: int = 0
+    """The number of unfinished and failed runs that were compared with the code."""
+    left_out: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+
+
+async def compare(store: SqlReads, retired: Collection[str]) -> Comparison:
+    """Compare the store with this process's declarations. Tasks and effects in ``retired`` may be gone."""
+    found, tasks = Comparison(), registered()
+    named = cache(effects_named)
+    subscribed, scheduled = await store.subscribed_tasks(), [row.task for row in await store.schedules()]
+    stored = {name.removeprefix(PREFIX) for name in (*await store.task_names(), *subscribed, *scheduled)}
+    for name in sorted(stored):
+        if name in tasks:
+            await _compare_runs(store, name, lambda run: _misfits(run, named, retired), found)
+        elif name not in retired and name != "effectlog.conformance.task":  # ``check-store`` leaves it.
+            filters = [
+                RunFilter(s, task, _ALL) for s in RunState if not s.ended for task in (name, PREFIX + name)
+            ]
+            count = sum([await store.count(one) for one in filters])
+            ties = {
+                counted(count, "unfinished run"): count,
+                "idempotency keys": await store.has_keys(name),
+                "a subscription": name in subscribed,
+                "a schedule": name in scheduled,
+            }
+            if lost := [tie for tie, exists in ties.items() if exists]:
+                found.problems.append(_undeclared(name, lost, [*tasks.values()]))
+    return found
+
+
+def _undeclared(name: str, lost: list[str], tasks: list[TaskSpec]) -> str:
+    heirs = " or ".join(sorted({task.name for task in tasks if may_have_moved(name, task)}))
+    return (
+        f"no module declares task {name}, which has {', '.join(lost)}: add "
+        f"aliases={json.dumps([name], ensure_ascii=False)} to {heirs or 'the task that replaces it'}, or "
+        f"accept the loss with --retired {shell_word(name)}"
+    )
+
+
+async def _compare_runs(
+    store: SqlReads, task: str, misfits: Callable[[StoredRun], Iterator[str]], found: Comparison
+) -> None:
+    run_ids, total = await store.oldest_resumable(task, _OLDEST)
+    affected: dict[str, list[str]] = {}
+    unreadable = 0
+    for start in range(0, len(run_ids), _AT_ONCE):
+        for run in await store.get_many(run_ids[start : start + _AT_ONCE]):
+            try:
+                for problem in dict.fromkeys(misfits(run)):
+                    affected.setdefault(problem, []).append(run.row.id)
+                found.compared += 1
+            except DecodingError:
+                unreadable += 1
+    for problem, runs in affected.items():
+        found.problems.append(f"{counted(len(runs), 'run')} of {task}, such as {runs[0]}: {problem}")
+    if total > len(run_ids):
+        found.left_out.append(
+            f"{counted(total - len(run_ids), 'run')} of {task}, after the oldest {_OLDEST:,}"
+        )
+    if unreadable:
+        found.left_out.append(f"{counted(unreadable, 'run')} of {task}, damaged or written by another codec")
+
+
+def _misfits(
+    run: StoredRun, named: Callable[[str], list[DeclaredEffect]], retired: Collection[str]
+) -> Iterator[str]:
+    """Yield why the run couldn't resume. Raises DecodingError if a value isn't in the built-in format."""
+    if begun_mark(run.marks) is not None:
+        return  # An undone run never resumes.
+    try:
+        call_arguments(registered()[run.row.task], run.args, JsonCodec())
+    except (DecodingError, TypeError) as error:
+        if isinstance(error, DecodingError) and error.damaged:
+            raise
+        yield str(error)
+    for effect in run.effects:
+        if candidates := named(effect.name):
+            problems = [_misfit(effect, one) for one in candidates]
+            if all(problems):
+                yield f"effect {effect.name} {problems[0]}"
+        elif effect.name not in retired and not _is_declared_at_run_time(effect):
+            yield (
+                f"no module declares effect {effect.name}: give its function name={json.dumps(effect.name)}, or "
+                f"pass --retired {shell_word(effect.name)} if it is no longer called, or is declared later"
+            )
+
+
+def _is_declared_at_run_time(effect: EffectRow) -> bool:
+    """Whether it is a local function, an agent's tool or model call, or one of effectlog's own effects."""
+    of_agent = effect.name.startswith("agent.") and not effect.fingerprints
+    return of_agent or "<locals>" in effect.name or effect.name.startswith(("tool.", "effectlog."))
+
+
+def _misfit(effect: EffectRow, now: DeclaredEffect) -> str:
+    """Return why the record doesn't fit the declaration, or "" if it does."""
+    stored = {name: "" for name in shown(effect.fingerprints) if name not in now.spec.ignore}
+    given = {name: "" for name in now.binder.parameters if name not in now.spec.ignore}
+    if names := differing(stored, given, {name: "" for name in given if name in now.binder.defaults}):
+        return (
+            f"was recorded with other parameters ({', '.join(names)}): keep the old ones and give new ones a "
+            "default, or declare a new version of the task"
+        )
+    if effect.result is None:
+        return ""
+    returns, advice = now.spec.returns.value, "declare a return type that fits the recorded results too"
+    try:
+        value = JsonCodec().decode(effect.result, returns)
+        if effect.resolved_by is not None and not is_late_outcome(effect.resolved_by):
+            as_answered(value, returns)
+    except DecodingError as error:
+        if error.damaged:
+            raise
+        return f"has a result that can't be replayed: {error}; {advice}"
+    if effect.resolved_by is None and effect.result_error is None and (kind := misfit(value, returns)):
+        return f"has a result that is {kind}, and is now declared to return {declared(returns)}: {advice}"
+    return ""

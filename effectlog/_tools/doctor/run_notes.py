@@ -1,0 +1,98 @@
+"""Builds the status note shown beside each listed run, such as the reason it is waiting."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import UNREADABLE_HERE, RunState
+from effectlog._base.printable import ago, awaited, counted, error_text
+from effectlog._core.features.undo.request import state_in_words, undos_of
+from effectlog._core.runs.records import doubts, run_summary
+from effectlog._tools.doctor.examination import known_tasks, slot_usage, workers_of
+from effectlog.clock import utc
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from effectlog._core.runs.service import RunService
+    from effectlog._tools.doctor.examination import SlotUsage
+    from effectlog.store.rows import StoredSummary
+
+
+async def notes_about(
+    service: RunService, runs: Sequence[StoredSummary], short: Callable[[str], str] = str
+) -> Notes:
+    """Load the data needed for notes about these runs. ``short`` abbreviates the run ids in the notes."""
+    gone = await service.gone(run.row for run in runs)
+    held = await service.held_among(run_id for run in runs for run_id in run.awaited)
+    workers, now = await workers_of(service), service.engine.store.clock.wall()
+    known = known_tasks(workers)
+    due = [run.row for run in runs if run.row.state is RunState.PENDING and run.row.due_at <= now]
+    slots = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
+    undos = await undos_of(service, (run.row for run in runs))
+    undone = {run_id: state_in_words(undo.row.state) for run_id, undo in undos.items()}
+    return Notes(gone, held, known, slots, undone, now, short)
+
+
+@dataclass(frozen=True, slots=True)
+class Notes:
+    """Data about workers and related runs, used to write the status notes for a list of runs."""
+
+    gone: frozenset[str]
+    """Ids of running runs that have lost their owner."""
+    held: Mapping[str, Sequence[str]]
+    """The held runs that listed runs await, each mapped to its effects in doubt."""
+    known: frozenset[str]
+    """The tasks that live workers can execute."""
+    slots: Mapping[str, SlotUsage]
+    """The slot usage of each task that has a due run in the list."""
+    undone: Mapping[str, str]
+    """How far the undo is, for each listed run that has one."""
+    now: float = field(compare=False)
+    """The wall-clock time at which this data was read."""
+    short: Callable[[str], str]
+
+    def about(self, run: StoredSummary) -> str:
+        """Return the status note for a run."""
+        owner_gone = run.row.id in self.gone
+        if in_doubt := doubts(run, owner_gone=owner_gone):
+            at_work = run.row.state is RunState.RUNNING and not owner_gone
+            return f"in doubt: {self.at_work(run, in_doubt) if at_work else ', '.join(in_doubt)}"
+        if run.row.state is RunState.RUNNING:
+            return "lost its owner; waits for a worker" if owner_gone else _running(run)
+        summary = run_summary(run)
+        error = error_text(summary.error)
+        if run.row.state is RunState.PENDING:
+            if summary.error is not None and summary.error.type == UNREADABLE_HERE:
+                return f"given back: {summary.error.message}"
+            return self.why_not_begun(run) + (f", after {error}" if error else "")
+        if summary.waiting is not None:
+            served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
+            return f"waits for {awaited(summary.waiting, self.held, self.short)}{served}"
+        return "; ".join(filter(None, (self.undone.get(run.row.id), error)))
+
+    def why_not_begun(self, run: StoredSummary) -> str:
+        """Describe whether a pending run is waiting for a worker, its due time, or a slot."""
+        if run.row.task not in self.known:
+            return "no worker knows it" if self.known else "no worker is alive"
+        slots, waits = self.slots.get(run.row.task), ""
+        if slots is not None and run.row.due_at <= self.now:
+            waits = slots.awaited(key_busy=run.key_busy, crashes=run.row.crashes, short=self.short)
+        return waits or f"due {ago(utc(run.row.due_at))}"
+
+    def at_work(self, run: StoredSummary, resting: Sequence[str]) -> str:
+        """Name the run's effects that wait in the worker for a decision, or else name the worker."""
+        if not resting:
+            return _running(run)
+        others = sum(effect.key not in resting for effect in run.unsettled)
+        beside = f"beside {counted(others, 'other')}" if others else "while the run continues"
+        return f"{', '.join(resting)} waits in the worker {beside}"
+
+
+def _running(run: StoredSummary) -> str:
+    """Describe when the run's attempt started, which worker executes it, and which effects are in flight."""
+    since = "" if run.running_since is None else f"since {ago(utc(run.running_since))} "
+    effects = ", ".join(effect.key for effect in run.unsettled)
+    cancelling = "; asked to cancel" if run.row.cancel_requested else ""
+    return f"{since}on {run.worker}" + (f", in {effects}" if effects else "") + cancelling

@@ -1,0 +1,492 @@
+"""Reads a provider's CSV export, and keeps the lines that contain given operation ids."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import io
+import re
+from collections import Counter, defaultdict
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, BinaryIO
+
+from msgspec import Struct
+
+from effectlog._base.inputs import BLANKS, DASHES, marked_encoding, open_file, visible
+from effectlog._base.printable import counted, shortened, size
+from effectlog.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+
+
+# --- Reading a CSV file -------------------------------------------------------------------------------------
+# Invariant: the caller receives all text in the file, and a row that may be a damaged payment is refused.
+
+LARGEST = 1024**3
+"""Maximum file size in bytes."""
+_LONGEST_LINE = _BLOCK = 1024**2
+_AROUND = 100
+"""Maximum number of title lines before the header, and of footer lines after the last id."""
+_SEPARATORS = ",;\t|"
+_OTHER_KINDS = {
+    rb"PK\x03\x04.*(xl/|\[Content_Types\])|\xd0\xcf\x11\xe0": "an Excel workbook",
+    rb"PK\x03\x04.*opendocument\.spreadsheet": "an OpenDocument spreadsheet",
+    rb"PK\x03\x04": "a ZIP archive",
+    rb"\x1f\x8b": "a gzip archive",
+    rb"%PDF-": "a PDF document",
+    rb"<.*camt\.053": "a CAMT.053 statement",
+    rb"<.*camt\.05": "a CAMT report",
+    rb"(?i)<(\?xml|!doctype|html|table)": "an XML or HTML document",
+    rb"(.{0,300}\n)?:20:.*\n:25:": "an MT940 statement",
+    rb'(\[\s*)?\{\s*"': "a JSON document",
+}
+_AN_ID = re.compile(r"(?i)(?!de\d{18})(?=[0-9-]{0,36}[a-f])(?<![0-9a-f])(?:[0-9a-f]-?){20}")
+"""Matches anything like an operation id, except a German IBAN, which also consists of hex digits."""
+_START_OF_AN_ID = re.compile(r"(?i)(?=.*[0-9])(?=.*[a-f])([0-9a-f]{4,}|[0-9a-f]{8}-[0-9a-f-]*)")
+_LABEL = re.compile(r"\W*([^\W\d_]{2,}([\s:.]|$)|$)")
+"""Matches the start of a footer line, such as ``Total``. Other short lines may be truncated payments."""
+
+
+def cell_text(raw: str) -> str:
+    """Strip the ``="…"`` or apostrophe that makes a spreadsheet treat a cell as text."""
+    text = visible(raw)
+    if text.startswith('="') and text.endswith('"'):
+        return text[2:-1].strip()
+    return text[1:].removesuffix("'").strip() if text.startswith("'") else text
+
+
+@contextmanager
+def _open_table(path: str, columns: Sequence[str], encoding: str | None) -> Iterator[Table]:
+    """Open the file as a table that must have these columns. The first of ``columns`` holds the ids.
+
+    Problems found while opening or reading the file raise a ConfigurationError that includes the path.
+    """
+    with ExitStack() as stack:
+        file = stack.enter_context(open_file(path))
+        if not file.seekable():  # The file is a pipe.
+            pipe, file = file, stack.enter_context(TemporaryFile())
+            file.writelines(islice(_blocks(pipe), LARGEST // _BLOCK + 1))
+        try:
+            taken = _encoding(file, encoding)
+            file.seek(0)
+            # In these encodings, replacing an undecodable byte can't hide an id.
+            errors = "replace" if taken in ("UTF-8", "Windows-1252") else "strict"
+            text = stack.enter_context(io.TextIOWrapper(file, taken, errors, newline=""))
+            yield Table(iter(partial(text.readline, _LONGEST_LINE), ""), columns, taken)
+        except UnicodeError:
+            raise ConfigurationError(
+                f"{path}: the file is not {taken} text; save it again, or name its encoding with --encoding"
+            ) from None
+        except ConfigurationError as error:
+            raise ConfigurationError(f"{path}: {error}") from None
+
+
+def _blocks(file: BinaryIO) -> Iterator[bytes]:
+    return iter(partial(file.read, _BLOCK), b"")
+
+
+def _encoding(file: BinaryIO, named: str | None) -> str:
+    """Detect the file's encoding. Raises ConfigurationError if the file is too large or is not CSV."""
+    if (length := file.seek(0, io.SEEK_END)) > LARGEST:
+        raise ConfigurationError(
+            f"the file has {size(length)}, more than the limit of {size(LARGEST)}; export a shorter period, "
+            "or split the file and pass each part with its own --csv"
+        )
+    file.seek(0)
+    start = file.read(65_536)
+    for form, kind in _OTHER_KINDS.items():
+        if re.match(form, start.removeprefix(codecs.BOM_UTF8).lstrip(), re.DOTALL):
+            advice = "unpack it" if "archive" in kind else "download the export as CSV"
+            raise ConfigurationError(f"this is {kind}, not a CSV file; {advice}")
+    if known := marked_encoding(start) or named:
+        return known
+    if re.match(rb"([^\0]\0){8}", start):
+        return "UTF-16LE"
+    file.seek(0)
+    try:
+        for _ in codecs.iterdecode(_blocks(file), "utf-8"):
+            pass
+    except UnicodeDecodeError:
+        accents = re.sub("[\0-\x7f]+", "", start.decode("utf-8", "replace"))
+        if accents and accents.count("\ufffd") <= len(accents) / 2:
+            return "UTF-8"  # The file has a stray byte, or is truncated inside a character.
+        return "Windows-1252"  # Ids and amounts are ASCII, so a wrong guess can't corrupt them.
+    return "UTF-8"
+
+
+class Table:
+    """The rows of one file. ``places`` maps each requested column to its index in the current row."""
+
+    def __init__(self, lines: Iterable[str], columns: Sequence[str], encoding: str) -> None:
+        self._columns, self._encoding = columns, encoding
+        self._line = ""
+        self.cut_line: int | None = None
+        """The number of a line that may be a payment whose id was cut off."""
+        self.open_end: tuple[int, str] | None = None
+        """The line number and requested column where the file ends without a newline or closing quote."""
+        self.uneven = False
+        """Whether rows differ in cell count, in which case an unquoted separator would go unnoticed."""
+        rest = self._checked(lines)
+        start = list(islice(rest, _AROUND + 1))
+        self._titles, self._separator = self._find_header(start)
+        self._lines = chain(start[len(self._titles) :], rest)
+        self.header: list[str] = []
+        self.places: dict[str, int] = {}
+
+    def __str__(self) -> str:
+        return f"{self._encoding}, separated by {self._separator!r}, header in line {len(self._titles) + 1}"
+
+    def rows(self) -> Iterator[tuple[int, list[str], bool]]:
+        """Yield each row's line number, its cells, and whether it is a data row that matches the header."""
+        yield from ((number, [title], False) for number, title in enumerate(self._titles, 1))
+        closing: list[tuple[int, int]] = []
+        shapes: set[int] = set()
+        id_heading, first, width = None, "", 0
+        for number, row, ended in self._joined():
+            # Concatenated exports repeat the header.
+            places = (id_heading is None or id_heading in row) and _places(row, self._columns)
+            if places and not (self.header and _AN_ID.search(",".join(row))):
+                self.header, self.places = list(map(cell_text, row)), places
+                id_heading, closing, shapes, width = row[places[self._columns[0]]], [], set(), 0
+                yield number, row, False
+                continue
+            fits = self._fits(row, shapes, ended=ended)
+            if not fits:
+                labelled = _LABEL.match(" ".join(row)) and not (row[0] and first.startswith(row[0]))
+                if not (labelled and ended):
+                    self.cut_line = number
+                if width or not labelled or self._has_id(row):  # Ignore an opening balance line.
+                    closing.append((number, len(row)))
+            if closing and (len(closing) > _AROUND or self._has_id(row)):
+                raise ConfigurationError(
+                    f"line {closing[0][0]} of the file has {counted(closing[0][1], 'cell')}, and its header "
+                    f"{len(self.header)}: the line may be cut, have a {self._separator!r} in an unquoted "
+                    "cell, or not belong to the export; correct the file, so that no payment is left out"
+                )
+            if fits:
+                self.uneven = self.uneven or width not in (0, len(row))
+                first, width = row[0], len(row)
+                if not ended or width < len(self.header):
+                    self._note_end(number, row, open_end=not (ended or self._line.endswith('"')))
+                    row.extend([""] * (len(self.header) - width))
+            yield number, row, fits
+
+    def _note_end(self, number: int, row: list[str], *, open_end: bool) -> None:
+        """Record the possible truncation of a row that lacks its last cell or its newline."""
+        last = next((column for column, place in self.places.items() if place == len(row) - 1), None)
+        if open_end and last is not None:
+            self.open_end = number, last
+        if self.places[self._columns[0]] >= len(row) - open_end and not _AN_ID.search(row[-1]):
+            self.cut_line = number
+
+    def _fits(self, row: list[str], shapes: set[int], *, ended: bool) -> bool:
+        """Whether the row has as many cells as the header, ignoring trailing empty cells.
+
+        ``shapes`` collects the differences from the header's cell count seen in rows that end in empty cells.
+        """
+        more = len(row) - len(self.header)
+        if more == 0 and row[-1]:
+            return True
+        if more < -1 or any(cell.strip() for cell in row[len(self.header) :]):
+            return False
+        if more == -1:
+            if not ended and more not in shapes:
+                return False
+        elif shapes - {-1, more}:
+            return False  # An unquoted separator has shifted the cells of this row or an earlier row.
+        shapes.add(more)
+        return True
+
+    def _has_id(self, row: list[str]) -> bool:
+        place = self.places[self._columns[0]]
+        return bool(
+            _AN_ID.search(",".join(row)) or _START_OF_AN_ID.fullmatch("".join(row[place : place + 1]))
+        )
+
+    def _joined(self) -> Iterator[tuple[int, list[str], bool]]:
+        """Yield each non-blank row with its line number and whether it ends in a newline.
+
+        Lines split by a different newline style than the header's are rejoined if they form one complete row.
+        """
+        usual = ""
+        pieces: list[tuple[int, list[str], bool]] = []
+        for number, row in self._parsed():
+            ended = self._line.endswith(("\n", "\r"))
+            usual = usual or ("\r\n" if self._line.endswith("\r\n") else self._line[-1:])
+            if "".join(row).strip():
+                pieces.append((number, row, ended))
+            while len(pieces) > 1 and (not 1 < _width(pieces) <= len(self.header) or len(pieces) > _AROUND):
+                yield pieces.pop(0)
+            if self._line.endswith(usual) or not ended:
+                # A single unterminated cell after a complete row is a footer, so don't join it.
+                whole = len(pieces) > 1 and _width(pieces) == len(self.header)
+                if whole and (ended or len(pieces[-1][1]) > 1):
+                    pieces = [(number, " ".join("\0".join(one[1]) for one in pieces).split("\0"), ended)]
+                yield from pieces
+                pieces = []
+        yield from pieces
+
+    def _parsed(self) -> Iterator[tuple[int, list[str]]]:
+        reader = self._reader(self._lines, self._separator)
+        number = before = len(self._titles)
+        try:
+            for row in reader:
+                number = before + reader.line_num
+                yield number, row
+        except csv.Error as error:
+            raise ConfigurationError(
+                f"the file can't be read from line {number + 1} on ({error}); look there for a stray quote, or a cell above 128 KiB"
+            ) from None
+
+    def _reader(self, lines: Iterable[str], separator: str) -> Any:
+        between = re.escape(separator)
+        # The csv module misreads a quoted cell that has spaces around it or an = before it.
+        padded = re.compile(rf'(^|{between}) *+=?("(?:[^"]|"")*+") *+(?={between}|\s*$)')
+
+        def noted() -> Iterator[str]:
+            for line in lines:
+                self._line = line
+                hides = '="' in line or ' "' in line or '" ' in line
+                yield padded.sub(r"\1\2", line) if hides else line
+
+        return csv.reader(noted(), delimiter=separator, strict=True)
+
+    def _checked(self, lines: Iterable[str]) -> Iterator[str]:
+        for number, line in enumerate(lines, 1):
+            if "\0" in line:
+                raise UnicodeError
+            if len(line) >= _LONGEST_LINE:
+                raise ConfigurationError(f"line {number} is longer than the limit of {size(_LONGEST_LINE)}")
+            yield line.removeprefix("\ufeff")
+
+    def _find_header(self, lines: list[str]) -> tuple[list[str], str]:
+        """Find the first line with all requested columns. Return the lines before it and its separator."""
+        if not any(map(str.strip, lines)):
+            raise ConfigurationError("the file is empty")
+        named = re.match(r'"?sep=([^"\r\n ])', lines[0], re.IGNORECASE)
+        nearest: tuple[int, int, list[str]] = (0, 0, [])
+        for index in range(len(lines)):
+            for separator in (named[1] if named else "") + _SEPARATORS:
+                with suppress(csv.Error):
+                    row = next(self._reader(lines[index:], separator))
+                    if _places(row, self._columns):
+                        return lines[:index], separator
+                    score = sum(bool(_named(row, column)) for column in self._columns), len(row)
+                    nearest = (*score, row) if score > nearest[:2] else nearest
+        missing = [repr(column) for column in self._columns if not _named(nearest[2], column)]
+        raise ConfigurationError(
+            f"the file has no column {' or '.join(missing)} in its first {_AROUND} lines; the likeliest header "
+            f"is {shortened(str(nearest[2]), 2000)}. It was read as {self._encoding}; --encoding names another"
+        )
+
+
+def _width(pieces: list[tuple[int, list[str], bool]]) -> int:
+    return 1 + sum(len(row) - 1 for _, row, _ in pieces)
+
+
+def _places(row: list[str], columns: Sequence[str]) -> dict[str, int] | None:
+    """Return each column's index, or None if the row is not a header that has all the columns."""
+    found = {column: _named(row, column) for column in columns}
+    if not all(found.values()):
+        return None
+    if twice := [repr(column) for column, places in found.items() if len(places) > 1]:
+        raise ConfigurationError(f"the header names {' and '.join(twice)} twice; rename or remove one")
+    return {column: places[0] for column, places in found.items()}
+
+
+def _named(row: list[str], column: str) -> list[int]:
+    """Return the indexes of the cells with this name, ignoring case only if there is no exact match."""
+    wanted, *names = (" ".join(cell_text(text).split()) for text in (column, *row))
+    alike = [place for place, name in enumerate(names) if name.casefold() == wanted.casefold()]
+    return [place for place in alike if names[place] == wanted] or alike
+
+
+# --- Finding operation ids ----------------------------------------------------------------------------------
+# Invariant: a doubt never counts as missing if its id, or a large part of it, appears anywhere in a file.
+
+_IGNORED = BLANKS + DASHES
+_WITHOUT = re.compile(f"[{re.escape(_IGNORED)}]+")
+_WITHOUT_ASCII = _IGNORED.encode("ascii", "ignore")
+_MIDDLE = re.compile(r"5(?=[0-9a-f]{3}[89ab][0-9a-f]{3})")
+"""Matches an operation id's UUID version and variant, so that a single search finds all ids in a line."""
+_BEFORE_MIDDLE, _DIGITS, _SPELLED = 12, 32, 36
+_WHOLE = re.compile(r"[0-9a-f]{12}5[0-9a-f]{3}[89ab][0-9a-f]{15}")
+_ENOUGH = 20
+"""Number of leading or trailing hex digits that identify an operation id uniquely."""
+_TRACE = 8
+"""An id prefix of this many digits doesn't prove a payment, but stops it from counting as missing."""
+_WORD = re.compile(f"(?<![0-9a-f])[0-9a-f]{{{_TRACE}}}")
+_MOST_LINES = 100
+"""Maximum number of lines kept per operation id."""
+_EXAMPLES = 1000
+_SHAPE = bytes.maketrans(b"023456789", b"111111111")
+_LONGEST_EXAMPLE = 60
+
+
+class Line(Struct, frozen=True):
+    """An export line that contains an id, with its cells in the requested columns (none for a title line).
+
+    ``owns`` means that the id column holds this id, complete or truncated, and no other id. ``words`` is the
+    remaining text in the id cell. ``content`` is a hash of all the line's cells.
+    """
+
+    file: str
+    number: int
+    cells: dict[str, str]
+    owns: bool
+    words: str
+    content: int
+
+
+class Export:
+    """One or more CSV files, read as a single export.
+
+    Lines are kept for the ids in ``doubts`` and ``others``. For ``expected`` ids, only their presence is
+    recorded. Raises ConfigurationError if a file is damaged or lacks a column.
+    """
+
+    def __init__(
+        self,
+        paths: Sequence[str],
+        columns: Sequence[str],
+        *,
+        doubts: Collection[str],
+        others: Collection[str] = (),
+        expected: Iterable[str] = (),
+        encoding: str | None = None,
+    ) -> None:
+        self.id_column = columns[0]
+        self.read: list[str] = []
+        """A description of each file's line count and detected format."""
+        self.tables: dict[str, Table] = {}
+        self._longest_worded = 0
+        self.flaw: str | None = None
+        """A defect in the export that could hide the id of an exported payment."""
+        self.examples: dict[tuple[str, str], dict[str | bytes, str]] = defaultdict(dict)
+        """Sample cells by file and column, for format detection: the first cells, then one per pattern."""
+        self._lines: dict[str, list[Line]] = {one: [] for one in (*doubts, *others)}
+        self._repeats: Counter[tuple[str, str, int]] = Counter()
+        self._listed: set[str] = set()
+        self._by_start = {_plain(one)[:_ENOUGH]: one for ids in (expected, self._lines) for one in ids}
+        self._by_end = {_plain(one)[-_ENOUGH:]: one for one in doubts}
+        self._by_trace = {_plain(one)[:length]: one for one in doubts for length in range(_TRACE, _ENOUGH)}
+        paths = list(dict.fromkeys(paths))
+        names = [Path(path).name for path in paths]
+        self.files = names if len(set(names)) == len(names) else paths
+        has_ids = False
+        for path, name in zip(paths, self.files, strict=True):
+            with _open_table(path, list(dict.fromkeys(columns)), encoding) as table:
+                has_ids |= self._read(name, table)
+        if not has_ids:
+            raise ConfigurationError(
+                f"{', '.join(paths)}: there is no line with anything in column {self.id_column!r}"
+            )
+
+    def naming(self, operation_id: str) -> list[Line]:
+        """Return the lines that contain all or part of this id in any column."""
+        return self._lines[operation_id]
+
+    def lists(self, operation_id: str) -> bool:
+        """Whether some line has this id, and no other id, in its id column."""
+        return operation_id in self._listed
+
+    def place(self, *lines: Line) -> str:
+        """Format the lines' numbers for a message, as in ``lines 3, 4``."""
+        numbers = (f"{one.number} of {one.file}" if len(self.files) > 1 else str(one.number) for one in lines)
+        return f"line{'' if len(lines) == 1 else 's'} {', '.join(numbers)}"
+
+    def _read(self, name: str, table: Table) -> bool:
+        """Read one file, and return whether its id column has any non-empty cell."""
+        count, has_ids, longest_without, self._longest_worded = 0, False, 0, 0
+        for number, row, fits in table.rows():
+            id_cell = row[table.places[self.id_column]].strip() if fits else ""
+            for operation_id in dict.fromkeys(self._ids_in(row, id_cell)):
+                self._keep(operation_id, name, number, row, table if fits else None)
+            if fits:
+                count += 1
+                has_ids = has_ids or bool(id_cell)
+                self._sample(name, row, table)
+                if len(id_cell) > max(longest_without, _SPELLED) and not _MIDDLE.search(_plain(id_cell)):
+                    longest_without = len(id_cell)
+        if count and not has_ids:
+            self.flaw = f"{name} has nothing in column {self.id_column!r}"
+        if 0 < self._longest_worded <= longest_without:
+            self.flaw = f"{name} has ids among words, and its longest text has none: an id may be cut off"
+        if table.cut_line is not None:
+            self.flaw = f"line {table.cut_line} of {name} may be cut; if it is not a payment, remove it"
+        self.tables[name] = table
+        self.read.append(f"{name}: {counted(count, 'line')}, {table}")
+        return has_ids
+
+    def _ids_in(self, row: list[str], id_cell: str) -> Iterator[str]:
+        text = _plain("".join(row))  # Join the cells, because banks split long text across several.
+        for middle in _MIDDLE.finditer(text):
+            at = middle.start()
+            start = text[at - _BEFORE_MIDDLE : at - _BEFORE_MIDDLE + _ENOUGH]
+            if found := self._by_start.get(start) or self._by_end.get(text[at : at + _ENOUGH]):
+                yield found
+        cell = _plain(id_cell).rstrip(".…")
+        if not _WHOLE.fullmatch(cell[-_DIGITS:]):  # The cell doesn't end in a complete id.
+            ends = (cell[-length:] for length in range(_TRACE, _ENOUGH))
+            yield from filter(None, map(self._by_trace.get, (*ends, *_WORD.findall(id_cell.lower()))))
+
+    def _keep(self, operation_id: str, file: str, number: int, row: list[str], table: Table | None) -> None:
+        id_cell = "" if table is None else cell_text(row[table.places[self.id_column]])
+        digits, words = _find(operation_id, id_cell)
+        if words:
+            self._longest_worded = max(self._longest_worded, len(id_cell))
+        if digits < _DIGITS and _plain(id_cell).find(operation_id[:_TRACE]) > 0:
+            self.flaw = f"line {number} of {file} has a truncated id after other text, so ids may be lost"
+        owns = digits > 0 and not (words and any(one != operation_id for one in self._ids_in([words], "")))
+        if owns:
+            self._listed.add(operation_id)
+        lines = self._lines.get(operation_id)
+        if lines is None or len(lines) > _MOST_LINES:
+            return
+        if table is None or len(lines) == _MOST_LINES:  # One placeholder represents all dropped lines.
+            lines.append(Line(file, number, {}, owns=False, words="", content=0))
+            return
+        texts = list(map(cell_text, row))
+        content = hash(frozenset(zip(table.header, texts, strict=False)))
+        # Deduplicate lines across overlapping files, but count identical lines in one file as two payments.
+        self._repeats[file, operation_id, content] += 1
+        if self._repeats[file, operation_id, content] > sum(line.content == content for line in lines):
+            cells = {column: texts[place] for column, place in table.places.items()}
+            lines.append(Line(file, number, cells, owns, words, content))
+            for column, cell in cells.items():
+                self.examples[file, column][cell] = cell
+
+    def _sample(self, file: str, row: list[str], table: Table) -> None:
+        for column, place in table.places.items():
+            cell, seen = row[place], self.examples[file, column]
+            if len(seen) < 4 * _EXAMPLES and len(cell) < _LONGEST_EXAMPLE:
+                seen[cell if len(seen) < _EXAMPLES else cell.encode().translate(_SHAPE)] = cell
+
+
+def _plain(text: str) -> str:
+    """Lowercase the text and remove blanks and dashes, because exports alter these in ids."""
+    if text.isascii():  # Fast path: most lines don't need the regular expression.
+        return text.encode().translate(None, _WITHOUT_ASCII).decode().lower()
+    return _WITHOUT.sub("", text).lower()
+
+
+def _find(operation_id: str, cell: str) -> tuple[int, str]:
+    """Return how many digits of the id the cell contains (0 for no match), and the surrounding text."""
+    wanted, text = _plain(operation_id), _plain(cell)
+    if wanted.startswith(text):
+        return (len(text), "") if len(text) >= _ENOUGH else (0, "")
+    start = text.find(wanted[:_ENOUGH])
+    if start < 0:
+        return 0, ""
+    digits = next(n for n in range(_DIGITS, 0, -1) if text.startswith(wanted[:n], start))
+    cell = cell.lower()
+    places = [place for place, char in enumerate(cell) if char not in _IGNORED]
+    before, after = cell[: places[start]], cell[places[start + digits - 1] + 1 :]
+    if re.match(r"[0-9a-f]|[-_]\w" if digits == _DIGITS else r"-?\w", after):
+        return 0, ""  # This is a different id with the same prefix.
+    return digits, f"{before} {after}".strip(" .…")

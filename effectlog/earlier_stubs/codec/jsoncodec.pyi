@@ -1,1 +1,0 @@
-from effectlog.codec.json_codec import *

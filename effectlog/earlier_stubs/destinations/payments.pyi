@@ -1,1 +1,0 @@
-from effectlog.destinations.catalogue import *

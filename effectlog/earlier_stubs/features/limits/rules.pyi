@@ -1,1 +1,0 @@
-from effectlog.store.rules.rate_limits import *

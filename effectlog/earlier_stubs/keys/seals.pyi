@@ -1,1 +1,0 @@
-from effectlog.keys.identity import *

@@ -1,1 +1,0 @@
-from effectlog.store.commands import *

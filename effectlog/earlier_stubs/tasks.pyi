@@ -1,1 +1,0 @@
-from effectlog.decorators.task import *

@@ -1,1 +1,0 @@
-from effectlog.testing.crash_rounds import *

@@ -1,1 +1,0 @@
-from effectlog.runs.within import *
