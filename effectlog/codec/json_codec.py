@@ -21,7 +21,7 @@ object        c: class, v: {field: value}, x: {attribute: value} for non-field a
 unset         msgspec's UNSET
 ============  =======================================================================
 
-A released tag must never change its meaning, which ``tests/fixtures/codec`` checks. ``Tagger`` also builds
+A released tag must never change its meaning, which ``tests/codec`` checks. ``Tagger`` also builds
 the canonical form for fingerprints, which ignores dict order and attributes that are not fields. The
 canonical form omits a class's module, because the module is ``__main__`` in a script but not in a worker.
 """

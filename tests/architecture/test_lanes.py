@@ -13,7 +13,7 @@ from support import lanes
 
 ROOT = Path(__file__).parents[2]
 PLANTED = {
-    "once/test_planted.py": """
+    "system/crash/test_planted.py": """
 import pytest
 
 def test_passes(): ...
@@ -53,7 +53,7 @@ def outcomes(folder: Path, *arguments: str, lane: str = "") -> set[str]:
         (folder / "tests" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / "tests" / file, folder / "tests" / file)
     for file, text in PLANTED.items():
-        (folder / "tests" / file).parent.mkdir()
+        (folder / "tests" / file).parent.mkdir(parents=True)
         (folder / "tests" / file).write_text(text)
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-n0", "-rpfE", "--continue-on-collection-errors", *arguments],
@@ -89,7 +89,7 @@ def test_a_run_that_names_its_tests_gets_all_but_the_long_ones_and_one_try_of_ea
 
 def test_every_place_that_the_lanes_name_exists() -> None:
     places = " ".join([lanes.CORE, *lanes.NEEDED_IN.values()]).split()
-    assert [place for place in places if not (lanes.TESTS / place).exists()] == []
+    assert [place for place in places if not lanes.found_at(place)] == []
 
 
 def test_no_full_collection_stops_a_test_halfway() -> None:

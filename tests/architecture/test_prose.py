@@ -11,7 +11,7 @@ FILES = [f"/{path.relative_to(ROOT).as_posix()}" for name in FOLDERS for path in
 SOURCES = sorted((ROOT / "effectlog").rglob("*.py"))
 PAGES = [
     *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "contributing", "store")),
-    *ROOT.glob("tests/*/README.md"),
+    *ROOT.glob("tests/**/README.md"),
 ]
 OF_USERS = {"app/tasks.py"}
 """Examples of a user's own files."""

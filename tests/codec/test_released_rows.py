@@ -23,7 +23,7 @@ from codec_samples import Address, Colour, Event, Item, Money, Order, Pair, Poin
 from effectlog.codec import JsonCodec, fingerprint
 from effectlog.codec.json_codec import _BUILDERS
 
-FILE = Path(__file__).parents[1] / "fixtures" / "codec" / "released.json"
+FILE = Path(__file__).with_name("released.json")
 RELEASED: dict[str, dict[str, str]] = json.loads(FILE.read_text("ascii"))
 
 order = Order("A-1", [Item("pen", Decimal("1.10"), ["x"])], note="n")

@@ -7,4 +7,5 @@ are, for the name of a task and of a class is stored.
 
 from pathlib import Path
 
-APPS = Path(__file__).parents[1] / "apps"
+ROOT = Path(__file__).parents[2]
+APPS = ROOT / "tests" / "apps"

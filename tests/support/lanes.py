@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,27 +21,36 @@ TESTS = Path(__file__).parents[1]
 LANE = "EFFECTLOG_TEST_LANE"
 
 CORE = """
-    conformance crash doubt effects once property store undo
-    attempt/test_cancellation_and_timeouts.py exploration/test_invariants.py runs/test_cancel.py
-    waits/test_facts.py waits/test_signals.py
-    worker/test_attempt_outcomes.py worker/test_claim_with_enqueue.py worker/test_concurrency.py
-    worker/test_crash_budget.py worker/test_lease_renewal.py worker/test_release.py worker/test_retries.py
-    worker/test_retry_policy.py worker/test_takeover.py worker/test_timeouts.py
+    system/crash system/property testing/conformance
+    store/test_*.py store/sql store/sqlite store/rules/test_*.py store/rules/exploration/test_invariants.py
+    _base/test_retry.py _tools/reconcile/test_outages.py _tools/reconcile/test_stale_plans.py
+    _core/effects/test_*.py _core/effects/beside _core/effects/doubt _core/features/once _core/features/undo
+    _core/effects/waits/test_facts.py _core/effects/waits/test_signals.py
+    _core/attempt/test_cancellation_and_timeouts.py _core/runs/test_cancel.py
+    _core/worker/test_attempt_outcomes.py _core/worker/test_claim_with_enqueue.py
+    _core/worker/test_concurrency.py _core/worker/test_crash_budget.py _core/worker/test_lease_renewal.py
+    _core/worker/test_release.py _core/worker/test_retries.py _core/worker/test_takeover.py
+    _core/worker/test_timeouts.py
 """
 """The core is what needs nothing in these places. It runs with the extra ``test`` alone."""
 
 NEEDED_IN = {
     "postgres": """
-        postgres doubt/test_listing_cost.py store/test_filter_cost.py effects/beside/test_request_resources.py
+        store/postgres store/test_filter_cost.py _core/effects/beside/test_request_resources.py
+        _core/effects/doubt/test_listing_cost.py
     """,
     "framework": """
-        agents benchmarks clients codec destinations django docs examples keys queues released telemetry
-        transactions typing ui web approvals/test_changed_calls.py approvals/test_open_questions.py
-        attempt/test_own_event_loop.py attempt/test_swallowed_exceptions.py decorators/test_wrapping.py
-        doubt/test_exceptions.py doubt/test_missing_keys.py doubt/test_redirects.py doubt/test_server_errors.py
-        doubt/test_webhooks.py effects/beside/test_agent_tools.py effects/test_duplicate_warnings.py
-        effects/test_error_messages.py engine/test_gevent.py runs/test_on_dead.py runs/test_search.py
-        worker/test_process_pools.py
+        agents benchmarks clients codec destinations django docs examples released system/queues system/typing
+        telemetry testing/destinations ui web _compat _core/attempt/test_own_event_loop.py
+        _core/attempt/test_swallowed_exceptions.py _core/clients _core/decorators/test_wrapping.py
+        _core/effects/beside/test_agent_tools.py _core/effects/doubt/test_exceptions.py
+        _core/effects/doubt/test_missing_keys.py _core/effects/doubt/test_redirects.py
+        _core/effects/doubt/test_server_errors.py _core/effects/doubt/test_webhooks.py
+        _core/effects/test_duplicate_warnings.py _core/effects/test_error_messages.py
+        _core/effects/transactional _core/engine/test_gevent.py _core/features/approvals/test_approval_text.py
+        _core/features/approvals/test_changed_calls.py _core/features/approvals/test_open_questions.py
+        _core/keys _core/runs/test_on_dead.py _core/runs/test_search.py _core/runs/within _core/telemetry
+        _core/test_child_processes.py
     """,
     "history": "released/programs released/migrations",
 }
@@ -68,8 +78,13 @@ LISTED_SKIPS = {
 """How the reason of a skip begins: the lanes that allow it. In a lane, any other skip fails."""
 
 
+@cache
+def found_at(places: str) -> list[Path]:
+    return [path for place in places.split() for path in TESTS.glob(place)]
+
+
 def lies_in(path: Path, places: str) -> bool:
-    return any(path.is_relative_to(TESTS / place) for place in places.split())
+    return any(path.is_relative_to(place) for place in found_at(places))
 
 
 def needs_at(path: Path) -> set[str]:
@@ -86,8 +101,8 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     if config.option.markexpr != "core" or not collection_path.is_relative_to(TESTS):
         return None
-    leads_there = any((TESTS / place).is_relative_to(collection_path) for place in CORE.split())
-    wanted = leads_there or (lies_in(collection_path, CORE) and not needs_at(collection_path))
+    leads_there = any(place.is_relative_to(collection_path) for place in found_at(CORE))
+    wanted = (leads_there or lies_in(collection_path, CORE)) and not needs_at(collection_path)
     return None if wanted else True
 
 

@@ -1,26 +1,5 @@
-from __future__ import annotations
+"""Each test has providers of its own."""
 
-from typing import TYPE_CHECKING
+from support.telemetry_fixtures import seen, store
 
-import pytest
-from support.telemetry_seen import Seen
-
-from effectlog import telemetry
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
-    from pathlib import Path
-
-
-@pytest.fixture
-def seen() -> Iterator[Seen]:
-    """Telemetry goes to providers of this test's own."""
-    sdk = Seen()
-    telemetry.configure(tracer_provider=sdk.tracer_provider, meter_provider=sdk.meter_provider)
-    yield sdk
-    telemetry.configure()
-
-
-@pytest.fixture
-def store(tmp_path: Path) -> str:
-    return str(tmp_path / "log.db")
+__all__ = ["seen", "store"]

@@ -114,6 +114,13 @@ def is_docstring(node: ast.stmt) -> bool:
     )
 
 
+def is_path(node: ast.stmt) -> bool:
+    """Whether it names a file of the repository, which a test file that has moved does in another way."""
+    return isinstance(node, ast.Assign) and bool(
+        re.match(r"Path\(__file__\)|ROOT /", ast.unparse(node.value))
+    )
+
+
 def statements(text: str) -> tuple[dict[str, str], set[str]]:
     """Return the ASTs of a file's tests by name, and of its other statements, less docstrings and imports.
 
@@ -129,7 +136,7 @@ def statements(text: str) -> tuple[dict[str, str], set[str]]:
         if name.startswith(("test_", "Test")):
             node.decorator_list = [one for one in node.decorator_list if ast.unparse(one) not in OF_LANES]
             tests[name] = ast.dump(node)
-        elif not is_import(node):
+        elif not is_import(node) and not is_path(node):
             others.add(ast.dump(node))
     return tests, others
 
@@ -154,6 +161,10 @@ def test_it_passes_as_it_was(commit: str, tmp_path: Path) -> None:
             ignore=shutil.ignore_patterns("test_*.py", "__pycache__"),
             dirs_exist_ok=True,
         )
+    todays = {path.parent.name: path for path in (ROOT / "tests").rglob("conftest.py")}
+    for earlier in then.glob("*/**/conftest.py"):  # Their folders have moved.
+        name = earlier.parent.name.replace("transactions", "transactional")
+        shutil.copy(todays[name], tmp_path / earlier.relative_to(then.parent))
     for folder in ("examples", "docs"):
         shutil.copytree(ROOT / folder, tmp_path / folder)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
