@@ -249,10 +249,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    # ``help(effectlog)`` would print every class with all its inherited members: over 7,000 lines. pydoc has
-    # no hook to prevent that, so it is given only the functions. The module's docstring leads to the classes.
-    from traceback import walk_stack  # noqa: PLC0415 - keeps the import light
-
-    if any(frame.f_code.co_name == "docmodule" for frame, _ in walk_stack(sys._getframe())):  # noqa: SLF001
-        return [name for name in __all__ if name.islower()]
     return sorted({*globals(), *__all__})

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import traceback
-from pathlib import Path
-from types import GetSetDescriptorType, MemberDescriptorType, TracebackType
+from types import GetSetDescriptorType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from effectlog._base.internals.callers import user_frame_indexes
 from effectlog._base.model import ErrorInfo
 from effectlog._compat.earlier_paths import loaded
 from effectlog.errors import EffectFailed, EffectLogError
@@ -33,9 +32,6 @@ _HEADINGS = (
 )
 """The headings that may start an unindented line in a traceback."""
 _INDENT = "    "
-
-_PACKAGE = f"{Path(__file__).parents[1]}{os.sep}"
-_DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
 
 
 def describe(error: BaseException) -> ErrorInfo:
@@ -89,7 +85,7 @@ def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
     chain = list(_chain(shown, error))
     for part, cause in chain:
         part.stack[:] = [
-            part.stack[i] for i in _user_frame_indexes([frame.filename for frame in part.stack], cause)
+            part.stack[i] for i in user_frame_indexes([frame.filename for frame in part.stack], cause)
         ]
     original = error.__dict__.get("traceback") if isinstance(error, EffectFailed) else None
     text = "".join(shown.format(chain=not original))
@@ -97,33 +93,6 @@ def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
         # Append the original traceback last, where readers look. A replayed error has no ``__cause__``.
         text = f"{text}\n{_ORIGINAL}\n\n{original}"
     return text, [cause for _, cause in chain]
-
-
-def _user_frame_indexes(files: list[str], error: BaseException) -> list[int]:
-    """Return the indexes of user frames. Trailing effectlog frames are included for unexpected errors."""
-    ours = [_is_ours(file) for file in files]
-    end = len(files)
-    while not isinstance(error, EffectLogError) and end and ours[end - 1]:
-        end -= 1
-    return [i for i in range(len(files)) if i >= end or not ours[i]]
-
-
-def without_our_frames(error: BaseException) -> TracebackType | None:
-    """Return the error's traceback without the frames through which effectlog called the user's code."""
-    frames: list[TracebackType] = []
-    trace = error.__traceback__
-    while trace is not None:
-        frames.append(trace)
-        trace = trace.tb_next
-    found = None
-    for i in reversed(_user_frame_indexes([frame.tb_frame.f_code.co_filename for frame in frames], error)):
-        found = TracebackType(found, frames[i].tb_frame, frames[i].tb_lasti, frames[i].tb_lineno)
-    return found or error.__traceback__
-
-
-def _is_ours(file: str) -> bool:
-    own = file.startswith(_PACKAGE) and not file.startswith(_DEMO_PACKAGE)
-    return own or f"{os.sep}wrapt{os.sep}" in file
 
 
 def _chain(

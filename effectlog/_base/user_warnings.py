@@ -8,21 +8,18 @@ from __future__ import annotations
 
 import inspect
 import logging
-import os
-import sys
 import traceback
 import warnings
-from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 from effectlog._base.error_info import log_text
+from effectlog._base.internals.callers import users_line, users_module
 from effectlog._base.printable import one_line, printable
 from effectlog.errors import EffectLogWarning
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
-    from types import FrameType
 
 logger = logging.getLogger("effectlog")
 logger.addHandler(logging.NullHandler())  # Print nothing unless the application configures logging.
@@ -129,33 +126,6 @@ def guard_logger() -> None:
     logger.makeRecord = _make_record  # type: ignore[method-assign, assignment]
 
 
-_PACKAGE = f"{Path(__file__).parents[1]}{os.sep}"
-
-
-def users_level() -> int:
-    """Return the ``stacklevel`` that makes the calling function's warning point to the user's code."""
-    return _users_frame()[1] - 1
-
-
-def users_frame() -> FrameType:
-    """Return the nearest calling frame outside effectlog."""
-    return _users_frame()[0]
-
-
-def users_line() -> tuple[str, int]:
-    """Return the file and line of the nearest caller outside effectlog."""
-    frame = _users_frame()[0]
-    return frame.f_code.co_filename, frame.f_lineno
-
-
-def _users_frame() -> tuple[FrameType, int]:
-    level = 2
-    frame = sys._getframe(2)  # noqa: SLF001 - warnings has skip_file_prefixes only since Python 3.12
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
-        frame, level = frame.f_back, level + 1
-    return frame, level
-
-
 _shown: dict[Any, Any] = {}
 """The registry that ``warnings`` uses to show each warning only once.
 
@@ -188,9 +158,7 @@ def warn_caller(message: str, extra: Mapping[str, Any], about: About = None) -> 
         module, code = function.__module__, function.__code__
         place = code.co_filename, code.co_firstlineno
     else:
-        frame = users_frame()
-        module = frame.f_globals.get("__name__", "<string>")
-        place = frame.f_code.co_filename, frame.f_lineno
+        module, place = users_module(), users_line()
     if len(_shown) > _SHOWN_AT_MOST:
         _shown.clear()
     warnings.warn_explicit(one_line(message), EffectLogWarning, *place, module=module, registry=_shown)

@@ -12,8 +12,8 @@ from datetime import timedelta
 from functools import wraps
 from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar, cast
 
+from effectlog._base.internals.callers import is_being_decorated
 from effectlog._base.printable import shown
-from effectlog._base.user_warnings import users_frame
 from effectlog.errors import ConfigurationError, EncodingError
 
 if TYPE_CHECKING:
@@ -259,12 +259,7 @@ def refuse_bare(decorator: str, key: Any) -> None:
     """Raise ConfigurationError for a decorator that needs a key and was given the function instead."""
     function = inspect.unwrap(getattr(key, "__func__", key))
     name, code = getattr(function, "__name__", ""), getattr(function, "__code__", None)
-    if code is None or name == "<lambda>":
-        return
-    frame = users_frame()
-    # If the calling code defined the function but has not yet bound it to a name, it is being decorated.
-    made_here = any(code is constant for constant in frame.f_code.co_consts)
-    if not made_here or any(key is named for named in frame.f_locals.values()):
+    if code is None or name == "<lambda>" or not is_being_decorated(key, code):
         return
     first = next((one for one in inspect.signature(function).parameters if one not in ("self", "cls")), None)
     example = name if first is None else f"{name}:{{{first}}}"

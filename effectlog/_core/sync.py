@@ -16,7 +16,7 @@ import weakref
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
-from effectlog._base.user_warnings import users_line
+from effectlog._base.internals.callers import users_line
 from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import attempt_or_none

@@ -45,7 +45,7 @@ FLOORS = {
         "__init__ from_url optional_reads pending_migrations",
     ),
     "_core": (
-        "__init__ features keys context",
+        "__init__ features keys context child_processes",
         "decorators clients",
         "telemetry",
         "engine",

@@ -95,9 +95,8 @@ def blocks(module: object) -> list[str]:
     ]
 
 
-def test_help_is_short_and_begins_with_an_example() -> None:
+def test_help_begins_with_an_example() -> None:
     lines = pydoc.render_doc(effectlog, renderer=pydoc.plaintext).splitlines()
-    assert len(lines) < 300
     assert "help(effectlog.EffectLog)" in "\n".join(lines[:25])
     assert {*effectlog.__all__} <= {*dir(effectlog)}
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import sys
 import threading
 import time
 import weakref
@@ -14,13 +13,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Struct
 
+from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
 from effectlog._base.model import MarkKind
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable, Sequence
-    from types import FrameType
 
     from effectlog._base.model import ErrorInfo
     from effectlog._core.attempt.receipt import Receipt
@@ -329,13 +328,17 @@ class Waits:
         if isinstance(self.body, int):
             return threading.get_ident() == self.body and running_loop() is None
         loop = running_loop()
-        return loop is not None and asyncio.current_task(loop) is self.body and not _beneath_wait_for()
+        return (
+            loop is not None
+            and asyncio.current_task(loop) is self.body
+            and not beneath_wait_for(Waits.run_body)
+        )
 
     @property
     def body_here(self) -> asyncio.Future[Any] | int | None:
         """The body's task or thread. If a sync body runs its own event loop, that loop's main task."""
         if isinstance(self.body, int) and not self.bound_calls:
-            return _main_task() or self.body
+            return main_task() or self.body
         return self.body
 
     @property
@@ -343,36 +346,3 @@ class Waits:
         """Whether the calling code is the body itself, or the main task of a loop that the body runs."""
         loop = running_loop()
         return self.in_body or (loop is not None and asyncio.current_task(loop) is self.body_here)
-
-
-def _main_task() -> asyncio.Task[Any] | None:
-    """Return the main task that this thread's event loop was started to run, if any."""
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - as below
-    while frame is not None:
-        name = _STARTS_LOOP.get(frame.f_code)
-        if name is not None:
-            task = frame.f_locals.get(name)
-            return task if isinstance(task, asyncio.Task) else None
-        frame = frame.f_back
-    return None
-
-
-_STARTS_LOOP = {
-    asyncio.BaseEventLoop.run_until_complete.__code__: "future",
-    asyncio.Runner.run.__code__: "task",  # With uvloop, ``run_until_complete`` has no Python frame.
-}
-"""Maps each function that runs a loop for one task to the local variable that holds the task."""
-
-
-def _beneath_wait_for() -> bool:
-    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
-
-    The timeout of ``wait_for`` would restart each time a parked run resumes. Only the body's frames count.
-    """
-    wait_for, body = asyncio.wait_for.__code__, Waits.run_body.__code__
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 - ``inspect`` uses it too
-    while frame is not None and (code := frame.f_code) is not body:
-        if code is wait_for:
-            return True
-        frame = frame.f_back
-    return False

@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
-import gc
 import logging
 import sys
 import time
 import weakref
-from contextvars import Context, ContextVar
+from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from effectlog._base.internals.of_asyncio import ENDS_LOOP, TIME_LIMITS, called_by, context_of
 from effectlog._core.attempt.calls import contained, retrieve_exception, running_loop
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectLogControl
@@ -127,18 +127,9 @@ def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> l
     here: object = attempt
     body = attempt.waits.body_here
     return [
-        task for task in asyncio.all_tasks(loop) if task is not body and _context_of(task).get(place) == here
+        task for task in asyncio.all_tasks(loop) if task is not body and context_of(task).get(place) == here
     ]
 
-
-def _context_of(task: asyncio.Task[Any]) -> Context:
-    if sys.version_info >= (3, 12):
-        return task.get_context()
-    # Python 3.11 doesn't expose a task's context, so find it through the garbage collector.
-    return next((found for found in gc.get_referents(task) if isinstance(found, Context)), _NOWHERE)
-
-
-_NOWHERE = Context()
 
 # --- Delaying control signals -------------------------------------------------------------------------------
 # A body may run several effects concurrently. An exception makes a task group cancel its other tasks, and
@@ -249,7 +240,7 @@ class _OutlivesMain(asyncio.Task[Any]):
         self._due_at = partial(_due_at, attempt, key)
 
     def cancel(self, msg: Any | None = None) -> bool:
-        if not _called_by(_ENDS_LOOP):
+        if not called_by(ENDS_LOOP):
             return super().cancel(msg)
         self.get_loop().call_later(self._due_at() - time.monotonic(), super().cancel, msg)
         return True
@@ -268,25 +259,10 @@ class Waiter(asyncio.Future[None]):
             self.set_result(None)
 
     def cancel(self, msg: Any | None = None) -> bool:
-        self.in_time_limit |= _called_by(_TIME_LIMITS)
+        self.in_time_limit |= called_by(TIME_LIMITS)
         if isinstance(sys.exception(), asyncio.CancelledError):
             self.passed_on_by = asyncio.current_task(self.get_loop())
         return super().cancel(msg)
-
-
-_TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
-"""The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
-_ENDS_LOOP = frozenset({"_cancel_all_tasks"})
-"""The function that cancels the remaining tasks when ``asyncio.run`` ends."""
-
-
-def _called_by(names: frozenset[str]) -> bool:
-    frame = sys._getframe(2)  # noqa: SLF001 - only the stack shows the source of a cancellation
-    while frame.f_back is not None:
-        if frame.f_code.co_name in names:
-            return True
-        frame = frame.f_back
-    return False
 
 
 def _due_at(attempt: Attempt, key: str) -> float:
@@ -350,7 +326,7 @@ def defer(cancelled: asyncio.CancelledError) -> None:
     task = asyncio.current_task()
     assert task is not None  # noqa: S101 - it was cancelled
     _deferred.set((task, task.cancelling()))
-    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=_context_of(task))
+    task.get_loop().call_soon(_cancel_again, task, *cancelled.args[:1], context=context_of(task))
 
 
 def _cancel_again(task: asyncio.Task[Any], message: object = None) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
-from effectlog._core.clients.read_errors import NEVER_CONNECTED, is_a, is_first, name_of
+from effectlog._base.internals.of_clients import NEVER_CONNECTED, is_a, is_first, name_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
+from effectlog._base.internals.of_clients import is_a
 from effectlog._core.clients.one_request import (
     Sending,
     is_token_request,
@@ -18,7 +19,6 @@ from effectlog._core.clients.one_request import (
     read_while_sent,
     read_while_sent_async,
 )
-from effectlog._core.clients.read_errors import is_a
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator

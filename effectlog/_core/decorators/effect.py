@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from msgspec.structs import replace
 
+from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
-from effectlog._base.user_warnings import users_level, warn_caller
+from effectlog._base.user_warnings import warn_caller
 from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 from effectlog._core import context
-from effectlog._core.context import Request, SentByValue, place, started_by, watched_keys
+from effectlog._core.child_processes import SentByValue, started_by
+from effectlog._core.context import Request, place, watched_keys
 from effectlog._core.decorators.functions import (
     FunctionWrapper,
     annotated,

@@ -7,18 +7,16 @@ undo, and to compare changed code with its records.
 
 from __future__ import annotations
 
-import functools
 import gc
 import inspect
 import itertools
-import sys
 import threading
-import types
 import weakref
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
-from effectlog._base.user_warnings import users_frame
+from effectlog._base.internals.callers import users_code
+from effectlog._base.internals.references import would_outlive
 from effectlog._core.decorators.functions import plain, qualified_name
 from effectlog._core.keys import is_same_function
 from effectlog.errors import ConfigurationError
@@ -56,7 +54,7 @@ class _Tasks:
         known = self._known.get(name)
         if known is None or known.may_be_replaced(definition):
             return
-        if not known.where.is_same(definition.where) or _would_outlive(known.definition, [self.specs[name]]):
+        if not known.where.is_same(definition.where) or would_outlive(known.definition, [self.specs[name]]):
             raise known.conflict(name, definition)
 
     def add(self, spec: TaskSpec, definition: Definition) -> None:
@@ -75,7 +73,7 @@ class _Tasks:
             if not both or other.name in spec.names or spec.name in other.aliases:
                 continue  # No alias is shared, or one task is the renamed successor of the other.
             known = self._known[other.name]
-            if known.where.is_same(definition.where) and not _would_outlive(known.definition, [other]):
+            if known.where.is_same(definition.where) and not would_outlive(known.definition, [other]):
                 continue  # The other task is no longer referenced.
             raise ConfigurationError(
                 f"tasks {other.name!r} ({known.where}) and {spec.name!r} ({definition.where}) both have "
@@ -120,7 +118,7 @@ def _check_rate(effect: DeclaredEffect) -> None:
         return
     for name, rate, definition in _other_rates(effect, contract):
         # Ignore an effect that a test has discarded, and that only a task in the registry keeps alive.
-        if _would_outlive(definition, _tasks.beside(effect.definition)):
+        if would_outlive(definition, _tasks.beside(effect.definition)):
             raise ConfigurationError(
                 f"effects {name} and {effect.spec.name} have two rates for one limit, {contract.limit_name!r}: "
                 f"{rate} and {contract.rate}; give both the same contract, or each account a label (account=)"
@@ -149,7 +147,7 @@ def check_own_name(what: str, effect: DeclaredEffect) -> None:
         for other in _all_named(name)
         if other is not effect and not effect.definition.replaces(other.definition)
     ]
-    if "<lambda>" in name or any(_would_outlive(other, _tasks.beside(effect.definition)) for other in others):
+    if "<lambda>" in name or any(would_outlive(other, _tasks.beside(effect.definition)) for other in others):
         raise ConfigurationError(
             f"{what} has no name of its own, and a worker finds an undo by its name; give it a name= that no "
             "other effect has"
@@ -211,11 +209,11 @@ class Definition:
     def __init__(self, function: Any) -> None:
         code = getattr(inspect.unwrap(plain(function)), "__code__", None)
         # For a partial or a callable object, use the location of the code that decorated it.
-        frame = users_frame() if code is None else None
-        self.code: object = code if frame is None else frame.f_code
+        decorator = users_code() if code is None else None
+        self.code: object = decorator or code
         """The code object. All functions created by one ``def`` share it, and a reload creates a new one."""
         self.where = _Place(qualified_name(function), *_position(self.code))
-        self.is_global = "<" not in self.where.name if frame is None else frame.f_code.co_name == "<module>"
+        self.is_global = "<" not in self.where.name if decorator is None else decorator.co_name == "<module>"
         """Whether a reload replaces the function. False for local functions and lambdas."""
 
     def replaces(self, other: Definition) -> bool:
@@ -274,81 +272,3 @@ class _Known(NamedTuple):
             "they would execute each other's runs; give each another name=, and use functools.wraps in any "
             "decorator that returns a wrapper function"
         )
-
-
-# --- Finding outside references -----------------------------------------------------------------------------
-# The check removes nothing from the registry, so other threads can keep looking up names. If the result is
-# uncertain, the declaration counts as referenced.
-
-_LINKS = (
-    types.FunctionType,
-    types.MethodType,
-    types.CellType,
-    types.GetSetDescriptorType,
-    types.MemberDescriptorType,
-    tuple,
-    dict,
-    staticmethod,
-    classmethod,
-    functools.partial,
-    property,
-)
-"""The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
-
-
-def _would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:
-    """Whether ``target`` would stay alive if the registry dropped its references to ``registered``.
-
-    As in the garbage collector, a refcount above the references within the graph proves an outside reference.
-    """
-    gc.collect()
-    found = _reachable(registered)
-    held = {key: sys.getrefcount(found[key]) - _OWN_REFERENCES for key in found}
-    for root in registered:
-        held[id(root)] -= 2  # Subtract the references from the registry and from the ``registered`` list.
-    for key in found:
-        for other in gc.get_referents(found[key]):
-            if id(other) in held:
-                held[id(other)] -= 1
-    alive = [key for key, count in held.items() if count > 0]
-    seen = set(alive)
-    while alive:
-        for other in gc.get_referents(found[alive.pop()]):
-            if id(other) in held and id(other) not in seen:
-                seen.add(id(other))
-                alive.append(id(other))
-    sought = id(target())
-    return target() is not None and (sought not in held or sought in seen)
-
-
-def _reachable(roots: list[Any]) -> dict[int, Any]:
-    found: dict[int, Any] = {}
-    shared: set[int] = set()
-    waiting = list(roots)
-    while waiting:
-        one = waiting.pop()
-        if id(one) in found or id(one) in shared:
-            continue
-        found[id(one)] = one
-        if isinstance(one, types.FunctionType):
-            shared |= {id(one.__globals__), id(getattr(one, "__builtins__", None))}
-        waiting += [other for other in gc.get_referents(one) if _is_followed(other)]
-    return found
-
-
-def _is_followed(one: Any) -> bool:
-    kind = type(one)
-    homes = ("effectlog._core.decorators.", "effectlog._core.keys.")
-    # A public class such as ``Task`` shows another module, but its bases don't.
-    if kind in _LINKS or any(base.__module__.startswith(homes) for base in kind.__mro__):
-        return True
-    return kind is type and "<locals>" in one.__qualname__
-
-
-def _own_references() -> int:
-    """Return the number of references that the counting itself adds to each object."""
-    alone = {0: object()}
-    return sys.getrefcount(alone[0])
-
-
-_OWN_REFERENCES = _own_references()

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
 
+from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
-from effectlog._base.user_warnings import users_level, warn
+from effectlog._base.user_warnings import warn
 from effectlog.errors import ConfigurationError, EffectLogWarning
 
 if TYPE_CHECKING:

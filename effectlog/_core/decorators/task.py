@@ -25,7 +25,8 @@ from effectlog._base.validation import (
     texts,
     whole,
 )
-from effectlog._core.context import log_for_once, publish_task_status
+from effectlog._core.child_processes import publish_task_status
+from effectlog._core.context import log_for_once
 from effectlog._core.decorators.functions import (
     BoundFunctionWrapper,
     FunctionWrapper,

@@ -11,7 +11,7 @@ import warnings
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, ParamSpec, TypeVar, cast, overload
 
-from effectlog._base.user_warnings import users_level
+from effectlog._base.internals.callers import users_level
 from effectlog._base.validation import is_storable, seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._core import context

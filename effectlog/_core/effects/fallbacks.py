@@ -6,16 +6,13 @@ replays that call. If the other effect has ``hold`` or a look-up and is in doubt
 
 from __future__ import annotations
 
-import ast
 import asyncio
-import gc
-import linecache
 import sys
 import threading
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from effectlog._base.error_info import with_causes
+from effectlog._base.internals.handlers import handled_by_task, handled_by_thread, in_except_block
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.calls import running_loop
@@ -52,7 +49,7 @@ def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
         )
         if key == call.key or not (given_up or any(error is other.error for error in errors)):
             continue
-        if not _in_except_block(handled):
+        if not in_except_block(handled):
             return
         if given_up and not other.replaced and attempt.has_returned(key):
             release_for_replay(attempt)
@@ -89,38 +86,9 @@ def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> No
         )
 
 
-# --- What Python is handling --------------------------------------------------------------------------------
-
-
 def _handled_by_body(attempt: Attempt) -> BaseException | None:
     """Return the exception that the task's body is handling, on another thread or while it awaits."""
     body = attempt.waits.body
     if isinstance(body, asyncio.Task) and asyncio.current_task(body.get_loop()) is not body:
-        handled, coroutine = None, body.get_coro()
-        while hasattr(coroutine, "cr_await"):
-            last = gc.get_referents(coroutine)[-1]  # A coroutine that handles an exception lists it last.
-            handled = last if issubclass(type(last), BaseException) else handled
-            coroutine = coroutine.cr_await
-        return handled
-    thread = body if isinstance(body, int) else attempt.waits.loop_thread
-    found: Any = sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
-    return found[1] if isinstance(found, tuple) else found  # type: ignore[no-any-return]  # a tuple before 3.12
-
-
-def _in_except_block(handled: BaseException) -> bool:
-    """Whether an ``except`` block has the error. ``finally`` and ``with`` only clean up while it passes."""
-    if handled.__traceback__ is None:
-        return True
-    frame = handled.__traceback__.tb_frame
-    blocks = _except_blocks("".join(linecache.getlines(frame.f_code.co_filename, frame.f_globals)))
-    return blocks is None or any(frame.f_lineno in block for block in blocks)
-
-
-@lru_cache(maxsize=8)
-def _except_blocks(source: str) -> list[range] | None:
-    """Return the lines of each ``except`` block, or None if the source is missing or has changed."""
-    try:
-        handlers = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ExceptHandler)]
-    except (SyntaxError, ValueError):
-        return None
-    return [range(one.lineno, (one.end_lineno or 0) + 1) for one in handlers] if source else None
+        return handled_by_task(body)
+    return handled_by_thread(body if isinstance(body, int) else attempt.waits.loop_thread)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeAlias, TypeVar
 
 from msgspec import Struct
 
+from effectlog._base.internals.callers import stop_of_users
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt import concurrent_work
 from effectlog._core.attempt.attempt import record_failures
@@ -92,20 +93,8 @@ def run_blocking(attempt: Attempt, steps: Steps) -> Any:
         concurrent_work.until_quiet_blocking(attempt)
         raise
     except RuntimeError as error:
-        raised = _stop_of_users(error)
+        raised = stop_of_users(error)
     raise raised
-
-
-def _stop_of_users(error: RuntimeError) -> BaseException:
-    """Unwrap a StopIteration from user code that became a RuntimeError when it left a step or a generator."""
-    cause = error.__cause__
-    if not isinstance(cause, StopIteration) or cause.__traceback__ is None:
-        return error
-    left_a_step = cause.__traceback__.tb_frame.f_globals.get("__name__", "").startswith(
-        ("effectlog._core.effects.", "effectlog._core.features.")
-    )
-    ours = left_a_step and str(error) == "coroutine raised StopIteration"
-    return cause if ours or str(error) == "generator raised StopIteration" else error
 
 
 async def run_async(attempt: Attempt, start: Callable[[], Steps], begun: Operation[Any] | None = None) -> Any:

@@ -10,9 +10,9 @@ import asyncio
 import inspect
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
 from effectlog._base.printable import shell_word
-from effectlog._base.user_warnings import users_line
 from effectlog._core.attempt.attempt import post_mark, stopped_by
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation

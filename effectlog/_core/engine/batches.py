@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import threading
 import time
 from collections import deque
@@ -17,6 +16,7 @@ from weakref import WeakSet
 
 from msgspec import Struct, field
 
+from effectlog._base.internals.forks import on_fork
 from effectlog._core import telemetry
 from effectlog._core.engine.store_outage import Outage
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
@@ -73,8 +73,7 @@ def _reset_after_fork() -> None:
     _delivering = threading.Lock()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+on_fork(after_in_child=_reset_after_fork)
 
 
 def deliver(deliveries: Sequence[Delivery]) -> None:

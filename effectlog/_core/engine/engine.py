@@ -26,7 +26,8 @@ from dataclasses import dataclass, field
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
-from effectlog._base.user_warnings import guard_logger, users_line
+from effectlog._base.internals.callers import users_line
+from effectlog._base.user_warnings import guard_logger
 from effectlog._base.validation import encoded_within
 from effectlog._core import telemetry
 from effectlog._core.engine.batches import (

@@ -10,9 +10,10 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from effectlog._base.error_info import type_name
+from effectlog._base.internals.callers import users_line
 from effectlog._base.model import RunRecord, RunState
 from effectlog._base.printable import effect_command
-from effectlog._base.user_warnings import users_line, warn, warn_caller
+from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._compat.earlier_paths import loaded

@@ -18,7 +18,7 @@ from effectlog._core import context as here
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import Attempt, StopReason
 from effectlog._core.attempt.lease import trusted_until
-from effectlog._core.context import publish_task_status
+from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import call
 from effectlog._core.engine.store_outage import is_unavailable

@@ -9,7 +9,6 @@ requests at a time, so a flood of clients can't exhaust threads or file descript
 from __future__ import annotations
 
 import logging
-import os
 import socketserver
 import threading
 import time
@@ -19,8 +18,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from io import BytesIO
 from socket import AF_INET6, SHUT_RDWR, socket
 from typing import TYPE_CHECKING, Any
-from weakref import WeakSet
 
+from effectlog._base.internals.forks import abandoned_in_child
 from effectlog._core import telemetry
 from effectlog._core.engine.engine import own_socket
 from effectlog._core.telemetry.open_stores import SharedRead
@@ -29,6 +28,7 @@ from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from weakref import WeakSet
 
     from effectlog._core.engine.engine import Runtime
 
@@ -267,11 +267,5 @@ class _Handler(BaseHTTPRequestHandler):
         """Log nothing, because probes arrive every few seconds."""
 
 
-def _close_in_child() -> None:
-    for endpoint in list(_open):
-        endpoint.close()  # Otherwise a child that outlives this worker would block the port for the next one.
-
-
-_open: WeakSet[HealthEndpoint] = WeakSet()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_close_in_child)
+# Otherwise a child that outlives this worker would block the port for the next one.
+_open: WeakSet[HealthEndpoint] = abandoned_in_child(HealthEndpoint.close)

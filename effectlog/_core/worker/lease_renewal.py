@@ -11,12 +11,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import time
 import uuid
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
+from effectlog._base.internals.forks import on_fork
 from effectlog._base.printable import counted
 from effectlog._base.validation import seconds
 from effectlog._core.attempt.attempt import StopReason
@@ -56,8 +56,7 @@ def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, f
 
 
 _owners: WeakSet[Owner] = WeakSet()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_owners.clear)  # A forked child doesn't run its parent's attempts.
+on_fork(after_in_child=_owners.clear)  # A forked child doesn't run its parent's attempts.
 
 
 def attempts_at(run_id: str) -> list[Attempt]:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, TypeGuard
 
 from msgspec import Struct
 
-from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable, with_causes, without_our_frames
+from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable, with_causes
+from effectlog._base.internals.callers import without_our_frames
 from effectlog._base.model import (
     BODY_MARKS,
     DAMAGED,

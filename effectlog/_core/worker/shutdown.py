@@ -14,6 +14,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from effectlog._base.internals.forks import on_fork
 from effectlog._core.engine.engine import own_socket
 from effectlog._core.worker.execute_attempt import STOP_GRACE, named
 from effectlog.errors import ConfigurationError, EffectLogError
@@ -371,8 +372,7 @@ def _in_forked_child() -> None:
         Signals.taking.leave_to_the_parent()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_in_forked_child)
+on_fork(after_in_child=_in_forked_child)
 
 
 def let_go(engine: object) -> None:

@@ -16,7 +16,8 @@ import uuid
 import warnings
 from typing import TYPE_CHECKING, Any
 
-from effectlog._base.user_warnings import users_line, warn_if_silenced
+from effectlog._base.internals.callers import users_line
+from effectlog._base.user_warnings import warn_if_silenced
 from effectlog._base.validation import seconds, timeout_seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._core.features.schedules.ticker import Ticker

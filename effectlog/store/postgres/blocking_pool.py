@@ -15,12 +15,12 @@ import threading
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
-from weakref import WeakSet
 
 import psycopg
 from psycopg import pq
 from psycopg.rows import tuple_row
 
+from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import transaction_control_error
 from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
@@ -37,6 +37,7 @@ from effectlog.store.postgres.pipeline import is_alive, libpq_options
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+    from weakref import WeakSet
 
     from psycopg.abc import PQGen
     from psycopg.pq.abc import PGconn
@@ -296,16 +297,7 @@ class BlockingPool:
             for pgconn in (*self._lent, *(idle.pgconn for idle in self._idle)):
                 with contextlib.suppress(psycopg.Error):  # It is closed.
                     os.dup2(nothing.fileno(), pgconn.socket, inheritable=False)
+        _pools.discard(self)
 
 
-_pools: WeakSet[BlockingPool] = WeakSet()
-
-
-def _abandon_all() -> None:
-    for pool in list(_pools):
-        pool.abandon_in_child()
-    _pools.clear()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_abandon_all)
+_pools: WeakSet[BlockingPool] = abandoned_in_child(BlockingPool.abandon_in_child)

@@ -17,15 +17,17 @@ import secrets
 import sys
 import time
 from functools import cache
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
-from weakref import WeakSet
 
+from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreError
 from effectlog.store.postgres.connection import abandon, is_lost, time_limit
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
+    from weakref import WeakSet
 
     from effectlog.store.postgres.connection import Connection
 
@@ -43,16 +45,7 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 1.0
 _WARN_AFTER, _WARN_EVERY = 5.0, 60.0
 """Seconds without a session before the first warning is logged, and between later warnings."""
 
-_sessions: WeakSet[Session] = WeakSet()
-
-
-def _abandon_all() -> None:
-    for session in list(_sessions):
-        session.abandon_in_child()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_abandon_all)
+_sessions: WeakSet[Session] = abandoned_in_child(methodcaller("abandon_in_child"))
 
 
 class Session:

@@ -16,6 +16,7 @@ from operator import methodcaller
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
+from effectlog._base.internals.forks import on_fork
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
 
 if TYPE_CHECKING:
@@ -123,8 +124,7 @@ class _Gate:
 _gate = _Gate()
 at_work = _gate.call
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset)
+on_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset)
 
 
 # --- The connection's thread --------------------------------------------------------------------------------

@@ -18,9 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import gc
 import os
-import sqlite3
 import stat
 import struct
 import sys
@@ -30,6 +28,8 @@ from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from effectlog._base.internals.forks import on_fork
+from effectlog._base.internals.references import any_sqlite_transaction
 from effectlog.errors import StoreError, StoreRefused, StoreTrouble
 
 if TYPE_CHECKING:
@@ -184,8 +184,7 @@ class _HeldFiles:
 
 _held_files = _HeldFiles()
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_held_files.abandon)
+on_fork(after_in_child=_held_files.abandon)
 
 
 class FileGuard:
@@ -260,7 +259,9 @@ class FileGuard:
         if self._index is None or self._database.own_writes:
             return None
         with contextlib.suppress(OSError):  # The store is being closed.
-            here = self._index.locked_by(*_WRITING) == os.getpid() if HAS_OFD_LOCKS else _any_transaction()
+            here = (
+                self._index.locked_by(*_WRITING) == os.getpid() if HAS_OFD_LOCKS else any_sqlite_transaction()
+            )
             if here and not self._database.own_writes:
                 return self._index.first_bytes(_INDEX_HEADER)
         return None
@@ -330,17 +331,6 @@ def _checkpoints_kept_off(index: _HeldFile) -> Iterator[None]:
     finally:
         if held is not None:
             index.try_lock(fcntl.F_UNLCK, held, 1)
-
-
-def _any_transaction() -> bool:
-    """Whether this process has a SQLite transaction open on any file. Only Linux can check one file."""
-    for found in gc.get_objects():
-        # ``isinstance`` would read ``__class__``, which evaluates lazy objects such as Django's settings.
-        if issubclass(type(found), sqlite3.Connection):
-            with contextlib.suppress(sqlite3.ProgrammingError):  # The connection is closed.
-                if found.in_transaction:
-                    return True
-    return False
 
 
 def _identity(path: bytes) -> tuple[int, int] | None:

@@ -17,14 +17,16 @@ import os
 import re
 import stat
 import sys
+from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, NoReturn
-from weakref import WeakSet
 
+from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from weakref import WeakSet
 
     from effectlog.store.protocol import Liveness
 
@@ -193,16 +195,7 @@ def has_live_owner(path: str) -> bool:
     return False
 
 
-_holders: WeakSet[FlockLiveness] = WeakSet()
-
-
-def _abandon_all() -> None:
-    for holder in list(_holders):
-        holder.abandon()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_abandon_all)
+_holders: WeakSet[FlockLiveness] = abandoned_in_child(methodcaller("abandon"))
 
 
 def share_folder(path: str) -> None:

@@ -1,0 +1,112 @@
+"""Tells the user's stack frames from effectlog's, for warnings, declarations and tracebacks."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from effectlog.errors import EffectLogError
+
+if TYPE_CHECKING:
+    from types import CodeType, FrameType
+
+_PACKAGE = f"{Path(__file__).parents[2]}{os.sep}"
+_DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
+
+
+def _users_frame() -> tuple[FrameType, int]:
+    """Return the nearest calling frame outside effectlog, and its depth.
+
+    ``warnings`` has ``skip_file_prefixes`` only since Python 3.12. If the files are no longer recognised,
+    warnings point into effectlog. Tested in ``test_warning_locations.py``.
+    """
+    level = 2
+    frame = sys._getframe(2)  # noqa: SLF001
+    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
+        frame, level = frame.f_back, level + 1
+    return frame, level
+
+
+def users_level() -> int:
+    """Return the ``stacklevel`` that makes the calling function's warning point to the user's code."""
+    return _users_frame()[1] - 1
+
+
+def users_line() -> tuple[str, int]:
+    """Return the file and line of the nearest caller outside effectlog."""
+    frame = _users_frame()[0]
+    return frame.f_code.co_filename, frame.f_lineno
+
+
+def users_module() -> str:
+    """Return the name of that caller's module."""
+    return str(_users_frame()[0].f_globals.get("__name__", "<string>"))
+
+
+def users_code() -> CodeType:
+    """Return that caller's code."""
+    return _users_frame()[0].f_code
+
+
+def is_being_decorated(function: object, code: CodeType) -> bool:
+    """Whether the calling code has defined the function, but has not yet bound it to a name.
+
+    A decorator can't see whether it was applied with ``@``. If code no longer holds its functions' code, a
+    bare ``@effect`` takes the function for a key. Tested in ``test_foreign_keywords.py``.
+    """
+    frame = _users_frame()[0]
+    made_here = any(code is constant for constant in frame.f_code.co_consts)
+    return made_here and not any(function is named for named in frame.f_locals.values())
+
+
+def stop_of_users(error: RuntimeError) -> BaseException:
+    """Unwrap a StopIteration from user code that became a RuntimeError when it left a step or a generator.
+
+    Only the traceback shows whose coroutine it left. If Python rewords its message, the task gets the
+    RuntimeError. Tested in ``test_warning_locations.py``.
+    """
+    cause = error.__cause__
+    if not isinstance(cause, StopIteration) or cause.__traceback__ is None:
+        return error
+    left_a_step = cause.__traceback__.tb_frame.f_globals.get("__name__", "").startswith(
+        ("effectlog._core.effects.", "effectlog._core.features.")
+    )
+    ours = left_a_step and str(error) == "coroutine raised StopIteration"
+    return cause if ours or str(error) == "generator raised StopIteration" else error
+
+
+# --- Tracebacks ---------------------------------------------------------------------------------------------
+
+
+def user_frame_indexes(files: list[str], error: BaseException) -> list[int]:
+    """Return the indexes of user frames. Trailing effectlog frames are included for unexpected errors."""
+    ours = [_is_ours(file) for file in files]
+    end = len(files)
+    while not isinstance(error, EffectLogError) and end and ours[end - 1]:
+        end -= 1
+    return [i for i in range(len(files)) if i >= end or not ours[i]]
+
+
+def without_our_frames(error: BaseException) -> TracebackType | None:
+    """Return the error's traceback without the frames through which effectlog called the user's code.
+
+    ``traceback`` can't leave out a library's frames. If the files are no longer recognised, logs show those
+    frames too. Tested in ``test_failure_logging.py``.
+    """
+    frames: list[TracebackType] = []
+    trace = error.__traceback__
+    while trace is not None:
+        frames.append(trace)
+        trace = trace.tb_next
+    found = None
+    for i in reversed(user_frame_indexes([frame.tb_frame.f_code.co_filename for frame in frames], error)):
+        found = TracebackType(found, frames[i].tb_frame, frames[i].tb_lasti, frames[i].tb_lineno)
+    return found or error.__traceback__
+
+
+def _is_ours(file: str) -> bool:
+    own = file.startswith(_PACKAGE) and not file.startswith(_DEMO_PACKAGE)
+    return own or f"{os.sep}wrapt{os.sep}" in file

@@ -1,0 +1,60 @@
+"""Finds out which exception other code is handling, and whether it does so in an ``except`` block."""
+
+from __future__ import annotations
+
+import ast
+import gc
+import linecache
+import sys
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import asyncio
+
+
+def handled_by_task(task: asyncio.Task[Any]) -> BaseException | None:
+    """Return the exception that an asyncio task is handling while it awaits.
+
+    ``sys.exception`` knows only the running code. If the collector's order changes, a fallback that the
+    handler starts on a thread or in another task gets no warning. Tested in ``test_duplicate_warnings.py``.
+    """
+    handled, coroutine = None, task.get_coro()
+    while hasattr(coroutine, "cr_await"):
+        last = gc.get_referents(coroutine)[-1]  # A coroutine that handles an exception lists it last.
+        handled = last if issubclass(type(last), BaseException) else handled
+        coroutine = coroutine.cr_await
+    return handled
+
+
+def handled_by_thread(thread: int) -> BaseException | None:
+    """Return the exception that the thread with this ident is handling.
+
+    If the result changes its form again, such a fallback gets no warning either. Tested in
+    ``test_duplicate_warnings.py``.
+    """
+    found: Any = sys._current_exceptions().get(thread)  # noqa: SLF001 - documented, despite its name
+    return found[1] if isinstance(found, tuple) else found  # type: ignore[no-any-return]  # a tuple before 3.12
+
+
+def in_except_block(handled: BaseException) -> bool:
+    """Whether an ``except`` block has the error. ``finally`` and ``with`` only clean up while it passes.
+
+    Python doesn't tell these blocks apart, so this reads the source. Without it, an effect that cleans up
+    counts as a fallback. Tested in ``test_duplicate_warnings.py``.
+    """
+    if handled.__traceback__ is None:
+        return True
+    frame = handled.__traceback__.tb_frame
+    blocks = _except_blocks("".join(linecache.getlines(frame.f_code.co_filename, frame.f_globals)))
+    return blocks is None or any(frame.f_lineno in block for block in blocks)
+
+
+@lru_cache(maxsize=8)
+def _except_blocks(source: str) -> list[range] | None:
+    """Return the lines of each ``except`` block, or None if the source is missing or has changed."""
+    try:
+        handlers = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.ExceptHandler)]
+    except (SyntaxError, ValueError):
+        return None
+    return [range(one.lineno, (one.end_lineno or 0) + 1) for one in handlers] if source else None

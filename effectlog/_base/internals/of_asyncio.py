@@ -1,0 +1,87 @@
+"""Finds out what asyncio doesn't tell: who cancelled a task, a loop's main task, and a task's context."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sys
+from contextvars import Context
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from types import FrameType
+
+TIME_LIMITS = frozenset({"_on_timeout", "_timeout", "wait_for"})
+"""The functions in asyncio, async_timeout and anyio that cancel a task when a timeout expires."""
+ENDS_LOOP = frozenset({"_cancel_all_tasks"})
+"""The function that cancels the remaining tasks when ``asyncio.run`` ends."""
+
+
+def called_by(names: frozenset[str]) -> bool:
+    """Whether one of these functions called the ``cancel`` method that asks.
+
+    A cancellation doesn't carry its source. If the names change, a timeout waits for the request like any
+    other cancellation, and the end of a loop interrupts a request. Tested in ``test_own_event_loop.py``.
+    """
+    frame = sys._getframe(2)  # noqa: SLF001
+    while frame.f_back is not None:
+        if frame.f_code.co_name in names:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def main_task() -> asyncio.Task[Any] | None:
+    """Return the main task that this thread's event loop was started to run, if any.
+
+    A loop doesn't expose that task. If the variables change, the main task of ``asyncio.run`` in a sync task
+    counts as work beside the body. Tested in ``test_of_asyncio.py``.
+    """
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001
+    while frame is not None:
+        name = _STARTS_LOOP.get(frame.f_code)
+        if name is not None:
+            task = frame.f_locals.get(name)
+            return task if isinstance(task, asyncio.Task) else None
+        frame = frame.f_back
+    return None
+
+
+_STARTS_LOOP = {
+    asyncio.BaseEventLoop.run_until_complete.__code__: "future",
+    asyncio.Runner.run.__code__: "task",  # With uvloop, ``run_until_complete`` has no Python frame.
+}
+"""Maps each function that runs a loop for one task to the local variable that holds the task."""
+
+
+def beneath_wait_for(outermost: Callable[..., Any]) -> bool:
+    """Whether the calling code runs under ``asyncio.wait_for``, which creates no task since Python 3.12.
+
+    The timeout of ``wait_for`` would restart each time a parked run resumes. Only the frames below
+    ``outermost`` count.
+
+    A task doesn't expose its time limits. If ``wait_for`` leaves the stack, such a wait parks its run, and
+    the timeout never expires. Tested in ``attempt/test_overhead.py``.
+    """
+    wait_for, body = asyncio.wait_for.__code__, outermost.__code__
+    frame: FrameType | None = sys._getframe()  # noqa: SLF001
+    while frame is not None and (code := frame.f_code) is not body:
+        if code is wait_for:
+            return True
+        frame = frame.f_back
+    return False
+
+
+def context_of(task: asyncio.Task[Any]) -> Context:
+    """Return the context in which the task runs.
+
+    Python 3.11 lacks ``Task.get_context``, so the garbage collector finds it. Otherwise a run would be parked
+    while one of its asyncio tasks still works. Tested in ``test_concurrent_work.py``.
+    """
+    if sys.version_info >= (3, 12):
+        return task.get_context()
+    return next((found for found in gc.get_referents(task) if isinstance(found, Context)), _NOWHERE)
+
+
+_NOWHERE = Context()
