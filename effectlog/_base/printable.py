@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
-    from effectlog._base.model import ErrorInfo, Waiting
+    from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 
 _OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
 _LONGEST = 80
@@ -110,6 +110,11 @@ def error_text(error: ErrorInfo | None) -> str:
         return ""
     name = _OURS.sub(r"\1", error.type)
     return f"{name}: {error.message}"
+
+
+def effect_state(effect: EffectRecord) -> str:
+    """Return an effect's state as the command line and the web page word it."""
+    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
 
 
 def ago(moment: datetime, now: datetime | None = None) -> str:

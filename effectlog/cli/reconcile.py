@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING
 import click
 from click.types import StringParamType
 
-from effectlog._base.inputs import DATE_ORDERS, DECIMAL_MARKS, read_time_with_offset, visible
+from effectlog._base.inputs import read_time_with_offset, visible
 from effectlog._base.printable import counted, moment, one_line, shown
 from effectlog._core.runs.doubts import doubt_filter
 from effectlog._core.runs.records import dumps
+from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS
 from effectlog._tools.reconcile.columns import VALUE_TYPES
 from effectlog._tools.reconcile.export import cell_text
 from effectlog._tools.reconcile.plan import Answer, Match, Wanted, Window

@@ -16,6 +16,7 @@ from effectlog._base.printable import (
     ago,
     awaited,
     effect_command,
+    effect_state,
     error_text,
     moment,
     one_line,
@@ -342,7 +343,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
     )
     for noun, columns, rows, shown, states in (
         ("attempt", _ATTEMPTS, attempts, map(_attempt, recent(attempts)), map(_outcome, record.attempts)),
-        ("effect", _EFFECTS, record.effects, map(_effect, effects), map(_state, record.effects)),
+        ("effect", _EFFECTS, record.effects, map(_effect, effects), map(effect_state, record.effects)),
         ("mark", _MARKS, record.marks, map(_mark, recent(record.marks)), (m.kind for m in record.marks)),
         ("approval", _APPROVALS, closed, approvals, answers),
     ):
@@ -386,14 +387,10 @@ def _attempt(same: Sequence[AttemptRecord]) -> tuple[object, ...]:
     return number, outcome, moment(last.started_at), took, last.worker, error_text(last.error)
 
 
-def _state(effect: EffectRecord) -> str:
-    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
-
-
 def _effect(effect: EffectRecord) -> tuple[object, ...]:
     outcome = _value_text(effect.result) if effect.state == "completed" else error_text(effect.error)
     started = moment(effect.started_at)
-    return effect.key, _state(effect), effect.requests, effect.attempt, started, outcome
+    return effect.key, effect_state(effect), effect.requests, effect.attempt, started, outcome
 
 
 def _mark(mark: MarkRecord) -> tuple[object, ...]:

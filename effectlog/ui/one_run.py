@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog._base.model import MarkKind, RunState
-from effectlog._base.printable import ago, awaited, listed, totals
+from effectlog._base.printable import ago, awaited, effect_state, listed, totals
 from effectlog._core.features.children.tree import above, below
 from effectlog._core.features.undo.request import progress_of
 from effectlog._tools.doctor.examination import known_tasks, workers_of
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from effectlog._base.model import AttemptRecord, EffectRecord, RunRecord
+    from effectlog._base.model import AttemptRecord, RunRecord
     from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
     from effectlog.store.rows import StoredSummary
@@ -40,7 +40,9 @@ async def one_run(request: Request) -> Response:
     given = request.query_params
     outcomes = [attempt.outcome or "under way" for attempt in run.attempts]
     answers = ["open" if question.open else question.answer or "void" for question in run.questions]
-    effects = _excerpt("effect", run.effects, list(map(_state, run.effects)), ["in doubt", "started"], given)
+    effects = _excerpt(
+        "effect", run.effects, list(map(effect_state, run.effects)), ["in doubt", "started"], given
+    )
     questions = _excerpt("question", run.questions, answers, ["open"], given)
     return page(
         request,
@@ -95,10 +97,6 @@ async def _relatives(log: RunService, run_id: str) -> list[tuple[int, StoredSumm
     down = await below(log, run_id, _RELATIVES)
     tree = [*enumerate(up), *((len(up) - 1 + depth, child) for depth, child in down)]
     return tree if len(tree) > 1 else []
-
-
-def _state(effect: EffectRecord) -> str:
-    return "in doubt" if effect.in_doubt else effect.state
 
 
 # --- Long tables --------------------------------------------------------------------------------------------
@@ -222,7 +220,7 @@ def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[t
             effect.started_at,
             effect.finished_at or _end(numbers[effect.attempt], now),
             "in-doubt" if effect.in_doubt else effect.state,
-            f"{effect.key}: {_state(effect)}, {effect.requests} request{'' if effect.requests == 1 else 's'}",
+            f"{effect.key}: {effect_state(effect)}, {effect.requests} request{'' if effect.requests == 1 else 's'}",
         )
         for effect in run.effects
         if effect.attempt in numbers

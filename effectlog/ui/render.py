@@ -10,7 +10,17 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
 from starlette.responses import HTMLResponse, RedirectResponse
 
-from effectlog._base.printable import ago, awaited, counted, error_text, moment, pace, printable, span
+from effectlog._base.printable import (
+    ago,
+    awaited,
+    counted,
+    effect_state,
+    error_text,
+    moment,
+    pace,
+    printable,
+    span,
+)
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
 
@@ -53,6 +63,7 @@ _PAGES.filters |= {
     "span": span,
     "value": _value,
     "awaited": awaited,
+    "effect_state": effect_state,
     "error_text": error_text,
     "counted": counted,
 }

@@ -12,7 +12,7 @@ import pytest
 from starlette.routing import Mount
 from support.page_shop import charge, finish, fulfil, fulfil_many, greet, greet_all, pay_out, ship, thank
 
-from effectlog import EffectLog, durable_task
+from effectlog import EffectLog, durable_task, effect
 from effectlog.ui import asgi
 
 if TYPE_CHECKING:
@@ -228,6 +228,25 @@ async def test_why_nothing_moves_is_said_where_somebody_looks(
 
 
 @pytest.mark.slow
+@effect(key="declined", final=ValueError)
+async def declined() -> None:
+    raise ValueError("no funds")
+
+
+@durable_task
+async def is_declined() -> None:
+    await declined()
+
+
+async def test_a_final_failure_is_worded_as_by_show(
+    log: EffectLog, desk: Callable[..., httpx.AsyncClient]
+) -> None:
+    run = await log.enqueue(is_declined)
+    await finish(log, run)
+    for page in ("", "/resolve?key=declined"):
+        assert 'class="state failed">failed permanently<' in (await desk().get(f"/runs/{run.id}{page}")).text
+
+
 async def test_a_long_run_buries_what_is_open(log: EffectLog, desk: Callable[..., httpx.AsyncClient]) -> None:
     run = await log.enqueue(fulfil_many, 600)
     await finish(log, run)

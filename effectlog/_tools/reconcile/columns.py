@@ -17,9 +17,10 @@ from uuid import UUID
 
 from msgspec import Struct
 
-from effectlog._base.inputs import DATE_ORDERS, DECIMAL_MARKS, amounts, currency, dates, visible
+from effectlog._base.inputs import visible
 from effectlog._base.model import Applied
 from effectlog._base.printable import counted, shown
+from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS, amounts, currency, dates
 from effectlog._tools.reconcile.export import cell_text
 from effectlog.errors import ConfigurationError
 
