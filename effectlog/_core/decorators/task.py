@@ -293,7 +293,7 @@ CALL_OPTIONS = tuple(field.name for field in fields(CallOptions))
 class _Options:
     """The attributes that ``Task`` and ``_BoundTask`` add to the wrapped function."""
 
-    if TYPE_CHECKING:  # Any annotation in this class would hide the function's ``__annotations__``.
+    if TYPE_CHECKING:
         _self_spec = typing.cast("TaskSpec", ...)
         _self_options = CallOptions()
 

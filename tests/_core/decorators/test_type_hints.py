@@ -23,7 +23,17 @@ class Shop:
     def bill(order: str) -> int:
         return len(order)
 
+    @effect(key="wrap:{order}")
+    def wrap(self, order: str) -> int:
+        return len(order)
 
-@pytest.mark.parametrize("function", [ship, ship.with_options(delay=1), pack, Shop.bill], ids=repr)
+
+@pytest.mark.parametrize(
+    "function", [ship, ship.with_options(delay=1), pack, Shop.bill, Shop().wrap], ids=repr
+)
 def test_the_hints_are_those_of_the_function(function):
+    assert get_type_hints(function) == {"order": str, "return": int}
+    for wrapper in type(function).__mro__:
+        if not wrapper.__module__.startswith(("wrapt", "_wrappers")):
+            getattr(wrapper, "__annotations__", None)  # Python may store an empty dict in the class now.
     assert get_type_hints(function) == {"order": str, "return": int}
