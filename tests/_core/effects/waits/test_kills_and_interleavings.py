@@ -4,6 +4,7 @@ sends again."""
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import signal as signals
@@ -91,8 +92,11 @@ async def _stop_and_go_on(place: str, order: str, point: Boundary | None, number
                 assert await run.result(30) == "UPS"
             if number is signals.SIGSTOP:  # It wakes up, has lost its run, and ends in order.
                 enough.touch()
-                os.kill(stopped.pid, signals.SIGCONT)
-                await asyncio.to_thread(stopped.join, 30)
+                async with asyncio.timeout(30):
+                    while stopped.exitcode is None:  # It stops once more if it had just looked for the file.
+                        with contextlib.suppress(ProcessLookupError):
+                            os.kill(stopped.pid, signals.SIGCONT)
+                        await asyncio.to_thread(stopped.join, 0.5)
                 assert stopped.exitcode == 0
         finally:
             stopped.kill()
