@@ -241,6 +241,9 @@ class _WrappedHints(dict[str, Any]):
     def __set__(self, wrapper: Any, hints: dict[str, Any]) -> None:
         wrapper.__wrapped__.__annotations__ = hints
 
+    def __delete__(self, wrapper: Any) -> None:
+        del wrapper.__wrapped__.__annotations__
+
 
 class BoundFunctionWrapper(_BoundWrapper):
     """A wrapped function that was accessed through its class or an instance."""

@@ -37,3 +37,13 @@ def test_the_hints_are_those_of_the_function(function):
         if not wrapper.__module__.startswith(("wrapt", "_wrappers")):
             getattr(wrapper, "__annotations__", None)  # Python may store an empty dict in the class now.
     assert get_type_hints(function) == {"order": str, "return": int}
+
+
+def test_hints_are_set_and_deleted_on_the_function():
+    def label(order: str) -> None: ...
+
+    wrapper = effect(key="label:{order}")(label)
+    wrapper.__annotations__ = {"order": int}
+    assert label.__annotations__ == {"order": int}
+    del wrapper.__annotations__
+    assert label.__annotations__ == {}
