@@ -180,6 +180,10 @@ watched_keys: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar(
     "effectlog_watched_keys", default=None
 )
 """Collects the keys of the effects that the current code calls, for a caller that needs their outcomes."""
+plain_task: contextvars.ContextVar[Callable[[str], None] | None] = contextvars.ContextVar(
+    "effectlog_plain_task", default=None
+)
+"""Set while a task runs as a plain function beside an open log. An effect calls it with its name."""
 running_attempts = 0
 """The number of attempts running in this process. Used to warn about effects called outside them."""
 

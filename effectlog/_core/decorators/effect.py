@@ -284,7 +284,9 @@ class _Caller:
         return self._defaults
 
     def _outside(self, wrapped: Callable[..., Any], args: Any, kwargs: Any) -> Any:
-        if context.running_attempts:
+        if (unrecorded := context.plain_task.get()) is not None and started_by() != "task":
+            unrecorded(self.spec.name)
+        elif context.running_attempts:
             self._warn_unjournaled(
                 "while this process is executing a task: the effect ran, but nothing is recorded. In a "
                 "thread pool of your own, submit current_attempt().bind(function)"

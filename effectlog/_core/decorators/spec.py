@@ -187,6 +187,8 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     """Whether a run that fails is undone."""
     named_by_module: bool = False
     """Whether the task has no ``name=``, so that its stored name changes if it is moved."""
+    key: KeyTemplate | None = None
+    """Builds a call's idempotency key. Calling a task that has one is durable."""
 
     @property
     def names(self) -> tuple[str, ...]:
