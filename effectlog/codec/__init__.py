@@ -11,15 +11,20 @@ from __future__ import annotations
 
 from effectlog.codec.classes import register
 from effectlog.codec.convert import convert, declared, misfit, return_annotation
-from effectlog.codec.json_codec import Codec, JsonCodec, encode_as, fingerprint
+from effectlog.codec.forms import for_first_caller, form_of
+from effectlog.codec.json_codec import Codec, JsonCodec, StoredValue, decode_to_show, encode_as, fingerprint
 
 __all__ = [
     "Codec",
     "JsonCodec",
+    "StoredValue",
     "convert",
     "declared",
+    "decode_to_show",
     "encode_as",
     "fingerprint",
+    "for_first_caller",
+    "form_of",
     "misfit",
     "register",
     "return_annotation",

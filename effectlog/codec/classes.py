@@ -18,11 +18,14 @@ import reprlib
 import sys
 import types
 import typing
-from collections.abc import AsyncIterator, Iterator
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import date, datetime, time, timedelta
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, TypeVar
+from uuid import UUID
 
 import msgspec
 
@@ -31,21 +34,78 @@ from effectlog._compat.earlier_paths import loaded
 
 C = TypeVar("C", bound=type)
 
-_registered: dict[str, type] = {}
+SUBCLASSED = (str, int, float, bytes, list, dict, tuple, set, frozenset)
+_FIXED = (*SUBCLASSED, bool, object, Counter, OrderedDict, defaultdict, date, datetime, time, timedelta, UUID)
 
 
-def register(cls: C, *aliases: str) -> C:
-    """Register ``cls`` so that the decoder can find it by its stored name. Usable as a decorator.
+@dataclasses.dataclass(frozen=True, slots=True)
+class Form:
+    """How the instances of a class are stored as other values, which go through the codec in turn.
 
-    Register classes that can't be reached as ``module.Name``, such as local classes or classes bound to
-    another name. For a moved or renamed class, pass its earlier stored names as ``aliases``, in the form
-    ``module:Qualified.Name``. Raises ``TypeError`` if instances of the class can't be stored.
+    Each function may raise ``RefusalError``. ``encode`` and ``fingerprint`` may return ``NotImplemented``, to
+    have the value treated as if its class had no form.
     """
-    if not _is_storable(cls):
-        raise TypeError(f"{type_name(cls)} is not a dataclass, enum, named tuple, pydantic model or Struct")
+
+    encode: Callable[[Any], Any]
+    decode: Callable[[Any, Any], Any] | None = None
+    """Takes the stored class and value. Without it, the value is stored untagged and comes back as it is."""
+    fingerprint: Callable[[Any], Any] | None = None
+    """Replaces ``encode`` in fingerprints."""
+    stored_as: type | None = None
+    """The class to name in the store and in fingerprints, in place of the value's own."""
+    queries: bool = False
+    """Whether ``decode`` reads a database, so that displaying a run must not call it."""
+    parse: Callable[[Any, Any], Any] | None = None
+    """Replaces ``decode`` for the plain JSON that a person gives."""
+
+
+_registered: dict[str, type] = {}
+_forms: dict[type, tuple[Form, bool]] = {}
+"""Each class that was registered with ``encode=``: its form, and whether its subclasses share that."""
+
+
+def register(
+    cls: C,
+    *aliases: str,
+    encode: Callable[[Any], Any] | None = None,
+    decode: Callable[..., Any] | None = None,
+    subclasses: bool = False,
+) -> C:
+    """Register ``cls`` so that its instances can be stored and found again. Usable as a decorator.
+
+    With ``encode`` and ``decode``, any class can be stored. ``encode(value)`` returns a value that the codec
+    can store, which is also what is fingerprinted. ``decode(stored)`` rebuilds the instance from it. With
+    ``subclasses=True`` both serve every subclass too, and the call is ``decode(stored_class, stored)``.
+
+    Without them, register classes that can't be reached as ``module.Name``, such as local classes or classes
+    bound to another name. Raises ``TypeError`` if such a class needs ``encode`` and ``decode``.
+
+    For a moved or renamed class, pass its earlier stored names as ``aliases``, in the form
+    ``module:Qualified.Name``.
+    """
+    if encode is None and decode is None and not subclasses:
+        if not (is_storable(cls) or issubclass(cls, (*SUBCLASSED, PurePath)) or registered_form(cls)):
+            raise TypeError(
+                f"{type_name(cls)} is not a dataclass, enum, named tuple, pydantic model or Struct; "
+                "give encode= and decode= to say how it is stored"
+            )
+    elif not (callable(encode) and callable(decode)):
+        raise TypeError(f"register({type_name(cls)}) needs a function for both encode= and decode=")
+    elif cls in _FIXED:
+        raise TypeError(f"the stored form of {type_name(cls)} is fixed; register a subclass of your own")
+    else:
+        _forms[cls] = Form(encode, decode if subclasses else lambda _, stored: decode(stored)), subclasses
     for name in (_raw_name(cls), *aliases):
         _registered[name] = cls
     return cls
+
+
+def registered_form(cls: type) -> Form | None:
+    """Return the form that the program registered for ``cls``, or for the subclasses of one of its bases."""
+    for base in cls.__mro__ if _forms else ():
+        if base in _forms and (base is cls or _forms[base][1]):
+            return _forms[base][0]
+    return None
 
 
 def _raw_name(cls: type) -> str:
@@ -72,16 +132,21 @@ def stored_name(cls: type) -> str:
     raise RefusalError(f"{advice}, or pass it to effectlog's codec.register", type_name(cls))
 
 
+def known(name: str, annotation: Any) -> type | None:
+    """Return the class stored under ``name``, if this process has it."""
+    return _annotated(name, annotation) or _registered.get(name) or _imported(name)
+
+
 def find(name: str, annotation: Any) -> type:
     """Return the class stored under ``name``. Raise RefusalError if it is unknown or not storable."""
-    cls = _annotated(name, annotation) or _registered.get(name) or _imported(name)
+    cls = known(name, annotation)
     if cls is None:
         raise RefusalError(
             f"no class {name!r} is known in this process: import its module, name it in the function's"
             " annotations, or pass it to effectlog's codec.register",
             name,
         )
-    if not _is_storable(cls):
+    if not is_storable(cls):
         raise RefusalError("it is not a dataclass, enum, named tuple, pydantic model or Struct here", name)
     return cls
 
@@ -125,7 +190,7 @@ def classes_in(annotation: Any) -> Iterator[type]:
         yield from classes_in(part)
 
 
-def _is_storable(cls: type) -> bool:
+def is_storable(cls: type) -> bool:
     return issubclass(cls, Enum) or is_namedtuple(cls) or is_record(cls)
 
 
@@ -251,10 +316,11 @@ _SHOWN_PARTS = 12
 class RefusalError(Exception):
     """A value can't be encoded or decoded. ``parts`` is the path to the value, innermost segment first."""
 
-    def __init__(self, reason: str, type_name: str) -> None:
+    def __init__(self, reason: str, type_name: str, *, unknown_tag: bool = False) -> None:
         super().__init__(reason)
         self.reason = reason
         self.type_name = type_name
+        self.unknown_tag = unknown_tag
         self.parts: list[str] = []
 
     def under(self, part: str) -> RefusalError:
@@ -277,10 +343,10 @@ def item(key: object) -> str:
     return f'["{key[:60]}"]' if type(key) is str and key.isprintable() else f"[{shown(key)}]"
 
 
-def shown(value: object) -> str:
+def shown(value: object, most: int = 60) -> str:
     """Return a truncated ``repr``. Never raises, even if the value's ``__repr__`` does."""
     try:
-        return (reprlib.repr if type(value) in (tuple, frozenset) else repr)(value)[:60]  # They may be huge.
+        return (reprlib.repr if type(value) in (tuple, frozenset) else repr)(value)[:most]  # May be huge.
     except Exception:
         return f"<{type_name(type(value))}>"
 
@@ -290,8 +356,6 @@ def type_name(cls: type) -> str:
         return cls.__qualname__
     return f"{cls.__module__}.{cls.__qualname__}"
 
-
-_BUILTINS = (str, int, float, bytes, list, dict, tuple, set, frozenset)
 
 _REASONS: tuple[tuple[type | tuple[type, ...], str], ...] = (
     (types.CoroutineType, "it was never awaited: return its result with `await`"),
@@ -312,7 +376,7 @@ def reason_against(value: Any) -> str:
         return "code can't be stored: use a value, or a name by which the code is found again"
     if (from_pydantic := _pydantic_reason(type(value))) is not None:
         return from_pydantic
-    base = next((base.__name__ for base in _BUILTINS if isinstance(value, base)), None)
+    base = next((base.__name__ for base in SUBCLASSED if isinstance(value, base)), None)
     if base is not None:
         return f"a subclass of {base} would lose its type when decoded: use a plain {base}"
     return "use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct"

@@ -18,6 +18,7 @@ decimal       v: text; same for uuid
 enum          c: class, v: member name, or a Flag's number
 namedtuple    c: class, v: [...]
 object        c: class, v: {field: value}, x: {attribute: value} for non-field attributes
+custom        c: class, v: what the class's form encodes (see ``classes.Form``)
 unset         msgspec's UNSET
 ============  =======================================================================
 
@@ -30,6 +31,8 @@ from __future__ import annotations
 
 import base64
 from collections import Counter, OrderedDict, defaultdict
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import Enum, Flag
@@ -47,7 +50,7 @@ import msgspec
 
 from effectlog._base.model import OwnError
 from effectlog._base.validation import OversizedError
-from effectlog.codec import classes
+from effectlog.codec import classes, forms
 from effectlog.codec.classes import RefusalError, item, reason_against, shown, type_name
 from effectlog.errors import DecodingError, EncodingError
 
@@ -122,7 +125,10 @@ class JsonCodec:
                 f"a stored {refusal.type_name} can't be rebuilt: {refusal.reason} (at value{refusal.path})",
                 path=refusal.path,
                 type_name=refusal.type_name,
-            ) from None
+                unknown_tag=refusal.unknown_tag,
+            ) from refusal.__cause__
+        except DecodingError:  # A form raised it.
+            raise
         except Exception as error:
             raise DecodingError(
                 f"stored bytes can't be read as a value and may be damaged: {error}",
@@ -130,6 +136,26 @@ class JsonCodec:
                 type_name="value",
                 damaged=True,
             ) from error
+
+
+@dataclass(frozen=True, slots=True)
+class StoredValue:
+    """Stands in a record for a database row, or for a value whose class this process lacks."""
+
+    type_name: str
+    value: Any = field(hash=False)
+
+
+_showing = ContextVar("effectlog_showing", default=False)  # It reaches a JsonCodec inside a custom codec too.
+
+
+def decode_to_show(codec: Codec, data: bytes, annotation: Any = None) -> Any:
+    """Decode without a query or an import. A part that needs one becomes a ``StoredValue``."""
+    token = _showing.set(True)
+    try:
+        return codec.decode(data) if annotation is None else codec.decode(data, annotation)
+    finally:
+        _showing.reset(token)
 
 
 def encode_as(codec: Codec, value: object, root: str, most: float = inf) -> bytes:
@@ -307,6 +333,10 @@ class Tagger:
             number = _integer(value, depth) if cls is int else {TAG: "decimal", "v": str(value)}
             self._grow(len(number["v"]))
             return number
+        if (form := forms.form_of(cls)) and (
+            custom := self._custom(form, value, depth)
+        ) is not NotImplemented:
+            return custom
         if isinstance(value, Enum):
             return {TAG: "enum", "c": self._name(cls), "v": _member(value)}
         if isinstance(value, tuple) and classes.is_namedtuple(cls) and not getattr(value, "__dict__", None):
@@ -319,6 +349,23 @@ class Tagger:
         if others:
             tagged["x"] = self._attributes(others, depth)
         return tagged
+
+    def _custom(self, form: classes.Form, value: Any, depth: int) -> Any:
+        _check_depth(value, depth)
+        cls = type(value)
+        try:
+            stored = ((self._canonical and form.fingerprint) or form.encode)(value)
+        except (RefusalError, RecursionError):
+            raise
+        except Exception as error:
+            raise RefusalError(f"encoding it raised {shown(error, 300)}", type_name(cls)) from error
+        if stored is NotImplemented:
+            return stored
+        if form.decode is None:
+            return self.tag(stored, depth - 1)
+        if not self._canonical:
+            forms.stored_classes.add(cls)
+        return {TAG: "custom", "c": self._name(form.stored_as or cls), "v": self.tag(stored, depth - 1)}
 
     def _attributes(self, held: dict[str, Any], depth: int) -> dict[str, Any]:
         _check_depth(held, depth)
@@ -433,7 +480,8 @@ class _Untagger:
         name = node[TAG]
         build = _BUILDERS.get(name) if isinstance(name, str) else None
         if build is None:
-            raise RefusalError(f"its kind {name!r} is unknown; did a newer effectlog write it?", "value")
+            reason = f"its kind {name!r} is unknown; did a newer effectlog write it?"
+            raise RefusalError(reason, "value", unknown_tag=True)
         return build(self, node)
 
     def _items(self, nodes: list[Any]) -> list[Any]:
@@ -492,6 +540,27 @@ class _Untagger:
         fields = self._members(node["v"], ".{}".format)
         return classes.rebuild(cls, classes.State(fields, self._members(node.get("x", {}), ".{}".format)))
 
+    def custom(self, node: dict[str, Any]) -> Any:
+        """Decode an instance of a class that has a form."""
+        name, stored, showing = node["c"], self.untag(node["v"]), _showing.get()
+        cls = classes.known(name, self._annotation)
+        form = None if cls is None else forms.form_of(cls)
+        if showing and (form is None or form.queries):
+            return StoredValue(name, stored)
+        if form is None or form.decode is None:
+            raise RefusalError(
+                "this process lacks the class or its decode=: import the module that defines the class, and "
+                "the one that passes it to effectlog.codec.register",
+                name,
+                unknown_tag=True,
+            )
+        try:
+            return form.decode(cls, stored)
+        except (RefusalError, DecodingError):
+            raise
+        except Exception as error:  # The bytes are whole, so other code may still decode them.
+            raise RefusalError(f"decoding it raised {shown(error, 300)}", name) from error
+
     def _find(self, node: dict[str, Any], base: type) -> Any:
         cls = classes.find(node["c"], self._annotation)
         if not issubclass(cls, base):
@@ -529,6 +598,7 @@ _BUILDERS: dict[str, Callable[[_Untagger, dict[str, Any]], Any]] = {
     "enum": _Untagger.enum,
     "namedtuple": _Untagger.namedtuple,
     "object": _Untagger.object,
+    "custom": _Untagger.custom,
     "unset": lambda _walk, _node: msgspec.UNSET,
 }
 

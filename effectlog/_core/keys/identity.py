@@ -105,12 +105,18 @@ _VARIANT = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
 
 
 def fingerprints(
-    arguments: Mapping[str, Any], ignore: frozenset[str], *, owner: str, whole: bool = False
+    arguments: Mapping[str, Any],
+    ignore: frozenset[str],
+    *,
+    owner: str,
+    whole: bool = False,
+    can_ignore: bool = True,
 ) -> dict[str, str]:
     """Return a fingerprint for each argument not in ``ignore``. ``owner`` names the function in errors.
 
     ``whole`` selects full-length fingerprints, which approvals use. A value that can't be fingerprinted
-    raises ``EncodingError``, which names the function, parameter and type and suggests ``ignore=``.
+    raises ``EncodingError``, which names the function, parameter and type. It suggests ``ignore=`` only
+    with ``can_ignore``, because a task has no such option.
     """
     prints: dict[str, str] = {}
     for name, value in arguments.items():
@@ -119,9 +125,11 @@ def fingerprints(
         try:
             prints[name] = fingerprint(value, root=name, whole=whole)
         except EncodingError as error:
+            advice = (
+                f". If it doesn't belong to the operation, declare ignore=({name!r},)" if can_ignore else ""
+            )
             raise EncodingError(
-                f"{owner}: its argument {name!r} can't be fingerprinted: {error}. If it doesn't belong to "
-                f"the operation, declare ignore=({name!r},)",
+                f"{owner}: its argument {name!r} can't be fingerprinted: {error}{advice}",
                 **(vars(error) | {"function": owner, "parameter": name}),
             ) from None
     return prints
