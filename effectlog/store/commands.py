@@ -140,6 +140,8 @@ class EndAttempt(Struct, frozen=True):
     """Whether the attempt made progress before ``wait``. If so, error and crash counts are reset."""
     side_by_side: bool = False
     """Whether the body calls effects concurrently, so a retry may progress while one needs a decision."""
+    error_fields: bytes | None = None
+    """The encoded attributes of ``error``. They are kept only if the run ends ``failed``."""
 
 
 class Mark(Struct, frozen=True):
@@ -254,6 +256,7 @@ class FinishEffect(Struct, frozen=True):
     ``new_operation``: the contract requires a new operation id after this definite failure.
     ``result_error``: why there is no result or, if there is a result, how it differs from its declared type.
     ``hold``: the outcome is unknown, and the effect must not be resent without a decision.
+    ``error_fields``: the encoded attributes of ``error``. They are kept only if the outcome is final.
     """
 
     fence: Fence
@@ -264,6 +267,7 @@ class FinishEffect(Struct, frozen=True):
     error: ErrorInfo | None = None
     new_operation: bool = False
     hold: bool = False
+    error_fields: bytes | None = None
 
 
 class SettleEffect(Struct, frozen=True):

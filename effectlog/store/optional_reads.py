@@ -10,7 +10,7 @@ from effectlog.errors import ConfigurationError
 from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
@@ -90,6 +90,16 @@ class OptionalReads:
         if operation_id is not None:
             raise ConfigurationError(f"{name} can't find an effect by its operation id; name run and key")
         raise ConfigurationError(f"{name} can't list its doubts; 'effectlog runs' shows each run's doubts")
+
+
+def check_carries(store: Store, names: Iterable[str]) -> None:
+    """Raise ConfigurationError if the store would drop the values of these context variables."""
+    if not getattr(store, "keeps_context", False):
+        raise ConfigurationError(
+            f"{store.name} can't keep the carried value of {', '.join(names)}, so no run was created. Pass the "
+            "value as an argument instead of using effectlog.carry, or give the store the capability "
+            "KeepsContext (see 'Write a store')"
+        )
 
 
 def _failure(run: StoredSummary) -> FailureRow:

@@ -466,6 +466,16 @@ class OpensForReading(Protocol):
 
 
 @runtime_checkable
+class KeepsContext(Protocol):
+    """A store that returns each ``NewRun.carried`` and ``error_fields`` with its run or effect.
+
+    On any other store, effectlog refuses to create a run that carries a context variable.
+    """
+
+    keeps_context: bool
+
+
+@runtime_checkable
 class TellsMigrations(Protocol):
     """A store that lists the names of the migrations that its ``open`` applied, in order."""
 

@@ -44,6 +44,8 @@ class RunRow(Struct):
     """Whether the run ever asked for an approval. Derived from the run's marks and never written."""
     waited: WaitRow | None = None
     """The rate wait that the current claim ended. Never written to the store."""
+    error_fields: bytes | None = None
+    """See ``StoredRun.error_fields``. They are written but never loaded with the row."""
 
     def copy(self) -> RunRow:
         return replace(self)
@@ -66,12 +68,14 @@ class RunRow(Struct):
         return max(0.0, self.due_at - now)
 
 
-class RunEnd(Struct, frozen=True):
+class RunEnd(Struct, frozen=True, omit_defaults=True):
     """The outcome reported to callers that wait for a run: how the run ended, or that it is held."""
 
     state: RunState
-    result: bytes | None = None
-    error: ErrorInfo | None = None
+    # Marks store this as JSON. The factories keep these two in it when they are None, as in earlier builds.
+    result: bytes | None = field(default_factory=lambda: None)
+    error: ErrorInfo | None = field(default_factory=lambda: None)
+    error_fields: bytes | None = None
 
 
 _run_end = json.Decoder(RunEnd).decode
@@ -203,6 +207,7 @@ class NewRun(Struct):
     depth: int = 0
     concurrency_key: str | None = None
     trace: str | None = None
+    carried: bytes | None = None
 
     def __post_init__(self) -> None:
         # SQLite would refuse a NaN due time, and PostgreSQL would store a run that is never due.
@@ -272,6 +277,8 @@ class EffectRow(Struct):
     evidence: str | None = None
     late_result: bytes | None = None
     late_attempt: int | None = None
+    error_fields: bytes | None = None
+    """The encoded attributes of a final error. No build changes such an error, so they can't outlive it."""
 
     @property
     def unsettled(self) -> bool:
@@ -365,6 +372,10 @@ class StoredRun(Struct):
     """The ids of the runs that this run is currently awaiting."""
     damage: str | None = None
     """Describes any part of the run that is unreadable and was omitted. A damaged run is never executed."""
+    carried: bytes | None = None
+    """The encoded values of the context variables that the run was created with."""
+    error_fields: bytes | None = None
+    """The encoded attributes of a failed run's error. None in every other state."""
 
     @property
     def last_trace(self) -> str | None:

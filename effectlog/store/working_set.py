@@ -354,6 +354,7 @@ def move_run(
     """Set the run's state, and set or clear its error, result, timestamps and wait to match."""
     run.state = state
     run.error = error if state is not RunState.SUCCEEDED else None
+    run.error_fields = None
     run.result = result if state is RunState.SUCCEEDED else None
     run.finished_at = working_set.now if state.ended else None
     run.waits_since = working_set.now if state is RunState.PENDING else None

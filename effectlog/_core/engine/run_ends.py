@@ -8,6 +8,7 @@ import threading
 import time
 from typing import TYPE_CHECKING
 
+from effectlog._base.model import RunState
 from effectlog._core.engine.batches import Recipient, deliver
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
@@ -166,7 +167,8 @@ class Waiters:
         for command, outcome in zip(commands, outcomes, strict=True):
             if type(outcome) is c.RunMoved and outcome.changed and outcome.state.settled:
                 if isinstance(command, c.EndAttempt):
-                    ends[command.fence.run_id] = RunEnd(outcome.state, command.result, command.error)
+                    fields = command.error_fields if outcome.state is RunState.FAILED else None
+                    ends[command.fence.run_id] = RunEnd(outcome.state, command.result, command.error, fields)
                 elif isinstance(command, c.CancelRun):
                     ends[command.run_id] = RunEnd(outcome.state)
         if ends:

@@ -11,14 +11,14 @@ id, task, state, due_at, attempt, attempt_outcome, owner, lease_expires, lease_c
 
 -- include: payload_columns
 id, args, created_at, result, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
-       EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id)
+       carried, error_fields, EXISTS (SELECT 1 FROM {schema}.marks AS m WHERE m.run_id = r.id)
 
 -- include: effect_columns
 run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
        generation, requests, open_requests, executing, attempt, first_wall, first_boot,
        first_boot_id, started_at, finished_at, final, result, result_error, error_type,
        error_message, error_traceback, destination, resolved_by, evidence, late_result,
-       late_attempt
+       late_attempt, error_fields
 
 -- include: schedule_columns
 task, expression, timezone, missed, overlap, next_at, last_at, last_run, skipped, paused, aliases
@@ -39,7 +39,7 @@ SELECT
     pg_catalog.unnest($19::boolean[]), pg_catalog.unnest($20::bytea[]), pg_catalog.unnest($21::text[]),
     pg_catalog.unnest($22::text[]), pg_catalog.unnest($23::text[]), pg_catalog.unnest($24::text[]),
     pg_catalog.unnest($25::text[]), pg_catalog.unnest($26::text[]), pg_catalog.unnest($27::text[]),
-    pg_catalog.unnest($28::bytea[]), pg_catalog.unnest($29::bigint[])
+    pg_catalog.unnest($28::bytea[]), pg_catalog.unnest($29::bigint[]), pg_catalog.unnest($30::bytea[])
 
 -- include: over_older_effects
 ON CONFLICT (run_id, effect_key) DO UPDATE SET
@@ -52,7 +52,7 @@ ON CONFLICT (run_id, effect_key) DO UPDATE SET
     error_message = excluded.error_message, error_traceback = excluded.error_traceback,
     destination = excluded.destination, resolved_by = excluded.resolved_by,
     evidence = excluded.evidence, late_result = excluded.late_result,
-    late_attempt = excluded.late_attempt
+    late_attempt = excluded.late_attempt, error_fields = excluded.error_fields
 
 -- include: changed_runs
 UPDATE {schema}.runs AS r SET
@@ -61,13 +61,13 @@ UPDATE {schema}.runs AS r SET
     releasing = new.releasing, errors = new.errors, crashes = new.crashes,
     cancel_requested = new.cancel_requested, finished_at = new.finished_at, error_type = new.error_type,
     error_message = new.error_message, error_traceback = new.error_traceback, waiting = new.waiting,
-    result = coalesce(new.result, r.result)
+    result = coalesce(new.result, r.result), error_fields = new.error_fields
 FROM unnest($1::text[], $2::float8[], $3::bigint[], $4::text[], $5::text[], $6::float8[], $7::text[],
             $8::boolean[], $9::bigint[], $10::bigint[], $11::boolean[], $12::float8[], $13::text[],
-            $14::text[], $15::text[], $16::text[], $17::bytea[], $18::text[])
+            $14::text[], $15::text[], $16::text[], $17::bytea[], $18::text[], $19::bytea[])
      AS new(state, due_at, attempt, attempt_outcome, owner, lease_expires, lease_clock, releasing,
             errors, crashes, cancel_requested, finished_at, error_type, error_message, error_traceback,
-            waiting, result, id)
+            waiting, result, id, error_fields)
 WHERE r.id OPERATOR(pg_catalog.=) new.id
 
 -- include: noted_ends
@@ -453,14 +453,14 @@ WHERE (scope, idempotency_key) OPERATOR(pg_catalog.=) ANY (SELECT * FROM unnest(
 
 -- name: insert_run
 INSERT INTO {schema}.runs (id, task, state, due_at, created_at, event, scope, idempotency_key,
-                            correlation_id, parent_id, depth, concurrency_key, trace, args)
+                            correlation_id, parent_id, depth, concurrency_key, trace, args, carried)
 SELECT id, task, 'pending', due_at, created_at, event, scope, idempotency_key,
-       correlation_id, parent_id, depth, concurrency_key, trace, args
+       correlation_id, parent_id, depth, concurrency_key, trace, args, carried
 FROM unnest($1::text[], $2::text[], $3::float8[], $4::float8[], $5::text[], $6::text[], $7::text[],
-            $8::text[], $9::text[], $10::bigint[], $11::text[], $12::text[], $13::bytea[])
+            $8::text[], $9::text[], $10::bigint[], $11::text[], $12::text[], $13::bytea[], $14::bytea[])
      WITH ORDINALITY
      AS new(id, task, due_at, created_at, event, scope, idempotency_key,
-            correlation_id, parent_id, depth, concurrency_key, trace, args, place)
+            correlation_id, parent_id, depth, concurrency_key, trace, args, carried, place)
 ORDER BY place;
 
 -- include: new_keys
@@ -493,7 +493,8 @@ SELECT 1;
 UPDATE {schema}.runs SET
     state = 'failed', attempt = greatest(attempt, 0), attempt_outcome = NULL, owner = NULL, result = NULL,
     finished_at = extract(epoch FROM pg_catalog.clock_timestamp())::float8,
-    error_type = 'effectlog.Damaged', error_message = $2::text, error_traceback = '', waiting = NULL
+    error_type = 'effectlog.Damaged', error_message = $2::text, error_traceback = '', waiting = NULL,
+    error_fields = NULL
 WHERE id = $1::text AND state IN ('pending', 'waiting', 'held')
 RETURNING 1;
 
@@ -801,11 +802,13 @@ WHERE r.id = ANY($1::text[]);
 -- Estimates the size in bytes of each fully loaded run. PostgreSQL gets a large value's length without
 -- reading it. One kilobyte is added per row for the columns that are not measured.
 SELECT run_id, pg_catalog.sum(1000 + bytes) FROM (
-    SELECT id AS run_id, pg_catalog.octet_length(args) + coalesce(pg_catalog.octet_length(result), 0) AS bytes
+    SELECT id AS run_id, pg_catalog.octet_length(args) + coalesce(pg_catalog.octet_length(result), 0)
+           + coalesce(pg_catalog.octet_length(carried), 0) + coalesce(pg_catalog.octet_length(error_fields), 0) AS bytes
     FROM {schema}.runs WHERE id = ANY($1::text[])
     UNION ALL
     SELECT run_id, coalesce(pg_catalog.octet_length(result), 0) + coalesce(pg_catalog.octet_length(late_result), 0)
                    + coalesce(pg_catalog.octet_length(error_traceback), 0)
+                   + coalesce(pg_catalog.octet_length(error_fields), 0)
     FROM {schema}.effects WHERE run_id = ANY($1::text[])
     UNION ALL
     SELECT run_id, coalesce(pg_catalog.octet_length(error_traceback), 0)
@@ -837,7 +840,7 @@ ORDER BY run_id, effect_key LIMIT $5::bigint;
 -- name: load_ends
 -- Omits pending, running and waiting runs. An unknown id is returned with a NULL state. The last column is
 -- whether commits wait for a standby.
-SELECT wanted.id, r.state, r.result, r.error_type, r.error_message, r.error_traceback,
+SELECT wanted.id, r.state, r.result, r.error_type, r.error_message, r.error_traceback, r.attempt, r.error_fields,
        pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names')) > 0
 FROM pg_catalog.unnest($1::text[]) AS wanted (id) LEFT JOIN {schema}.runs AS r ON r.id = wanted.id
 WHERE r.state IS NULL OR (r.state <> 'pending' AND r.state <> 'running' AND r.state <> 'waiting');

@@ -499,7 +499,7 @@ class PostgresStore(SqlReads):
 
     async def ends(self, run_ids: Sequence[str]) -> dict[str, RunEnd | None]:
         rows = await self._rows("load_ends", list(run_ids))
-        if rows and rows[0][6]:
+        if rows and rows[0][-1]:
             await self.confirm()
         return {row[0]: row_mapping.end_from(row) for row in rows}
 

@@ -214,6 +214,7 @@ def _fail(working_set: WorkingSet, effect: EffectRow, command: c.FinishEffect, *
     effect.state = EffectState.FAILED
     effect.final = final
     effect.error = command.error
+    effect.error_fields = command.error_fields if final else None
     effect.finished_at = working_set.now
     effect.open_requests = 0
     if command.new_operation and not final:

@@ -169,6 +169,7 @@ def end_attempt(working_set: WorkingSet, command: c.EndAttempt) -> c.Outcome:
     elif state is RunState.PENDING:
         run.due_at = min(run.due_at, working_set.now)  # The clock may have been set back.
     move_run(working_set, run, state, error=command.error, result=command.result, waiting=waiting)
+    run.error_fields = command.error_fields if state is RunState.FAILED else None
     if state is RunState.FAILED and child is not None:
         if undoes:
             undo.begin(working_set, run, child, undo.ON_FAILURE)

@@ -37,6 +37,7 @@ R = TypeVar("R", "StoredRun", "StoredSummary")
 class SqlReads:
     """A SQL store's read methods. The store provides the attributes and the first four methods."""
 
+    keeps_context = True
     _sql: Mapping[str, str]
     _placeholder: str
     """The format of a statement's nth parameter."""

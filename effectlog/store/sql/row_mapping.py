@@ -86,7 +86,27 @@ def readable(read: Callable[[Sequence[Any]], T], rows: Iterable[Sequence[Any]]) 
 @_reading("the end")
 def end_from(row: Sequence[Any]) -> RunEnd | None:
     """Return how a run ended, or None if the run doesn't exist."""
-    return None if row[1] is None else RunEnd(RunState(row[1]), row[2], _error_from(row[3:6]))
+    if row[1] is None:
+        return None
+    state, error = RunState(row[1]), _error_from(row[3:6])
+    return RunEnd(state, row[2], error, _error_fields_from(row[7], state, row[6], error))
+
+
+def _failure_label(attempt: int, error: ErrorInfo) -> bytes:
+    """Return the line that precedes a run's stored error fields, and says which failure they belong to.
+
+    An earlier build leaves the column as it is when it retries the run, and when it fails the run again.
+    """
+    return f"{attempt} {error.type}\n".encode()
+
+
+def _error_fields_from(
+    stored: bytes | None, state: RunState, attempt: int, error: ErrorInfo | None
+) -> bytes | None:
+    if stored is None or error is None or state is not RunState.FAILED:
+        return None
+    label = _failure_label(attempt, error)
+    return stored.removeprefix(label) if stored.startswith(label) else None
 
 
 @_reading("the row")
@@ -131,6 +151,7 @@ def _run_update(run: RunRow) -> Columns:
         None if run.waiting is None else _text(run.waiting),
         run.result,
         run.id,
+        _failure_label(run.attempt, run.error) + run.error_fields if run.error_fields and run.error else None,
     )
 
 
@@ -149,6 +170,7 @@ def _run_insert(run: NewRun) -> Columns:
         run.concurrency_key,
         run.trace,
         run.args,
+        run.carried,
     )
 
 
@@ -208,6 +230,7 @@ def effect_from(row: Sequence[Any]) -> EffectRow:
         row[26],  # evidence
         row[27],  # late_result
         row[28],  # late_attempt
+        row[29],  # error_fields
     )
     # Recheck the database constraints: an inconsistent row could cause a duplicate or a skipped request.
     consistent = (
@@ -281,6 +304,7 @@ def effect_columns(effect: EffectRow) -> Columns:
         effect.evidence,
         effect.late_result,
         effect.late_attempt,
+        effect.error_fields,
     )
 
 
@@ -538,4 +562,6 @@ def _stored_run(payload: Sequence[Any], row: RunRow, damage: str | None = None) 
         depth=payload[9],
         trace=payload[10],
         damage=damage,
+        carried=payload[11],
+        error_fields=_error_fields_from(payload[12], row.state, row.attempt, row.error),
     )

@@ -8,7 +8,7 @@ run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
        generation, requests, open_requests, executing, attempt, first_wall, first_boot,
        first_boot_id, started_at, finished_at, final, result, result_error, error_type,
        error_message, error_traceback, destination, resolved_by, evidence, late_result,
-       late_attempt
+       late_attempt, error_fields
 
 -- include: schedule_columns
 task, expression, timezone, missed, overlap, next_at, last_at, last_run, skipped, paused, aliases
@@ -43,7 +43,7 @@ FROM effectlog_attempts WHERE run_id IN (SELECT value FROM json_each(?)) ORDER B
 
 -- name: load_payloads
 SELECT id, args, created_at, result, scope, idempotency_key, correlation_id, parent_id, event, depth, trace,
-       EXISTS (SELECT 1 FROM effectlog_marks WHERE run_id = id)
+       carried, error_fields, EXISTS (SELECT 1 FROM effectlog_marks WHERE run_id = id)
 FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));
 
 -- name: load_marks
@@ -106,8 +106,8 @@ JOIN effectlog_idempotency_keys AS k
 
 -- name: insert_run
 INSERT INTO effectlog_runs (id, task, state, due_at, created_at, event, scope, idempotency_key, correlation_id,
-                  parent_id, depth, concurrency_key, trace, args, waits_since)
-VALUES (?, ?, 'pending', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
+                  parent_id, depth, concurrency_key, trace, args, carried, waits_since)
+VALUES (?, ?, 'pending', ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?);
 
 -- name: insert_key
 INSERT INTO effectlog_idempotency_keys (scope, idempotency_key, run_ids, fingerprints) VALUES (?, ?, ?, ?);
@@ -119,14 +119,16 @@ UPDATE effectlog_runs SET
     releasing = new.column8, errors = new.column9, crashes = new.column10,
     cancel_requested = new.column11, finished_at = new.column12, error_type = new.column13,
     error_message = new.column14, error_traceback = new.column15,
-    waiting = new.column16, result = COALESCE(new.column17, result), waits_since = new.column19
-FROM (VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)) AS new
+    waiting = new.column16, result = COALESCE(new.column17, result), error_fields = new.column19,
+    waits_since = new.column20
+FROM (VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)) AS new
 WHERE effectlog_runs.id = new.column18;
 
 -- name: fail_damaged
 UPDATE effectlog_runs SET
     state = 'failed', attempt = max(attempt, 0), attempt_outcome = NULL, owner = NULL, result = NULL,
-    finished_at = ?, error_type = 'effectlog.Damaged', error_message = ?, error_traceback = '', waiting = NULL
+    finished_at = ?, error_type = 'effectlog.Damaged', error_message = ?, error_traceback = '', waiting = NULL,
+    error_fields = NULL
 WHERE id = ? AND (state = 'pending' OR state = 'waiting' OR state = 'held');
 
 -- name: insert_attempt
@@ -156,7 +158,7 @@ WHERE effectlog_attempts.run_id = new.column1 AND effectlog_attempts.number = ne
 
 -- name: save_effect
 INSERT INTO effectlog_effects ({effect_columns})
-VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (run_id, effect_key) DO UPDATE SET
     operation_id = excluded.operation_id, policy = excluded.policy, state = excluded.state,
     version = excluded.version, generation = excluded.generation, requests = excluded.requests,
@@ -167,7 +169,7 @@ ON CONFLICT (run_id, effect_key) DO UPDATE SET
     error_message = excluded.error_message, error_traceback = excluded.error_traceback,
     destination = excluded.destination, resolved_by = excluded.resolved_by,
     evidence = excluded.evidence, late_result = excluded.late_result,
-    late_attempt = excluded.late_attempt;
+    late_attempt = excluded.late_attempt, error_fields = excluded.error_fields;
 
 -- name: insert_effect
 INSERT INTO effectlog_effects (run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
@@ -350,10 +352,12 @@ WHERE r.id IN (SELECT run_id FROM wanted);
 -- Estimates the size in bytes of each fully loaded run. SQLite gets a BLOB's length without reading it. One
 -- kilobyte is added per row for the columns that are not measured.
 SELECT run_id, sum(1000 + bytes) FROM (
-    SELECT id AS run_id, length(args) + COALESCE(length(result), 0) AS bytes
+    SELECT id AS run_id, length(args) + COALESCE(length(result), 0) + COALESCE(length(carried), 0)
+                         + COALESCE(length(error_fields), 0) AS bytes
     FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(:run_ids))
     UNION ALL
     SELECT run_id, COALESCE(length(result), 0) + COALESCE(length(late_result), 0) + COALESCE(length(error_traceback), 0)
+                   + COALESCE(length(error_fields), 0)
     FROM effectlog_effects WHERE run_id IN (SELECT value FROM json_each(:run_ids))
     UNION ALL
     SELECT run_id, COALESCE(length(error_traceback), 0)
@@ -382,7 +386,7 @@ ORDER BY run_id, effect_key LIMIT :limit;
 
 -- name: load_ends
 -- Omits pending, running and waiting runs. An unknown id is returned with a NULL state.
-SELECT wanted.value, r.state, r.result, r.error_type, r.error_message, r.error_traceback
+SELECT wanted.value, r.state, r.result, r.error_type, r.error_message, r.error_traceback, r.attempt, r.error_fields
 FROM json_each(?) AS wanted LEFT JOIN effectlog_runs AS r ON r.id = wanted.value
 WHERE r.state IS NULL OR (r.state <> 'pending' AND r.state <> 'running' AND r.state <> 'waiting');
 

@@ -25,7 +25,7 @@ EFFECT: dict[str, Any] = {
     "policy": "hold", "state": "failed", "version": 1, "generation": 2, "requests": 3, "open_requests": 0,
     "executing": "[4]", "attempt": 5, "first_wall": 6.5, "first_boot": 7.5, "first_boot_id": "boot", "started_at": 8.5,
     "finished_at": 9.5, "final": True, "result": None, "result_error": None, "destination": "d", "resolved_by": "me",
-    "evidence": "seen", "late_result": b"late", "late_attempt": 10,
+    "evidence": "seen", "late_result": b"late", "late_attempt": 10, "error_fields": b"fields",
 } | ERROR  # fmt: skip
 
 
@@ -82,6 +82,7 @@ def test_an_effect_is_read_and_written_in_the_order_of_its_statement(dialect: st
         evidence="seen",
         late_result=b"late",
         late_attempt=10,
+        error_fields=b"fields",
     )
     assert list(row_mapping.effect_columns(effect)) == row
 

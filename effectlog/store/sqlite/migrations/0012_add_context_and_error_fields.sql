@@ -1,0 +1,5 @@
+-- The context values of a run, and the attributes of a run's or an effect's error. Earlier builds ignore them.
+
+ALTER TABLE effectlog_runs ADD COLUMN carried BLOB;
+ALTER TABLE effectlog_runs ADD COLUMN error_fields BLOB;
+ALTER TABLE effectlog_effects ADD COLUMN error_fields BLOB;
