@@ -62,11 +62,12 @@ def _refuse(reason: str, value: object) -> NoReturn:
 
 
 def _sqlalchemy_identity(row: Any) -> Any:
-    from sqlalchemy import exc, inspect
+    from sqlalchemy import inspect
+    from sqlalchemy.orm.exc import DetachedInstanceError, ObjectDeletedError
 
     if dataclasses.is_dataclass(row):
         # Existing records have the fingerprint of its fields, wherever those can be fingerprinted.
-        with suppress(exc.InvalidRequestError):  # It is expired, and detached or deleted.
+        with suppress(DetachedInstanceError, ObjectDeletedError):
             if not any(part is row for part in _parts(state_of(row).fields)):
                 return NotImplemented
     state = inspect(row)
@@ -227,11 +228,13 @@ def _with_fresh(rows: Iterable[Any]) -> list[tuple[Any, Any]]:
     return pairs
 
 
-def _adopt(row: Any, fresh: Any, kept: Mapping[str, Any]) -> None:
+def _adopt(row: Any, fresh: Any, kept: dict[str, Any]) -> None:
     """Give the row all that ``from_db``, ``__init__`` and their signals have set on ``fresh``."""
-    # Both share one state from now on, because field trackers and files refer to ``fresh``.
-    vars(fresh).update(kept)
-    row.__dict__ = vars(fresh)
+    state = vars(fresh) | kept
+    vars(row).update(state)
+    for name in vars(row).keys() - state.keys():
+        vars(row).pop(name, None)
+    fresh.__dict__ = vars(row)  # Field trackers and files refer to ``fresh``, and must see later changes.
 
 
 def load(rows: Iterable[Any]) -> None:

@@ -23,7 +23,8 @@ from uuid import UUID
 from effectlog._base.error_info import text_of, with_second_type
 from effectlog._base.printable import shown
 from effectlog._base.validation import is_storable
-from effectlog.codec import classes
+from effectlog.codec import classes, form_of
+from effectlog.codec.orm_rows import deleted_key
 from effectlog.errors import KeyTemplateError
 
 if TYPE_CHECKING:
@@ -82,7 +83,9 @@ class Template:
         value = arguments[field.root]
         try:
             for step in field.access:
-                value = step(value)
+                owner, value = value, step(value)
+            if value is None and field.access:  # A replay skips the effect that has deleted a row.
+                value = deleted_key(owner, field.name.rpartition(".")[2])
             unstable = None if type(value) in _STABLE else _unstable(value, str)
             if not unstable:
                 if type(value) in _REORDERED:
@@ -150,7 +153,7 @@ class KeyTemplate(Template):
         """Return why another call with equal fingerprints might get another key, or "" if it can't."""
         if self._callable is not None:
             return "its key is a function"
-        if not _is_whole(dict(arguments)):
+        if not is_whole(dict(arguments)):
             return "an argument holds a database row, a registered class or attributes that aren't fields"
         unstored = (p for p in self._parts if isinstance(p, Field) and not _is_stored(p, arguments[p.root]))
         return next((f"{{{field.name}}} in its key isn't a plain, stored value" for field in unstored), "")
@@ -211,18 +214,18 @@ def _getter(step: re.Match[str]) -> Callable[[Any], Any]:
     return itemgetter(int(index) if index.isdecimal() else index)
 
 
-def _is_whole(value: Any) -> bool:
+def is_whole(value: Any) -> bool:
     """Whether the value's fingerprint covers all of its state. A database row's doesn't."""
     cls = type(value)
     if cls in _STABLE:
         return True
-    if cls in classes._registered.values():  # noqa: SLF001 - the codec has no other use for this question
+    if form_of(cls) or cls in classes._registered.values():  # noqa: SLF001 - the codec never asks this
         return False
     if classes.is_record(cls):
         state = classes.state_of(value)
-        return state.others.keys() <= {"__pydantic_fields_set__"} and _is_whole(state.fields)
+        return state.others.keys() <= {"__pydantic_fields_set__"} and is_whole(state.fields)
     if isinstance(value, dict | list | tuple | set | frozenset):
-        return all(map(_is_whole, value.items() if isinstance(value, dict) else value))
+        return all(map(is_whole, value.items() if isinstance(value, dict) else value))
     return isinstance(value, Enum)
 
 

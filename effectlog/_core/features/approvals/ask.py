@@ -17,6 +17,7 @@ from effectlog._core.effects.sync_or_async import ShieldedCommit
 from effectlog._core.effects.waits import store_now
 from effectlog._core.features.approvals.declared import Asked
 from effectlog._core.keys import OtherSecretError, fingerprints
+from effectlog.codec import fingerprint
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rows import Question
@@ -25,6 +26,9 @@ from effectlog.store.rules.approvals import differing, newest, question_of, verd
 if TYPE_CHECKING:
     from effectlog._core.effects.journal import CallState
     from effectlog.store.rows import MarkRow
+
+SHOWN = "what the question shows"
+"""Names one more fingerprint, which a question gets once a row that it shows has changed."""
 
 
 async def ask_first(call: CallState) -> None:
@@ -38,10 +42,15 @@ async def ask_first(call: CallState) -> None:
     except OtherSecretError as error:
         call.attempt.refuse(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
         raise call.attempt.signal() from error
-    if call.question is None or (call.effect is not None and call.effect.unsettled):
-        return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
+    if call.question is None:
+        return
     attempt, key = call.attempt, call.call.key
     asked = _last_question(call)
+    changed = asked is not None and SHOWN in differing(question_of(asked), call.question)
+    if call.effect is not None and call.effect.unsettled:
+        if changed:
+            call.hold("a value that its approval showed has changed since, so it is not sent again")
+        return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
     if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.waits.marks:
         # An answered call waits for no person, so it must not stop a body that goes on beside it.
         attempt.resting.open(key)
@@ -53,6 +62,8 @@ async def ask_first(call: CallState) -> None:
     attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)
+    if changed and _last_question(call) == asked:  # A used approval covers retries, but not of other values.
+        raise _conflict(call, [SHOWN])
 
 
 async def _ask(call: CallState, question: Question) -> c.Outcome:
@@ -83,7 +94,7 @@ def _raise_refused(call: CallState, question: Question, refused: c.Refused) -> N
 def check_unchanged(call: CallState, question: Question) -> None:
     """Raise EffectConflict if a mutable argument, such as a list, has changed since the approval."""
     asked = question.fingerprints
-    if (now := _sealed(call, asked)) != asked:
+    if (now := _sealed(call, question)) != asked:
         raise _conflict(call, [name for name in now if now[name] != asked.get(name)])
 
 
@@ -98,7 +109,7 @@ def _question(call: CallState) -> Question | None:
     asked, approval = _last_question(call), spec.approval
     if asked is None and not call.unapproved and (approval is None or not approval.is_needed(arguments)):
         return None
-    prints = _sealed(call, None if asked is None else question_of(asked).fingerprints)
+    prints = _sealed(call, None if asked is None else question_of(asked))
     default = Asked(("Call ", spec.name, "?"), tuple(call.call.fingerprints))
     text, not_shown = default if approval is None else approval.asked(arguments)
     return Question(
@@ -111,9 +122,19 @@ def _question(call: CallState) -> Question | None:
     )
 
 
-def _sealed(call: CallState, like: dict[str, str] | None) -> dict[str, str]:
-    prints = fingerprints(call.call.arguments, call.spec.ignore, owner=call.spec.name, whole=True)
-    return call.attempt.runtime.seals.whole(like, prints, call.attempt.run_id)
+def _sealed(call: CallState, asked: Question | None) -> dict[str, str]:
+    """Return the call's fingerprints. They equal those of ``asked`` if that question describes this call."""
+    approval, arguments = call.spec.approval, call.call.arguments
+    like = None if asked is None else asked.fingerprints
+    prints = fingerprints(arguments, call.spec.ignore, owner=call.spec.name, whole=True)
+    sealed = call.attempt.runtime.seals.whole(like, prints, call.attempt.run_id)
+    if asked is not None and SHOWN in asked.fingerprints:
+        sealed[SHOWN] = asked.fingerprints[SHOWN]
+    if asked is not None and approval is not None and approval.may_change(arguments):
+        values = approval.asked(arguments).text[1::2]
+        if values != asked.text[1::2]:
+            sealed[SHOWN] = fingerprint(values, whole=True)
+    return sealed
 
 
 def _rejected(call: CallState, answer: MarkRow) -> EffectRejected:

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog._base.printable import spelled_out
 from effectlog._base.validation import seconds
-from effectlog._core.keys.template import Field, Template
-from effectlog.codec.classes import is_namedtuple, is_record, state_of
+from effectlog._core.keys.template import Field, Template, is_whole
+from effectlog.codec import form_of
+from effectlog.codec.classes import is_namedtuple, is_pydantic, is_record, state_of
+from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -56,6 +58,10 @@ class Approval:
     def asked(self, arguments: Mapping[str, Any]) -> Asked:
         """Render the question for one call. Raises KeyTemplateError if the template can't be filled in."""
         return self._text.render(arguments)
+
+    def may_change(self, arguments: Mapping[str, Any]) -> bool:
+        """Whether the question shows an argument, such as a row, that can change under one fingerprint."""
+        return not all(is_whole(arguments[name]) for name in self._text.fields)
 
     def is_needed(self, arguments: Mapping[str, Any]) -> bool:
         """Whether this call needs an approval. Exceptions from ``approval_if`` propagate."""
@@ -141,6 +147,7 @@ class QuestionText(Template):
         if not isinstance(template, str) or not template.strip():
             raise self._error("approval= is the text that a person reads: give a template that is not empty")
         self._parts = tuple(self._parse(template, self._names))
+        self.fields = frozenset(part.root for part in self._parts if isinstance(part, Field))
 
     def render(self, arguments: Mapping[str, Any]) -> Asked:
         """Render the question for one call. An object is shown with all its fields.
@@ -161,7 +168,9 @@ class QuestionText(Template):
                 f"its approval text would have {length} characters, but a person can't check more "
                 f"than {MAX_TEXT_LENGTH}; use fields that identify the values, such as {{order.id}}"
             )
-        return Asked(text, tuple(name for name in self._names if name not in whole))
+        return Asked(
+            text, tuple(name for name in self._names if name not in whole or rows_in(arguments[name]))
+        )
 
     def _text(self, arguments: Mapping[str, Any], whole: Mapping[str, str]) -> tuple[str, ...]:
         parts = [""]
@@ -195,6 +204,8 @@ def _text(value: Any, shown: Callable[[Any], str] = repr) -> str:
         return f"{cls.__name__}.{value.name}"
     if is_namedtuple(cls):
         return _called(cls, zip(cls._fields, value, strict=True), shown(value))
+    if is_pydantic(cls) and form_of(cls):  # SQLModel's own text has the order in which fields were loaded.
+        return _called(cls, [(name, getattr(value, name)) for name in cls.__pydantic_fields__], shown(value))
     if is_record(cls):
         state = state_of(value)
         extra = [pair for given in state.undeclared.values() for pair in given.items()]
