@@ -17,6 +17,11 @@ STORED_AS = {
     "effectlog.destinations:Verdict": "effectlog.contract:Verdict",
     "effectlog._core.runs.find:ListedRun": "effectlog.runs.find:ListedRun",
     "effectlog._core.runs.records:Unreadable": "effectlog.runs.records:Unreadable",
+    # Python 3.13 alone defines paths in a private module.
+    **{
+        f"pathlib._local:{name}": f"pathlib:{name}"
+        for name in ("PosixPath", "PurePosixPath", "WindowsPath", "PureWindowsPath")
+    },
 }
 """The name that the codec stores for a class that users' values may hold. Earlier builds know no other."""
 

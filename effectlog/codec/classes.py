@@ -1,9 +1,8 @@
 """Finds storable classes, reads and rebuilds their instances, and refuses other values.
 
-The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. A class is
-found through an annotation, a registration or an already imported module. The search reads only
-``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``. The codec never
-imports pydantic, because a process that has a model has already imported it.
+The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. Any other needs
+a ``Form``. A class is found through an annotation, a registration or an already imported module. The search
+reads only ``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``.
 
 Objects are rebuilt without calling ``__init__``, as in ``copy``, because the stored state has already
 passed through the constructor, validators and ``__post_init__``. A msgspec Struct can only be created
@@ -13,6 +12,7 @@ through its constructor, so its ``__post_init__`` runs and its fields are then r
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import io
 import reprlib
 import sys
@@ -21,8 +21,9 @@ import typing
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator
 from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial, wraps
 from pathlib import PurePath
 from typing import Any, TypeVar
 from uuid import UUID
@@ -34,8 +35,12 @@ from effectlog._compat.earlier_paths import loaded
 
 C = TypeVar("C", bound=type)
 
+REGISTER = "call effectlog.codec.register(cls, encode=…, decode=…) for its class"
+"""The cure for any class, as the end of a refusal."""
+
 SUBCLASSED = (str, int, float, bytes, list, dict, tuple, set, frozenset)
-_FIXED = (*SUBCLASSED, bool, object, Counter, OrderedDict, defaultdict, date, datetime, time, timedelta, UUID)
+_FIXED: tuple[type, ...] = (*SUBCLASSED, bool, object, Counter, OrderedDict, defaultdict, Decimal, UUID)
+_FIXED += (date, datetime, time, timedelta)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -57,6 +62,8 @@ class Form:
     """Whether ``decode`` reads a database, so that displaying a run must not call it."""
     parse: Callable[[Any, Any], Any] | None = None
     """Replaces ``decode`` for the plain JSON that a person gives."""
+    lossless: bool = False
+    """Whether a decoded copy is as good as the original, so that the first caller gets the copy too."""
 
 
 _registered: dict[str, type] = {}
@@ -94,7 +101,8 @@ def register(
     elif cls in _FIXED:
         raise TypeError(f"the stored form of {type_name(cls)} is fixed; register a subclass of your own")
     else:
-        _forms[cls] = Form(encode, decode if subclasses else lambda _, stored: decode(stored)), subclasses
+        without_class = wraps(decode, updated=())(lambda _, stored: decode(stored))
+        _forms[cls] = Form(encode, decode if subclasses else without_class), subclasses
     for name in (_raw_name(cls), *aliases):
         _registered[name] = cls
     return cls
@@ -246,7 +254,8 @@ def field_names(cls: Any) -> tuple[str, ...]:
     if issubclass(cls, msgspec.Struct):
         return tuple(cls.__struct_fields__)
     if cls.__new__ is not object.__new__:
-        raise RefusalError("its class has its own __new__, so fields can't rebuild it", type_name(cls))
+        reason = f"its class has its own __new__, so fields can't rebuild it: {REGISTER}"
+        raise RefusalError(reason, type_name(cls))
     if is_pydantic(cls):
         return tuple(cls.__pydantic_fields__)
     return tuple(field.name for field in dataclasses.fields(cls))
@@ -363,7 +372,6 @@ _REASONS: tuple[tuple[type | tuple[type, ...], str], ...] = (
     (io.IOBase, "an open file belongs to its process: use its content or its path"),
     (Iterator, "it can be read only once: materialise it with `list(...)`"),
     ((bytearray, memoryview), "convert it with `bytes(...)`"),
-    (PurePath, "use its text: `str(...)`"),
 )
 
 
@@ -372,14 +380,14 @@ def reason_against(value: Any) -> str:
     for kinds, reason in _REASONS:
         if isinstance(value, kinds):
             return reason
-    if callable(value):
+    if isinstance(value, (type, partial)) or inspect.isroutine(value):
         return "code can't be stored: use a value, or a name by which the code is found again"
     if (from_pydantic := _pydantic_reason(type(value))) is not None:
         return from_pydantic
     base = next((base.__name__ for base in SUBCLASSED if isinstance(value, base)), None)
     if base is not None:
-        return f"a subclass of {base} would lose its type when decoded: use a plain {base}"
-    return "use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct"
+        return f"a subclass of {base} would lose its type when decoded: use a plain {base}, or {REGISTER}"
+    return f"use plain values, a dataclass, an enum, a pydantic model or a msgspec Struct, or {REGISTER}"
 
 
 def _pydantic_reason(cls: type) -> str | None:
@@ -389,5 +397,5 @@ def _pydantic_reason(cls: type) -> str | None:
     if hasattr(cls, "__fields_set__") and hasattr(cls, "__fields__"):
         return "it is a model of pydantic 1: use its `.dict()`, or make it a model of pydantic 2"
     if cls.__module__.partition(".")[0] in ("pydantic", "pydantic_core"):
-        return "use its text: `str(...)`"
+        return f"use its text, `str(...)`, or {REGISTER}"
     return None

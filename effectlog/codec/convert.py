@@ -26,9 +26,12 @@ from effectlog.codec.classes import (
     is_namedtuple,
     is_pydantic,
     is_record,
+    is_storable,
     item,
+    registered_form,
     type_name,
 )
+from effectlog.codec.forms import content_of, form_of
 from effectlog.codec.json_codec import MAX_DEPTH, Tagger
 from effectlog.errors import DecodingError, EncodingError
 
@@ -199,6 +202,11 @@ def convert(value: object, annotation: Any) -> Any:
 
 
 def _convert(value: object, annotation: Any) -> Any:
+    if any(is_storable(cls) and registered_form(cls) for cls in classes_in(annotation)):
+        with suppress(Exception):  # msgspec and pydantic would read it by its fields, and still may.
+            return (
+                _instance(annotation, value) if isinstance(annotation, type) else _by_parts(value, annotation)
+            )
     if any(is_pydantic(cls) for cls in classes_in(annotation)):
         return sys.modules["pydantic"].TypeAdapter(annotation).validate_python(value)
     try:
@@ -213,11 +221,23 @@ def _has_text_keys(value: object) -> bool:
 
 
 def _instance(cls: type, value: object) -> object:
+    cls = typing.get_origin(cls) or cls
     if isinstance(value, cls):
         return value
+    if (form := form_of(cls)) and (build := form.parse or form.decode):
+        return build(cls, convert(value, _taken_by(build)))
     if is_pydantic(cls):
         return getattr(cls, "model_validate")(value)  # noqa: B009 - untyped without pydantic
     raise ValueError(f"expected {type_name(cls)}, got {type_name(type(value))}")
+
+
+def _taken_by(decode: Callable[..., Any]) -> Any:
+    """Return the type that a ``decode=`` declares for the stored value, so that "1.10" can become a Decimal."""
+    try:
+        parameters = inspect.signature(decode, eval_str=True).parameters.values()
+        return [one.annotation for one in parameters if one.default is one.empty][-1]
+    except Exception:  # A builtin has no signature, and an annotation may not resolve.
+        return Any
 
 
 def _by_parts(value: Any, annotation: Any) -> Any:
@@ -364,10 +384,9 @@ def plain(value: object, what: str) -> Any:
         ) from error
 
 
-def _dumped(value: Any) -> Mapping[str, Any]:
-    """Convert an object that has a pydantic-style ``model_dump`` method to JSON values."""
+def _dumped(value: Any) -> Any:
+    """Convert an object that has a pydantic-style ``model_dump`` method, or a form, to JSON values."""
     dump = getattr(value, "model_dump", None)
-    if dump is None:
+    if (dumped := content_of(value) if dump is None else dump(mode="json")) is NotImplemented:
         raise TypeError(f"a {type_name(type(value))} can't be converted to JSON")
-    dumped: Mapping[str, Any] = dump(mode="json")
     return dumped

@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from contextlib import suppress
 from functools import lru_cache
+from importlib import import_module
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from effectlog.codec import classes, orm_rows
+from effectlog.codec import classes, http_responses, orm_rows, plain_like, stripe_objects
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -22,8 +24,30 @@ _LIBRARIES: tuple[tuple[str, Callable[[type], Form | None]], ...] = (
 )
 """A function is called only if the program has imported the module beside it."""
 
+# Classes are named and not imported. The first table has their subclasses too.
+_FAMILIES = {
+    "stripe._stripe_object.StripeObject": stripe_objects.OBJECT,
+    "django.utils.functional.Promise": plain_like.LAZY_TEXT,
+    "pydantic.networks._BaseUrl": plain_like.TEXT,
+    "pydantic.networks._BaseMultiHostUrl": plain_like.TEXT,
+    "pydantic_core._pydantic_core.Url": plain_like.TEXT,
+    "pydantic_core._pydantic_core.MultiHostUrl": plain_like.TEXT,
+}
+_RESPONSES = ("requests.models.Response", "httpx.Response", "httpx2.Response")
+
+_IMPORTED_TO_REPLAY = {
+    "stripe",
+    "requests.models",
+    "httpx",
+    "httpx2",
+    "markupsafe",
+    "django.utils.safestring",
+}
+_IMPORTED_TO_REPLAY |= {"pydantic.networks", "pydantic_core._pydantic_core"}
+"""The only modules that decoding imports. A program may import one inside an effect that a replay skips."""
+
 stored_classes: set[type] = set()
-"""The classes whose instances this process has stored in a form."""
+"""The classes whose instances this process has stored in a form that may leave something out."""
 
 
 def form_of(cls: type) -> Form | None:
@@ -33,14 +57,46 @@ def form_of(cls: type) -> Form | None:
 
 @lru_cache(maxsize=1024)  # None stays right, because a library's classes don't exist before its import.
 def _own_form(cls: type) -> Form | None:
-    forms = (find(cls) for module, find in _LIBRARIES if module in sys.modules)
-    return next(filter(None, forms), None)
+    names = [classes.type_name(base) for base in cls.__mro__]
+    if names[0] in _RESPONSES:
+        return http_responses.RESPONSE
+    if issubclass(cls, PurePath) and names[0].startswith("pathlib."):
+        return plain_like.TEXT
+    found = [*map(_FAMILIES.get, names), *(find(cls) for module, find in _LIBRARIES if module in sys.modules)]
+    return next(filter(None, found), None) or plain_like.subclass_form(cls)
+
+
+def stored_class(name: str, annotation: Any, *, may_import: bool) -> type | None:
+    """Return the class that is stored under ``name``, or None if this process lacks it."""
+    if (cls := classes.known(name, annotation)) is not None:
+        return cls
+    module = "stripe" if name.startswith("stripe.") else name.partition(":")[0]
+    if may_import and module in _IMPORTED_TO_REPLAY:
+        with suppress(ImportError):
+            import_module(module)
+    is_stripe = module == "stripe" and sys.modules.get(module) is not None
+    found = stripe_objects.find_class(name) if is_stripe else classes.known(name, annotation)
+    return found if isinstance(found, type) else None
+
+
+def readable(name: str, stored: Any) -> Any:
+    """Return the part of a stored form that a person reads."""
+    return stored[0] if name.startswith("stripe.") else stored
+
+
+def content_of(value: Any) -> Any:
+    """Return the readable part of the value's form, or ``NotImplemented``. Never raises or queries."""
+    cls = type(value)
+    with suppress(Exception):
+        if (form := form_of(cls)) and not form.queries:
+            return readable(cls.__module__, form.encode(value))
+    return NotImplemented
 
 
 def for_first_caller(value: T, copy: T) -> T:
-    """Return ``value`` if any part of it was stored in a form, and otherwise its decoded ``copy``.
+    """Return ``value`` if a form may have left out any part of it, and otherwise its decoded ``copy``.
 
-    A form may leave something out, such as an API key, which the caller that made the value still needs.
+    The caller that made the value may need what was left out, such as an API key.
     """
     if not stored_classes or type(value) in _ATOMS:
         return copy

@@ -363,7 +363,7 @@ class Tagger:
             return stored
         if form.decode is None:
             return self.tag(stored, depth - 1)
-        if not self._canonical:
+        if not (self._canonical or form.lossless):
             forms.stored_classes.add(cls)
         return {TAG: "custom", "c": self._name(form.stored_as or cls), "v": self.tag(stored, depth - 1)}
 
@@ -468,6 +468,8 @@ class _Untagger:
 
     def __init__(self, annotation: Any) -> None:
         self._annotation = annotation
+        self._left_stored = 0
+        """How many parts have become a ``StoredValue``, which no form's ``decode`` expects."""
 
     def untag(self, node: Any) -> Any:
         """Decode ``node``. Raises ``RefusalError``, or any other exception if the node is damaged."""
@@ -542,11 +544,13 @@ class _Untagger:
 
     def custom(self, node: dict[str, Any]) -> Any:
         """Decode an instance of a class that has a form."""
+        before = self._left_stored
         name, stored, showing = node["c"], self.untag(node["v"]), _showing.get()
-        cls = classes.known(name, self._annotation)
+        cls = forms.stored_class(name, self._annotation, may_import=not showing)
         form = None if cls is None else forms.form_of(cls)
-        if showing and (form is None or form.queries):
-            return StoredValue(name, stored)
+        if showing and (form is None or form.queries or self._left_stored > before):
+            self._left_stored += 1
+            return StoredValue(name, forms.readable(name, stored))
         if form is None or form.decode is None:
             raise RefusalError(
                 "this process lacks the class or its decode=: import the module that defines the class, and "

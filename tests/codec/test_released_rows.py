@@ -11,14 +11,27 @@ import math
 from collections import Counter, OrderedDict, defaultdict
 from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from codec_samples import Address, Colour, Event, Item, Money, Order, Pair, Point, Rights, Size
+from codec_samples import (
+    Address,
+    Colour,
+    DictKind,
+    Event,
+    Item,
+    Money,
+    Order,
+    Pair,
+    Point,
+    Rights,
+    Size,
+    TextKind,
+)
 
 from effectlog.codec import JsonCodec, fingerprint
 from effectlog.codec.json_codec import _BUILDERS
@@ -73,6 +86,9 @@ VALUES: dict[str, Any] = {
     "struct": Event("e", Money(cents=1)),
     "model": Address(street="Rue", zip="75"),
     "unset": msgspec.UNSET,
+    "path": PurePosixPath("/a/b"),
+    "subclass of str": TextKind("a"),
+    "subclass of dict": DictKind(a=(1,)),
 }
 
 

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import enum
 import io
-import re
 import socket
 import sys
 import threading
 from dataclasses import dataclass
-from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
-from codec_samples import Colour, DictKind, Item, ListKind, NumberKind, OwnNew, TextKind
+from codec_samples import Colour, DictKind, Item, ListKind, NumberKind, OwnNew
 
 from effectlog.codec import JsonCodec, classes, register
 from effectlog.errors import EncodingError
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 codec = JsonCodec()
 
@@ -45,9 +46,9 @@ def test_the_caller_names_the_root() -> None:
 
 
 def test_a_key_or_a_member_of_a_set_is_named() -> None:
-    assert refusal({Path("a"): 1}).type_name == f"{type(Path()).__module__}.PosixPath"
-    assert "PosixPath" in refusal({Path("a"): 1}).path
-    assert "PosixPath" in refusal({Path("a")}).path
+    assert refusal({range(3): 1}).type_name == "range"
+    assert "range(0, 3)" in refusal({range(3): 1}).path
+    assert "range(0, 3)" in refusal({range(3)}).path
 
 
 def test_a_generator_is_refused_with_the_advice_to_materialise_it() -> None:
@@ -74,17 +75,14 @@ def test_what_belongs_to_a_process_is_refused(tmp_path: Path) -> None:
     assert "code" in str(refusal(lambda: 1))
     assert "code" in str(refusal(Item))
     assert "bytes(...)" in str(refusal(bytearray(b"x")))
-    assert "`str(...)`" in str(refusal(Path("x")))
     assert refusal(io.BytesIO()).type_name == "_io.BytesIO"
 
 
-@pytest.mark.parametrize(
-    "value",
-    [TextKind("a"), NumberKind(1), ListKind([1]), DictKind(a=1)],
-    ids=lambda value: re.sub(r" at 0x\w+", "", repr(value)),
-)
-def test_a_subclass_of_a_builtin_is_never_downgraded(value: object) -> None:
-    assert "subclass of" in str(refusal([value]))
+@pytest.mark.parametrize(("cls", "content"), [(NumberKind, 1), (ListKind, [1]), (DictKind, {"a": 1})])
+def test_a_subclass_of_a_builtin_never_loses_its_attributes(cls: type, content: object) -> None:
+    value = cls(content)
+    value.unit = "kg"
+    assert "register(cls, encode=…, decode=…)" in str(refusal([value]))
 
 
 def test_a_cycle_or_great_depth_is_refused_without_a_recursion_error() -> None:

@@ -23,6 +23,7 @@ from effectlog._core.runs.find import moment_of
 from effectlog._core.runs.records import effect_record, is_in_doubt
 from effectlog._core.runs.resolve import effect_of
 from effectlog.clock import utc
+from effectlog.codec import decode_to_show
 from effectlog.codec.convert import as_floats, has_digits, numbers_like
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
@@ -378,7 +379,7 @@ def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Itera
     for effect in effects:
         if effect.name == name and effect.state is EffectState.COMPLETED and not is_answered(effect):
             try:
-                yield log.codec.decode(effect.result or b"")
+                yield decode_to_show(log.codec, effect.result or b"")
             except DecodingError:
                 yield object()  # This process can't load the result's class.
 

@@ -28,6 +28,8 @@ from effectlog._base.model import (
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc
+from effectlog.codec import StoredValue, decode_to_show
+from effectlog.codec.forms import content_of, readable
 from effectlog.errors import DecodingError
 from effectlog.store.rules.late_outcomes import executing_now
 
@@ -168,7 +170,7 @@ def _value(data: bytes | None, codec: Codec) -> Any:
     if data is None:
         return None
     try:
-        return codec.decode(data)
+        return decode_to_show(codec, data)
     except DecodingError as error:
         return Unreadable(str(error), data.decode("utf-8", "replace"))
 
@@ -216,6 +218,9 @@ def jsonable(value: Any) -> Any:
 def _container(value: Any) -> Any:
     if isinstance(value, RunRecord) and isinstance(unreadable := value.args.get("unreadable"), Unreadable):
         value = dataclasses.replace(value, args=_as_arguments(jsonable(unreadable)))
+    content = value.value if isinstance(value, StoredValue) else content_of(value)
+    if content is not NotImplemented:
+        return jsonable(content)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: jsonable(getattr(value, field.name)) for field in dataclasses.fields(value)}
     if isinstance(value, Mapping):
@@ -241,6 +246,8 @@ def _untagged(stored: Any) -> Any:
     match stored:
         case {"!": "dict" | "counter" | "ordereddict" | "defaultdict", "v": list(pairs)}:
             return {_json_key(_untagged(key)): _untagged(item) for key, item in pairs}
+        case {"!": "custom", "c": str(name), "v": value}:
+            return _untagged(readable(name, value))
         case {"!": _, "v": dict(fields), "x": dict(others)}:
             return _untagged(fields | others)
         case {"!": _, "v": value}:

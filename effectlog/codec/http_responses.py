@@ -1,0 +1,79 @@
+"""The forms of the responses of requests, httpx and httpx2. They keep nothing that authenticates a caller."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import suppress
+from datetime import timedelta
+from typing import Any
+from urllib.parse import urlsplit
+
+from effectlog.codec.classes import Form, RefusalError, type_name
+
+_CREDENTIALS = ("set-cookie", "set-cookie2", "cookie", "authorization", "proxy-authorization")
+
+
+def _encode(response: Any) -> dict[str, Any]:
+    held, is_httpx = vars(response), hasattr(response, "reason_phrase")
+    # Reading a stream here would take it from the caller, and may never end.
+    if held.get("_content", False) is False and (is_httpx or response.raw is not None):
+        raise RefusalError(
+            f"its body is a stream that is not loaded: use {'`.read()`' if is_httpx else '`.content`'} before you "
+            "return it, or return what you need of it",
+            type_name(type(response)),
+        )
+    request = held.get("_request" if is_httpx else "request")
+    url = urlsplit(str((request and request.url if is_httpx else response.url) or ""))
+    headers = response.headers.multi_items() if is_httpx else response.headers.items()
+    body, seconds = response.content or b"", 0.0
+    with suppress(RuntimeError):  # httpx has no time for a response that no client has received.
+        seconds = response.elapsed.total_seconds()
+    with suppress(UnicodeDecodeError):  # A person can read text in the run's record.
+        body = body.decode()
+    return {
+        "status": response.status_code,
+        "reason": response.reason_phrase if is_httpx else response.reason,
+        "method": request.method if request else "GET",
+        "url": url._replace(netloc=url.netloc.rpartition("@")[2], query="", fragment="").geturl(),
+        "headers": [[name, text] for name, text in headers if name.lower() not in _CREDENTIALS],
+        "encoding": response.encoding,
+        "seconds": seconds,
+        "body": body,
+    }
+
+
+def _decode(cls: Any, stored: Any) -> Any:
+    """Rebuild a response. A person's answer may lack all but the status, and have JSON as its body."""
+    if not isinstance(stored, dict) or not isinstance(stored.get("status", ""), int | None):
+        raise TypeError('give the response as {"status": 200, "body": …}')
+    library = sys.modules[cls.__module__.partition(".")[0]]
+    body, headers = stored.get("body", ""), stored.get("headers", [])
+    method, url, reason = stored.get("method", "GET"), stored.get("url", ""), stored.get("reason")
+    if not isinstance(body, bytes):
+        body = (body if isinstance(body, str) else json.dumps(body)).encode()
+    if library.__name__ == "requests":
+        response = cls()
+        response.status_code, response.reason, response.url = stored["status"], reason, url
+        response._content, response._content_consumed = body, True
+        response.headers.update(headers)
+        response.request = request = library.PreparedRequest()
+        request.method, request.url, request.headers = method, url, type(response.headers)()
+    else:
+        extensions = {"reason_phrase": reason.encode()} if reason else {}
+        response = cls(
+            stored["status"], content=body, request=library.Request(method, url), extensions=extensions
+        )
+        # They are set last, or httpx would decompress the body again.
+        response.headers = library.Headers(headers, encoding="utf-8")
+    response.encoding = stored.get("encoding", "utf-8")
+    response.elapsed = timedelta(seconds=stored.get("seconds", 0))
+    return response
+
+
+def _identity(response: Any) -> list[Any]:
+    stored = _encode(response)
+    return [stored["status"], stored["url"], stored["body"]]
+
+
+RESPONSE = Form(_encode, _decode, _identity)
