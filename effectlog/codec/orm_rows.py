@@ -31,6 +31,8 @@ _ATOMS = frozenset({str, int, float, bool, bytes, type(None)})
 _HOOKS = ("refresh_from_db", "save", "delete", "__getstate__")
 """The methods that load a row first. Django calls the first for a missing field, and the last to copy."""
 _BATCH = 200
+_MOST_ENCODED = 1_000_000
+"""Ends the search if an ``encode=`` returns new instances of its own class for ever."""
 
 
 def django_form(cls: type) -> Form | None:
@@ -150,7 +152,7 @@ def rows_in(value: Any) -> list[Any]:
     """Return the Django rows in a value, at any depth."""
     if "django.db.models" not in sys.modules or type(value) in _ATOMS:
         return []
-    return [part for part in _parts(value) if _is_row(part) and not registered_form(type(part))]
+    return [part for part in _parts(value) if _is_row(part)]
 
 
 def _is_row(value: object) -> bool:
@@ -160,7 +162,7 @@ def _is_row(value: object) -> bool:
 def _parts(value: Any) -> Iterator[Any]:
     """Yield the value and what the codec would store of it, except atoms. Each part comes once."""
     lazy = getattr(sys.modules.get("django.utils.functional"), "SimpleLazyObject", ())
-    waiting, seen = deque([value]), {}
+    waiting, seen, encoded = deque([value]), {}, 0
     while waiting:
         part = waiting.popleft()
         cls = type(part)
@@ -169,6 +171,10 @@ def _parts(value: Any) -> Iterator[Any]:
         seen[id(part)] = part  # Kept, so that its id is not reused.
         if issubclass(cls, lazy):
             waiting.append(_unwrapped(part))
+            continue
+        if form := registered_form(cls):
+            with suppress(Exception):  # The codec reports it.
+                waiting += [form.encode(part)] if (encoded := encoded + 1) < _MOST_ENCODED else []
             continue
         yield part
         if issubclass(cls, dict):
@@ -220,10 +226,12 @@ def _with_fresh(rows: Iterable[Any]) -> list[tuple[Any, Any]]:
             groups[type(row), _database(row), repeats[place]][key] = row
     pairs = []
     for (model, alias, _), group in groups.items():
-        pks, found = [_pk(model, key) for key in group], {}
+        pks = [_pk(model, key) for key in group]
+        found: dict[Any, Any] = {}
         for start in range(0, len(pks), _BATCH):
             batch = model._base_manager.using(alias).filter(pk__in=pks[start : start + _BATCH])
-            found |= {_key(fresh): fresh for fresh in _query(partial(list, batch))}
+            _query(batch.__len__)  # The QuerySet keeps the rows.
+            found |= {_key(fresh): fresh for fresh in batch}
         pairs += [(row, found.get(key)) for key, row in group.items()]
     return pairs
 

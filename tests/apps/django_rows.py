@@ -44,7 +44,7 @@ from django.test.utils import CaptureQueriesContext  # noqa: E402
 from django.utils.functional import SimpleLazyObject  # noqa: E402
 
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect  # noqa: E402
-from effectlog.codec import JsonCodec, fingerprint  # noqa: E402
+from effectlog.codec import JsonCodec, fingerprint, register  # noqa: E402
 from effectlog.codec.orm_rows import check_saved, load, off_loop, refresh, rows_in  # noqa: E402
 
 
@@ -158,6 +158,12 @@ class Basket:
     orders: list[Order]
 
 
+class Box:
+    def __init__(self, row: Any) -> None:
+        self.row = row
+
+
+register(Box, encode=lambda box: box.row, decode=Box)
 codec, sent = JsonCodec(), []
 TWICE = Retry(max_attempts=2, delay=0.0)
 
@@ -327,6 +333,7 @@ class Unsaved(unittest.TestCase):
         order = Order.objects.create(customer=Customer.objects.create())
         order.customer.name = "Bea"
         self.refused(order, r"the related effectlog.Customer \d+ differs from it in name")
+        self.refused(Box(order.customer), "differs from it in name")
         Order.objects.filter(pk=order.pk).delete()
         self.refused(order, "is not there any more")
 
