@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 import copy
 import dataclasses
+import json
 import pickle
 import sys
 import tempfile
@@ -44,7 +45,7 @@ from django.test.utils import CaptureQueriesContext  # noqa: E402
 from django.utils.functional import SimpleLazyObject  # noqa: E402
 
 from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect  # noqa: E402
-from effectlog.codec import JsonCodec, fingerprint, register  # noqa: E402
+from effectlog.codec import JsonCodec, convert, fingerprint, register  # noqa: E402
 from effectlog.codec.orm_rows import check_saved, load, off_loop, refresh, rows_in  # noqa: E402
 
 
@@ -193,6 +194,7 @@ class Rows(unittest.TestCase):
         customer = Customer.objects.create(pk=7007)
         form = b'{"model":"effectlog.Customer","db":"default","pk":7007}'
         assert codec.encode(customer) == b'{"!":"custom","c":"django.db.models.base:Model","v":%b}' % form
+        assert convert(7007, Customer).name == convert(json.loads(form), Customer).name == "Ann"
 
     def test_a_row_that_is_not_loaded_serves_as_the_row_did(self) -> None:
         order = Order.objects.create()

@@ -74,7 +74,7 @@ def session(tmp_path: Path) -> Iterator[Session]:
 
 @pytest.mark.parametrize("cls", [Invoice, Voucher])
 def test_a_row_has_one_fingerprint_in_every_state_and_needs_no_query(session: Session, cls: Any) -> None:
-    row, other, queries = session.get_one(cls, 1), session.get_one(cls, 2), list[Any]()
+    row, other, queries = session.get(cls, 1), session.get(cls, 2), list[Any]()
     event.listen(engines[0], "before_cursor_execute", lambda *query: queries.append(query))
     first, row.cents = fingerprint(row), 80
     assert first == fingerprint(row) != fingerprint(other)
@@ -129,7 +129,7 @@ def reserve(row: Any) -> None:
 @durable_task(retry=Retry(max_attempts=2, delay=0.0))
 def pay(row: Any, undoable: bool = False) -> None:
     with Session(engines[0]) as session:
-        found = session.get_one(Invoice, row)
+        found = session.get(Invoice, row)
         (reserve if undoable else charge)(found)
         found.cents -= 50
         session.commit()
@@ -140,7 +140,7 @@ def pay(row: Any, undoable: bool = False) -> None:
 async def test_an_effect_replays_although_its_row_has_changed(session: Session, tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
         await log.run(pay, 1)
-    assert (sent, session.get_one(Invoice, 1).cents) == ([100], 0)
+    assert (sent, session.get(Invoice, 1).cents) == ([100], 0)
 
 
 @pytest.mark.parametrize("cls", [Invoice, Voucher, Fee])

@@ -69,7 +69,7 @@ def pay(payout: Payout) -> None:
 @durable_task(retry=Retry(max_attempts=2, delay=0.0))
 def pays() -> None:
     with Session(bank["engine"]) as session:
-        pay(session.get_one(Payout, 1))
+        pay(session.get(Payout, 1))
 
 
 @effect(key="buy", approval="Buy {quote}?")
