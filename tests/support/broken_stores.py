@@ -277,3 +277,31 @@ class ForgetsUndos(DictStore):
             for mark in list(working_set.new_marks):
                 working_set.remove_mark(mark)
         return outcome
+
+
+class ClaimsWithoutContext(DictStore):
+    """Stores the carried values and leaves them out of a claim, so an attempt runs for the default tenant."""
+
+    def perform(self, db: Database, command: c.Command) -> c.Outcome:
+        outcome = super().perform(db, command)
+        if isinstance(outcome, c.Claimed):
+            return replace(outcome, runs=tuple(replace(run, carried=None) for run in outcome.runs))
+        return outcome
+
+
+class KeepsOldErrorFields(DictStore):
+    """Writes a run's error fields as it writes a result: None leaves the stored ones."""
+
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        outcome = super().decide(db, working_set, command)
+        for run_id in working_set.changed_runs:
+            row = working_set.runs[run_id]
+            row.error_fields = row.error_fields or db.runs[run_id].error_fields
+        return outcome
+
+
+class DropsTheFieldsOfEffects(DictStore):
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        if isinstance(command, c.FinishEffect):
+            command = replace(command, error_fields=None)
+        return super().decide(db, working_set, command)

@@ -72,6 +72,7 @@ class Database:
 
 class DictStore:
     name = "dictionaries"
+    keeps_context = True
 
     def __init__(self, shared: list[Database], clock: Clock | None = None) -> None:
         self._shared = shared
@@ -153,7 +154,7 @@ class DictStore:
             row = RunRow(new.id, new.task, RunState.PENDING, new.due_at or 0.0, waits_since=new.waits_since)
             fields = {
                 name: getattr(new, name)
-                for name in ("correlation_id", "parent_id", "event", "depth", "trace")
+                for name in ("correlation_id", "parent_id", "event", "depth", "trace", "carried")
             }
             db.runs[new.id] = StoredRun(
                 row, new.args, working_set.now, scope=new.scope, idempotency_key=new.idempotency_key, **fields
@@ -186,7 +187,8 @@ class DictStore:
                 db.runs[run_id].effects.append(effect)
         for run_id in working_set.changed_runs:
             db.runs[run_id].result = working_set.runs[run_id].result or db.runs[run_id].result
-            working_set.runs[run_id].result = None
+            db.runs[run_id].error_fields = working_set.runs[run_id].error_fields
+            working_set.runs[run_id].result = working_set.runs[run_id].error_fields = None
         used = {(run.scope, run.idempotency_key) for run in db.runs.values()}
         for key in [key for key in db.keys if key not in used]:
             del db.keys[key]
@@ -335,7 +337,7 @@ class DictStore:
     async def ends(self, run_ids: Sequence[str]) -> dict[str, RunEnd | None]:
         runs = {run_id: self._shared[0].runs.get(run_id) for run_id in run_ids}
         return {
-            run_id: RunEnd(run.row.state, run.result, run.row.error) if run else None
+            run_id: RunEnd(run.row.state, run.result, run.row.error, run.error_fields) if run else None
             for run_id, run in runs.items()
             if run is None or run.row.state.settled
         }

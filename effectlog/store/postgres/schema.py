@@ -164,7 +164,8 @@ async def ensure_schema(
             raise
         raise StoreRefused(
             f"{name}: the schema {schema!r} has to be brought up to date, which this role may not do; run "
-            "'effectlog migrate --store URL' with a role that may create tables"
+            "'effectlog migrate --store URL' as the schema's owner, or for a new store with a role that may "
+            "create tables"
         ) from error
 
 

@@ -18,7 +18,7 @@ from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, HEADER, FileGuard
 from effectlog.store.sqlite.liveness import has_live_owner
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
 T = TypeVar("T")
 
@@ -256,13 +256,42 @@ def _migrate(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
     while missing := missing_migrations("sqlite", _applied(connection), name):
         migration = missing[0]
         for statement in _split(migration.script):
-            connection.execute(statement)
+            added = _NEW_COLUMN.search(statement)
+            with _unchecked(connection, added[1]) if added else contextlib.nullcontext():
+                connection.execute(statement)
         connection.execute(
             "INSERT INTO effectlog_migrations (number, name, applied_at) VALUES (?, ?, ?)",
             (migration.number, migration.name, time.time()),
         )
         migrated.append(migration.name)
     return tuple(migrated)
+
+
+_NEW_COLUMN = re.compile(r"^ALTER TABLE (\w+) ADD COLUMN \w+ BLOB;$", re.MULTILINE)
+
+
+@contextlib.contextmanager
+def _unchecked(connection: sqlite3.Connection, table: str) -> Iterator[None]:
+    """Take STRICT off the table while a column of NULLs is added. The transaction hides this from others.
+
+    SQLite would check every row of a strict table. That blocks all writers for seconds per million rows, and
+    one damaged row would fail the migration.
+    """
+
+    def rewrite(sql: str) -> bool:
+        connection.execute("PRAGMA writable_schema = ON")
+        try:
+            return connection.execute(f"UPDATE sqlite_schema SET {sql} AND name = ?", (table,)).rowcount > 0  # noqa: S608
+        finally:
+            connection.execute("PRAGMA writable_schema = RESET")
+
+    try:
+        was_strict = rewrite("sql = substr(sql, 1, length(sql) - 7) WHERE sql LIKE '%) STRICT'")
+    except sqlite3.OperationalError:  # A defensive SQLite, such as Apple's, refuses this and checks the rows.
+        was_strict = False
+    yield
+    if was_strict:
+        rewrite("sql = sql || ' STRICT' WHERE type = 'table'")
 
 
 def _split(script: str) -> list[str]:

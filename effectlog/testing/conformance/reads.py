@@ -22,6 +22,7 @@ READS = Topic("reads")
 
 _HOUR = 3600.0
 _LARGE = 50_000
+_BINARY = b"\x00\xff\n"
 """A result size, in bytes, that is much larger than a run's other columns."""
 
 EVENT = "effectlog.conformance"
@@ -320,3 +321,34 @@ async def _(bench: Bench) -> None:
     waiter = asyncio.create_task(bench.store.changed())
     await bench.create()
     await asyncio.wait_for(waiter, timeout=10)
+
+
+@READS.guarantee("a store that keeps context returns a run's carried values with every claim and read")
+async def _(bench: Bench) -> None:
+    if not getattr(bench.store, "keeps_context", False):
+        return
+    run_id = await bench.create(carried=_BINARY)
+    for attempt in (1, 2):
+        (claimed,) = await bench.claimed("task")
+        equal(claimed.carried, _BINARY, f"the carried values of attempt {attempt}")
+        await bench.release(c.Fence(run_id, attempt))
+    equal((await bench.stored(run_id)).carried, _BINARY, "the carried values of the stored run")
+    equal((await bench.stored(await bench.create())).carried, None, "the carried values of a run without any")
+
+
+@READS.guarantee("a store that keeps context returns an error's fields with that error, and with no other")
+async def _(bench: Bench) -> None:
+    if not getattr(bench.store, "keeps_context", False):
+        return
+    error, fence = ErrorInfo("Declined", "no"), await bench.started()
+    await bench.finish(fence, c.RequestOutcome.FINAL, error=error, error_fields=_BINARY)
+    await bench.finish(fence, c.RequestOutcome.FINAL, error=error, error_fields=b"repeated")
+    equal((await bench.effect(fence.run_id)).error_fields, _BINARY, "the fields of the effect's error")
+    for fields in (_BINARY, None):
+        await bench.end(fence, RunState.FAILED, error=error, error_fields=fields)
+        ends = await bench.store.ends([fence.run_id])
+        equal(ends[fence.run_id], RunEnd(RunState.FAILED, None, error, fields), "the run's end")
+        equal((await bench.stored(fence.run_id)).error_fields, fields, "the fields of the run's error")
+        await bench.do(c.RetryRun(fence.run_id))
+        equal((await bench.stored(fence.run_id)).error_fields, None, "the error fields after a retry")
+        fence = await bench.take(fence.run_id)

@@ -39,7 +39,7 @@ async def main():
 
 asyncio.run(main())
 """
-NAME = "0012_add_labels.sql"
+NAME = "0090_add_labels.sql"
 PLANTED = {
     "sqlite": "CREATE TABLE effectlog_labels (run_id TEXT) STRICT;\n"
     "CREATE INDEX effectlog_runs_by_depth ON effectlog_runs (depth);\n",
@@ -104,8 +104,10 @@ def use(patch: pytest.MonkeyPatch, name: str) -> None:
     patch.setattr(transaction, "execute", using)
 
 
-async def test_a_store_of_the_earlier_build_is_opened_without_a_write(tmp_path: Path) -> None:
+async def test_a_store_that_an_earlier_build_has_used_again_is_opened_without_a_write(tmp_path: Path) -> None:
     path = tmp_path / "runs.db"
+    async with EffectLog(path):
+        pass
     assert on_the_earlier_build(str(path), tmp_path).stdout == "8\n"
     with closing(sqlite3.connect(path)) as other:
         commits = "PRAGMA data_version"
@@ -124,7 +126,7 @@ async def test_an_earlier_build_works_on_a_store_with_a_later_migration_until_th
     with monkeypatch.context() as newer:
         plant(newer, NAME)
         async with EffectLog(store):
-            assert await number_of(NAME, store) == -112
+            assert await number_of(NAME, store) == -190
         done = on_the_earlier_build(store, tmp_path)
         assert done.stdout == "8\n", done.stderr
         async with EffectLog(store) as log:
@@ -132,13 +134,13 @@ async def test_an_earlier_build_works_on_a_store_with_a_later_migration_until_th
             use(newer, NAME)
             await log.enqueue(order)
             await log.enqueue(order)
-        assert await number_of(NAME, store) == 112
+        assert await number_of(NAME, store) == 190
         async with EffectLog(store) as log:
             assert len(await log.list_runs()) == 3
     refused = on_the_earlier_build(store, tmp_path)
-    assert "written by a newer effectlog (schema 112, this one knows 111); upgrade" in refused.stderr
+    assert "written by a newer effectlog (schema 190, this one knows 111); upgrade" in refused.stderr
     with pytest.raises(
-        StoreRefused, match=r"only a newer effectlog can read \(0012_add_labels.sql\); upgrade"
+        StoreRefused, match=r"only a newer effectlog can read \(0090_add_labels.sql\); upgrade"
     ):
         async with EffectLog(store):
             pass
@@ -155,22 +157,22 @@ async def test_what_is_rolled_back_keeps_no_build_out(
             connection.execute("BEGIN IMMEDIATE")
             await log.within(connection).enqueue(order)
             connection.rollback()
-        assert await number_of(NAME, str(path)) == -112
+        assert await number_of(NAME, str(path)) == -190
 
 
 async def test_a_store_gets_the_one_that_it_lacks_though_it_has_a_later_one(
     store: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as newer:
-        plant(newer, "0013_add_more.sql")
+        plant(newer, "0091_add_more.sql")
         async with EffectLog(store):
             pass
     async with EffectLog(store):  # One that knows neither.
         pass
-    plant(monkeypatch, NAME, "0013_add_more.sql")
+    plant(monkeypatch, NAME, "0091_add_more.sql")
     async with EffectLog(store):
         assert await in_store(store, "SELECT count(*) FROM {}labels") == [(0,)]
-        assert sorted(await in_store(store))[:2] == [(-113, "0013_add_more.sql"), (-112, NAME)]
+        assert sorted(await in_store(store))[:2] == [(-191, "0091_add_more.sql"), (-190, NAME)]
 
 
 @pytest.mark.slow
@@ -187,7 +189,7 @@ async def test_an_upgrade_that_has_to_wait_for_a_table_lets_workers_go_on(
             assert refused.value.transient, "a worker would end instead of trying again"
             await log.enqueue(order)
         async with EffectLog(postgres_database):
-            assert await number_of(NAME, postgres_database) == -112
+            assert await number_of(NAME, postgres_database) == -190
 
 
 # Danger: a migration is changed after stores have got it, and stores that name the same ones differ.

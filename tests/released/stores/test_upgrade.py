@@ -120,7 +120,8 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
 )
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
-    first = "is brought up to date by 00" if sample.parent.name == "647e976" else "was up to date"
+    is_current = sample.parent.name not in ("647e976", "6eef58e", "9405030", "19ea5af")
+    first = "was up to date" if is_current else "is brought up to date by 00"
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
     assert {run["id"] for run in listed} == runs.keys()

@@ -89,6 +89,15 @@ MISSING = {
         "the arguments of an undo are stored with a started record, and not without one",
         "an undo begins once, and its run is neither retried nor purged meanwhile",
     ],
+    broken_stores.ClaimsWithoutContext: [
+        "a store that keeps context returns a run's carried values with every claim and read"
+    ],
+    broken_stores.KeepsOldErrorFields: [
+        "a store that keeps context returns an error's fields with that error, and with no other"
+    ],
+    broken_stores.DropsTheFieldsOfEffects: [
+        "a store that keeps context returns an error's fields with that error, and with no other"
+    ],
     broken_stores.StopsAtStrangers: ["runs of other tasks are neither claimed nor in the way"],
 }
 
