@@ -43,7 +43,7 @@ sent: list[int] = []
 @pytest.fixture(autouse=True)
 def _bank(tmp_path: Path) -> Iterator[None]:
     sent.clear()
-    bank.update(engine=create_engine(f"sqlite:///{tmp_path}/bank.db"), rate=1, errors=[])
+    bank.update(engine=create_engine(f"sqlite:///{tmp_path}/bank.db"), rate=1, errors=[], tried=set())
     SQLModel.metadata.tables["payout"].create(bank["engine"])
     change(100)
     yield
@@ -60,6 +60,7 @@ def change(cents: int) -> None:
     key="pay:{payout.id}", approval="Pay {payout}?", not_applied=ConnectionRefusedError, in_doubt="resend"
 )
 def pay(payout: Payout) -> None:
+    bank["tried"].add(payout.cents)
     if bank["errors"]:
         change(9999)
         raise bank["errors"].pop()
@@ -130,7 +131,7 @@ async def test_a_used_approval_covers_no_retry_with_other_values(log: EffectLog)
         run = await log.enqueue(pays)
         await approve(log, await question(run))
         second = await question(run)
-        assert (second.text, sent) == ('Pay "Payout(id=1, cents=9999)"?', [])
+        assert (second.text, bank["tried"]) == ('Pay "Payout(id=1, cents=9999)"?', {100})
 
 
 async def test_a_doubt_is_not_resent_with_other_values(log: EffectLog) -> None:
@@ -139,5 +140,5 @@ async def test_a_doubt_is_not_resent_with_other_values(log: EffectLog) -> None:
         run = await log.enqueue(pays)
         await approve(log, await question(run))
         record = await held(run)
-    assert (sent, record.effects[0].in_doubt) == ([], True)
+    assert (bank["tried"], record.effects[0].in_doubt) == ({100}, True)
     assert "its approval showed has changed" in str(record)
