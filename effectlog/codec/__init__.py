@@ -4,8 +4,8 @@ The stored format is ASCII-only JSON. Ordinary strings, 64-bit integers, finite 
 and dicts with string keys are written as plain JSON. Any other value becomes an object whose first member,
 ``"!"``, names its type (see json_codec). Invariant: either ``decode(encode(value))`` has the same types and
 content as ``value``, or ``encode`` raises ``EncodingError``. Only a form (see forms) may leave something
-out. Decoding never unpickles, imports only from a fixed list of libraries, and a stored name can't make it run
-arbitrary code.
+out. Decoding never unpickles, imports only from a fixed list of libraries, and a stored name can't
+make it run arbitrary code.
 """
 
 from __future__ import annotations

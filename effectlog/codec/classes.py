@@ -1,8 +1,8 @@
 """Finds storable classes, reads and rebuilds their instances, and refuses other values.
 
-The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. Any other needs
-a ``Form``. A class is found through an annotation, a registration or an already imported module. The search
-reads only ``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``.
+The storable classes are dataclasses, enums, named tuples, pydantic models and msgspec Structs. Any other
+needs a ``Form``. A class is found through an annotation, a registration or an already imported module. The
+search reads only ``__dict__`` entries, so it never imports a module or calls a module's ``__getattr__``.
 
 Objects are rebuilt without calling ``__init__``, as in ``copy``, because the stored state has already
 passed through the constructor, validators and ``__post_init__``. A msgspec Struct can only be created

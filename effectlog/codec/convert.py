@@ -232,7 +232,7 @@ def _instance(cls: type, value: object) -> object:
 
 
 def _taken_by(decode: Callable[..., Any]) -> Any:
-    """Return the type that a ``decode=`` declares for the stored value, so that "1.10" can become a Decimal."""
+    """Return the type that a ``decode=`` declares for its value, so that "1.10" can become a Decimal."""
     try:
         parameters = inspect.signature(decode, eval_str=True).parameters.values()
         return [one.annotation for one in parameters if one.default is one.empty][-1]

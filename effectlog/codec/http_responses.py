@@ -18,11 +18,9 @@ def _encode(response: Any) -> dict[str, Any]:
     held, is_httpx = vars(response), hasattr(response, "reason_phrase")
     # Reading a stream here would take it from the caller, and may never end.
     if held.get("_content", False) is False and (is_httpx or response.raw is not None):
-        raise RefusalError(
-            f"its body is a stream that is not loaded: use {'`.read()`' if is_httpx else '`.content`'} before you "
-            "return it, or return what you need of it",
-            type_name(type(response)),
-        )
+        load = "`.read()` or `await .aread()`" if is_httpx else "`.content`"
+        reason = f"its body is a stream that is not loaded: use {load} first, or return what you need of it"
+        raise RefusalError(reason, type_name(type(response)))
     request = held.get("_request" if is_httpx else "request")
     url = urlsplit(str((request and request.url if is_httpx else response.url) or ""))
     headers = response.headers.multi_items() if is_httpx else response.headers.items()

@@ -45,7 +45,7 @@ def subclass_form(cls: type) -> Form | None:
             raise RefusalError(reason, type_name(cls))
         return _CONTENT[base](value)
 
-    def decode(_: type, stored: Any) -> Any:
+    def decode(cls: Any, stored: Any) -> Any:
         value = base.__new__(cls, stored)  # The content has been through the class's constructor already.
         if base is list:
             list.extend(value, stored)
@@ -54,8 +54,8 @@ def subclass_form(cls: type) -> Form | None:
                 base.__setitem__(value, key, part)
         return value
 
-    def parse(_: type, given: Any) -> Any:
-        # A person's answer has not, and the constructor may check it.
+    def parse(cls: Any, given: Any) -> Any:
+        # The constructor may check a person's answer.
         return cls(msgspec.convert(given, dict if base is OrderedDict else base))
 
     return Form(encode, decode, parse=parse, lossless=True)

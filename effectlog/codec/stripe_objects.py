@@ -19,8 +19,8 @@ class _UnstoredKey:
 
     def __str__(self) -> str:
         raise sys.modules["stripe"].AuthenticationError(
-            "this object was rebuilt from effectlog's store, which never holds an API key, and it was not made "
-            "with stripe.api_key. Nothing was sent. Pass api_key= to this call, or set the object's .api_key"
+            "this object was rebuilt from effectlog's store, which never holds an API key, and it was not "
+            "made with stripe.api_key. Nothing was sent. Pass api_key= to this call, or set its .api_key"
         )
 
 
@@ -85,8 +85,8 @@ OBJECT = Form(_encode, _decode, lambda value: [dict(_fields(value)), value.strip
 def find_class(name: str) -> Any:
     """Return Stripe's class by its public path. New releases load a class's module only on first use."""
     module, _, qualified = name.partition(":")
-    stripe = found = sys.modules["stripe"]
+    found: Any = sys.modules["stripe"]
     for part in (*module.split(".")[1:], *qualified.split(".")):
         found = found if part.startswith("_") else getattr(found, part, None)
     # Releases add and drop the classes of nested fields, which have no behaviour.
-    return stripe.StripeObject if found is None and "." in qualified else found
+    return sys.modules["stripe"].StripeObject if found is None and "." in qualified else found

@@ -21,9 +21,11 @@ import stripe
 from django.utils.functional import lazy
 from django.utils.safestring import mark_safe
 
+from effectlog import EffectLog, durable_task, effect
 from effectlog._core.runs.records import jsonable
 from effectlog.codec import JsonCodec, convert, fingerprint, for_first_caller, misfit
 from effectlog.errors import DecodingError, EncodingError
+from effectlog.ui import asgi
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -234,6 +236,29 @@ def test_an_unread_stream_is_refused_and_left_alone(server: Any) -> None:
 def test_a_response_that_a_test_has_made_is_taken() -> None:
     assert replayed(httpx.Response(200, content=b"\xff")).content == b"\xff"
     assert replayed(requests.Response()).content == b""
+
+
+@effect(key="mail")
+def mail(html: str) -> httpx.Response:
+    return httpx.Response(202, json={"queued": len(html)})
+
+
+@durable_task
+def greet(html: str) -> stripe.PaymentIntent:
+    mail(html).json()
+    return stripe.PaymentIntent.construct_from(INTENT, None)
+
+
+async def test_the_page_shows_such_values_and_escapes_safe_text(tmp_path: Path) -> None:
+    async with EffectLog(tmp_path / "shop.db") as log:
+        once = greet.with_options(idempotency_key="greeting")
+        run_id = (await log.enqueue(once, mark_safe("<marquee>"))).id
+        await log.run(once, mark_safe("<marquee>"))
+        transport = httpx.ASGITransport(asgi(log, lambda *_: "ann"))
+        async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
+            page = (await client.get(f"/runs/{run_id}")).text
+    assert all(text in page for text in ("pi_1", "queued", "&lt;marquee"))
+    assert "<marquee>" not in page
 
 
 # --- Other processes ----------------------------------------------------------------------------------------
