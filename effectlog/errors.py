@@ -137,11 +137,13 @@ class DecodingError(EffectLogError):
     """A stored value can't be rebuilt in this process. Fields: ``path``, ``type_name``.
 
     ``damaged`` is true if the stored bytes are corrupt, so that no other process can decode them either.
+    ``unknown_tag`` is true if a newer effectlog or another program wrote a kind of value that this one lacks.
     """
 
     path: str
     type_name: str
     damaged: bool = False
+    unknown_tag: bool = False
 
 
 class IdempotencyConflict(EffectLogError):
@@ -189,7 +191,8 @@ class EffectFailed(EffectLogError):
     """An effect failed permanently. Raised on the first execution and again on every replay.
 
     The exception is an instance of both this class and the declared ``final`` type. Fields: ``run_id``,
-    ``effect_key``, ``type_name``, ``message``, ``traceback``.
+    ``effect_key``, ``type_name``, ``message``, ``traceback``. Under other names it has the attributes of the
+    original error that could be stored.
     """
 
     run_id: str

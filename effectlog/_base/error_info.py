@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import contextlib
 import traceback
-from types import GetSetDescriptorType, MemberDescriptorType
+from dataclasses import dataclass, field
+from types import GetSetDescriptorType, MappingProxyType, MemberDescriptorType
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes
 from effectlog._base.model import ErrorInfo
 from effectlog._compat.earlier_paths import loaded
-from effectlog.errors import EffectFailed, EffectLogError
+from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Mapping, Sequence
 
 E = TypeVar("E", bound=EffectLogError)
+X = TypeVar("X", bound=BaseException)
 
 MESSAGE_LIMIT = 4_096
 """The maximum stored length of an error message, in characters."""
@@ -23,11 +26,12 @@ TRACEBACK_LIMIT = 16_384
 """The maximum stored length of a traceback, in characters. A longer traceback loses its beginning."""
 
 _ORIGINAL = "The effect had failed with:"
+_OF_TASK = "The task had failed with:"
 _HEADINGS = (
     "Traceback (most recent call last):",
     "The above exception was the direct cause of the following exception:",
     "During handling of the above exception, another exception occurred:",
-    "The task had failed with:",
+    _OF_TASK,
     _ORIGINAL,
 )
 """The headings that may start an unindented line in a traceback."""
@@ -41,6 +45,7 @@ def describe(error: BaseException) -> ErrorInfo:
         lines = "" if isinstance(error, GeneratorExit) else _traceback(error)[0]
     except Exception:
         lines = ""
+    error = as_run_failed(error)  # Its text names the run that has to be retried first.
     return ErrorInfo(
         type_name(type(error)), storable(text_of(error)[:MESSAGE_LIMIT]), storable(lines[-TRACEBACK_LIMIT:])
     )
@@ -91,7 +96,8 @@ def _traceback(error: BaseException) -> tuple[str, list[BaseException]]:
     text = "".join(shown.format(chain=not original))
     if original:
         # Append the original traceback last, where readers look. A replayed error has no ``__cause__``.
-        text = f"{text}\n{_ORIGINAL}\n\n{original}"
+        # It is cut so that the heading is always stored, because ``is_final`` reads that.
+        text = f"{text}\n{_ORIGINAL}\n\n{original[-TRACEBACK_LIMIT * 3 // 4 :]}"
     return text, [cause for _, cause in chain]
 
 
@@ -126,10 +132,25 @@ def storable(text: str) -> str:
     return text.encode("utf-8", "backslashreplace").decode("utf-8").replace("\x00", "\\x00")
 
 
+def is_final(error: ErrorInfo | None) -> bool:
+    """Whether a run ended with an effect's ``final=`` error, which a retry would only replay."""
+    if error is None or error.type == type_name(EffectFailed):  # A retry makes an undo skip such an effect.
+        return False
+    before, found, _ = error.traceback.partition(f"\n{_ORIGINAL}\n")
+    return bool(found) and (error.type == type_name(RunFailed) or _OF_TASK not in before)
+
+
 def declared_failure(
-    error: ErrorInfo, declared: tuple[type[BaseException], ...], run_id: str, effect_key: str
+    error: ErrorInfo,
+    declared: tuple[type[BaseException], ...],
+    run_id: str,
+    effect_key: str,
+    original: Original | None = None,
 ) -> EffectFailed:
-    """Build the exception for a permanent failure: both an ``EffectFailed`` and the declared type."""
+    """Build the exception for a permanent failure: both an ``EffectFailed`` and the declared type.
+
+    ``original`` has the attributes that were kept, and the outer class of an error that ``caused_by`` matched.
+    """
     fields = {
         "run_id": run_id,
         "effect_key": effect_key,
@@ -137,20 +158,26 @@ def declared_failure(
         "message": error.message,
         "traceback": error.traceback,
     }
-    kind = _declared_type(error.type, declared)
-    return with_second_type(EffectFailed(error.message, **fields), kind, named=kind)
+    kind = _declared_type(error.type, declared, original)
+    failed = with_original(EffectFailed(error.message, **fields), kind, original, error.message)
+    if len(failed.args) <= 1 and all(isinstance(one, str) for one in failed.args):
+        BaseException.__init__(failed, error.message)  # Programs read the text from ``args[0]``.
+    return failed
 
 
-def _declared_type(name: str, declared: tuple[type[BaseException], ...]) -> type[BaseException]:
-    for base in declared:
-        for kind in (base, *_subclasses(base)):
+def _declared_type(
+    name: str, declared: tuple[type[BaseException], ...], original: Original | None
+) -> type[BaseException]:
+    own = by_class(declared)
+    for base in own:
+        for kind in (base, *subclasses(base)):
             if name in (kind.__qualname__, f"{kind.__module__}.{kind.__qualname__}"):
                 return kind
     # The classes in effectlog.clients.failures match errors through ``issubclass``, without real subclasses.
-    recognised = _imported_type(name)
-    if recognised is not None and issubclass(recognised, declared):
-        return recognised
-    return declared[0] if declared else Exception
+    for found in (_imported_type(name), None if original is None else original.kind):
+        if found is not None and found is not Exception and (own != declared or issubclass(found, own)):
+            return found
+    return own[0] if own and own == declared else Exception
 
 
 def _imported_type(name: str) -> type[BaseException] | None:
@@ -160,17 +187,81 @@ def _imported_type(name: str) -> type[BaseException] | None:
     return kind if isinstance(kind, type) and issubclass(kind, BaseException) else None
 
 
-def _subclasses(base: type[BaseException]) -> Iterator[type[BaseException]]:
+def subclasses(base: type[X]) -> Iterator[type[X]]:
+    """Yield the classes that the program has derived from ``base``, directly or not."""
     for kind in type.__subclasses__(base):
-        yield kind
-        yield from _subclasses(kind)
+        if not is_joined(kind):
+            yield kind
+            yield from subclasses(kind)
 
 
 # --- errors that inherit from two types --------------------------------------------------------
 
+_JOINED = "_effectlog_joined"
+"""The attribute of a combined class that has effectlog's error and the ``Original``."""
+
+
+@dataclass
+class Original:
+    """A stored error, rebuilt. ``error`` is of class ``kind``, or of its nearest base that can be created."""
+
+    error: BaseException
+    kind: type[BaseException]
+    text: str = ""
+    lost: set[str] = field(default_factory=set)
+    """The names of the attributes that were not kept."""
+
+    def restore(self, name: str, value: Any) -> None:
+        _restore(self.error, name, value)
+
+
+def is_joined(kind: type) -> bool:
+    return _JOINED in vars(kind)
+
+
+def _halves(error: BaseException) -> tuple[BaseException | None, Original | None]:
+    return vars(type(error)).get(_JOINED) or (None, None)
+
+
+def as_run_failed(error: BaseException) -> BaseException:
+    """Return the plain RunFailed behind an error that also has its task's class, or else the error."""
+    ours, _ = _halves(error)
+    return ours if isinstance(ours, RunFailed) else error
+
+
+def with_original(ours: E, kind: type[BaseException], original: Original | None, text: str) -> E:
+    """Like ``with_second_type``. The copy has this text, and explains attributes that were not kept."""
+    inherited = getattr(kind, "__getattr__", None)
+
+    def missing(error: BaseException, name: str) -> Any:
+        lost = original is not None and name in original.lost
+        if inherited is not None and not lost:
+            return inherited(error, name)
+        problem = f"{kind.__name__!r} object has no attribute {name!r}"
+        if original is None:
+            problem += ": effectlog has kept no attributes of this error"
+        elif lost or (original.lost and hasattr(kind, name)):  # A property may read a lost attribute.
+            problem += (
+                f": effectlog has not kept {name if lost else ', '.join(sorted(original.lost))} of this "
+                "error. It keeps no credentials, and only what its codec can store and this process can "
+                "decode. Pass the value's class to effectlog.codec.register, or catch the error where it is "
+                "raised and put what you need into an attribute of your own"
+            )
+        raise AttributeError(problem)
+
+    members = {"__getattr__": missing, _JOINED: (ours, original)}
+    state = None if original is None else original.error
+    return with_second_type(ours, kind, named=kind, original=state, text=text, members=members)
+
 
 def with_second_type(
-    ours: E, kind: type[BaseException], *, named: type[BaseException], original: BaseException | None = None
+    ours: E,
+    kind: type[BaseException],
+    *,
+    named: type[BaseException],
+    original: BaseException | None = None,
+    text: str | None = None,
+    members: Mapping[str, Any] = MappingProxyType({}),
 ) -> E:
     """Return a copy of ``ours`` that ``except kind`` also catches. Its class takes the name of ``named``.
 
@@ -179,34 +270,45 @@ def with_second_type(
     next base class of ``kind`` is tried. The copy pickles as ``ours``, because the combined class exists only
     in this process.
     """
+    shown, reduced = str(ours) if text is None else text, ours.__reduce__()
+    members = {
+        "__module__": named.__module__,
+        "__str__": lambda _: shown,
+        "__repr__": lambda _: f"{named.__name__}({shown!r})",
+        "__reduce__": lambda _: reduced,
+        _JOINED: None,
+        **members,
+    }
     for above in kind.__mro__:
         if isinstance(ours, above):
             break
         with contextlib.suppress(Exception):  # Subclassing an arbitrary type can raise any error.
-            return _joined(ours, above, named, original)
+            joined = type(named.__name__, (type(ours), above), dict(members))
+            error = _bare(joined, shown, getattr(original, "exceptions", [ours]) if _is_group(above) else ())
+            for name, value in ({} if original is None else attributes_of(original)).items():
+                if name != "__notes__":
+                    _restore(error, name, value)
+            error.__dict__.update(vars(ours))
+            return cast("E", error)
     return ours
 
 
-def _joined(ours: E, kind: type[BaseException], named: type[BaseException], original: Any) -> E:
-    text, reduced = str(ours), ours.__reduce__()
-    members = {
-        "__module__": named.__module__,
-        "__str__": lambda _: text,
-        "__repr__": lambda _: f"{named.__name__}({text!r})",
-        "__reduce__": lambda _: reduced,
-    }
-    joined: Any = type(named.__name__, (type(ours), kind), members)
-    if issubclass(joined, BaseExceptionGroup):
-        error: Any = BaseExceptionGroup.__new__(joined, text, getattr(original, "exceptions", [ours]))
-    else:
-        error = _bare(joined, text)
-    if original is not None:
-        _copy_state(error, original)
-    error.__dict__.update(vars(ours))
-    return cast("E", error)
+def bare_copy(kind: type[BaseException], members: Sequence[BaseException]) -> BaseException:
+    """Create an error without attributes, of this class or its nearest base. A group needs ``members``."""
+    for above in kind.__mro__:
+        with contextlib.suppress(Exception):
+            if isinstance(error := _bare(above, "", members), BaseException):
+                return error
+    return Exception()
 
 
-def _bare(kind: Any, text: str) -> BaseException:
+def _is_group(kind: type) -> bool:
+    return issubclass(kind, BaseExceptionGroup)
+
+
+def _bare(kind: Any, text: str, members: Sequence[BaseException]) -> BaseException:
+    if _is_group(kind):
+        return BaseExceptionGroup.__new__(kind, text, members)
     # Built-in ``__new__`` methods accept any arguments. Find one that matches this class's memory layout.
     for own in kind.__mro__:
         if own.__module__ == "builtins":
@@ -215,12 +317,35 @@ def _bare(kind: Any, text: str) -> BaseException:
     raise TypeError(f"can't create an instance of {kind}")
 
 
-def _copy_state(error: BaseException, original: BaseException) -> None:
-    """Copy the arguments, slots (such as ``errno``) and attributes of ``original`` to ``error``."""
-    for kind in type(original).__mro__:
-        for slot in vars(kind).values():
-            if isinstance(slot, MemberDescriptorType | GetSetDescriptorType) and slot.__name__[:2] != "__":
-                with contextlib.suppress(Exception):  # The slot may be unset or read-only.
-                    slot.__set__(error, slot.__get__(original))
-    held = {name: value for name, value in vars(original).items() if name != "__notes__"}
-    error.__dict__.update(held)
+def _slots(kind: type) -> dict[str, Any]:
+    return {
+        name: slot
+        for above in reversed(kind.__mro__)
+        for name, slot in vars(above).items()
+        if isinstance(slot, MemberDescriptorType | GetSetDescriptorType) and name[:2] != "__"
+    }
+
+
+def attributes_of(error: BaseException) -> dict[str, Any]:
+    """Return the arguments, slots (such as ``errno``) and attributes of an error, without effectlog's."""
+    found = {}
+    for name, slot in _slots(type(error)).items():
+        with contextlib.suppress(Exception):  # The slot may be unset.
+            found[name] = slot.__get__(error)
+    found |= vars(error)
+    ours, original = _halves(error)
+    if ours is not None:
+        found = {name: value for name, value in found.items() if name not in vars(ours)}
+    if original is None:
+        return found
+    own = attributes_of(original.error)
+    return dict.fromkeys(original.lost, NotImplemented) | own | found | {"args": own["args"]}
+
+
+def _restore(error: BaseException, name: str, value: Any) -> None:
+    """Set an attribute without calling the class's code, which may forbid that."""
+    if (slot := _slots(type(error)).get(name)) is None:
+        error.__dict__[name] = value
+    elif value is not None or slot.__objclass__.__module__ != "builtins":  # OSError would print the None.
+        with contextlib.suppress(Exception):  # The slot may be read-only.
+            slot.__set__(error, value)

@@ -186,6 +186,12 @@ def totals(noun: str, states: Iterable[str]) -> str:
     return f"{counted(found.total(), noun)}: {each}"
 
 
+ONLY_REPLAYED = (
+    "an effect has failed permanently, and every attempt sees that again: make a new run, with another key"
+)
+"""What to say instead of advising a retry, if a run has ended with a ``final=`` error."""
+
+
 def sent_by_retry(in_doubt: int, store: str = "") -> str:
     """Describe which effects ``effectlog retry`` may resend, given the number of effects in doubt.
 

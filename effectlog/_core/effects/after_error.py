@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import logging
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.caused_by import by_class
 from effectlog._base.contract import Verdict
-from effectlog._base.error_info import declared_failure, describe
+from effectlog._base.error_info import describe
 from effectlog._base.model import Policy
+from effectlog._base.user_warnings import warn
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.doubt import park_for
+from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog._core.features.limits.slots import note_slow_down
 from effectlog._core.keys import shown
@@ -24,7 +28,9 @@ from effectlog.errors import DecodingError, EffectHeld, EffectLogControl
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
+    from effectlog._base.model import ErrorInfo
     from effectlog._core.context import Request
+    from effectlog._core.decorators.spec import EffectSpec
     from effectlog._core.effects.journal import CallState
 
 logger = logging.getLogger("effectlog")
@@ -55,21 +61,46 @@ async def after_error(
     if verdict is Verdict.KEY_MISUSED:
         state.finish(c.RequestOutcome.UNKNOWN, error)
         state.hold(_misused(state, error))
-    if isinstance(error, state.spec.final):
-        state.finish(c.RequestOutcome.FINAL, error)
-        raise declared_failure(
-            describe(error), state.spec.final, state.attempt.run_id, state.call.key
-        ) from error
+    if _is_final(state.spec, error):
+        runtime, info = state.attempt.runtime, describe(error)
+        fields = stored_fields(error, runtime.codec, runtime.max_value_bytes)
+        state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
+        raise state.failure(info, fields) from error
     if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
     else:
-        state.finish(c.RequestOutcome.UNKNOWN, error, hold=_may_have_lost_its_key(state, error, request))
+        hold = _may_have_lost_its_key(state, error, request)
+        state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error), hold=hold)
     slowed = note_slow_down(state, error)
     if state.attempt.is_left_behind(state.call.key):
         raise error
     await _before_next_try(state, error, slowed=slowed)
     return False, None
+
+
+def _is_final(spec: EffectSpec, error: BaseException) -> bool:
+    """Whether ``final=`` matches. An entry of ``not_applied=`` for the error outranks one for its cause."""
+    if isinstance(error, by_class(spec.final)):
+        return True
+    named = not spec.transactional and isinstance(error, by_class(spec.not_applied))
+    return not named and isinstance(error, spec.final)
+
+
+def _with_cure(state: CallState, error: BaseException) -> ErrorInfo:
+    """Describe an error that leaves a doubt. If it wraps a ``final=`` error, name ``caused_by`` and warn."""
+    info, spec, cause = describe(error), state.spec, error.__cause__
+    if not isinstance(error, Exception) or not isinstance(cause, by_class(spec.final)):
+        return info
+    name = type(cause).__qualname__
+    cure = (
+        f"final= doesn't follow causes: if {name} proves that the destination refused the request, add "
+        f"effectlog.caused_by({name}) to final="
+    )
+    if state.attempt.runtime.is_first("wrapped", spec.name, name):
+        message = f"effect {spec.name} of run {state.attempt.run_id} is in doubt after {info.type}; {cure}"
+        warn(message, state.call.function, **state.extra)
+    return replace(info, message=f"{info.message} ({cure})")
 
 
 def _judge(state: CallState, error: BaseException) -> Verdict:

@@ -11,7 +11,7 @@ import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog._base.error_info import declared_failure, describe
+from effectlog._base.error_info import describe
 from effectlog._base.model import ErrorInfo, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason, stopped_by
@@ -172,7 +172,7 @@ class Call(CallState):
                     case NextStep.RERAISE:
                         error = effect.error or ErrorInfo("", "it failed permanently")
                         attempt.observer.replayed(effect)
-                        raise declared_failure(error, spec.final, attempt.run_id, key)
+                        raise self.failure(error, effect.error_fields)
                     case NextStep.DOUBT:
                         attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
                         if not await self._handle_doubt(effect):

@@ -12,12 +12,13 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 from msgspec import json
 
-from effectlog._base.error_info import describe
+from effectlog._base.error_info import declared_failure, describe
 from effectlog._base.model import UNREADABLE_HERE, EffectState, ErrorInfo, Policy
 from effectlog._base.printable import effect_command
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.context import Request
 from effectlog._core.effects.doubt_policy import contract_of
+from effectlog._core.effects.error_fields import read_fields
 from effectlog._core.keys import Seals, differing, is_same_function
 from effectlog.codec import convert, declared, misfit
 from effectlog.errors import (
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
 
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.decorators.spec import EffectCall, EffectSpec
-    from effectlog.errors import EffectLogControl
+    from effectlog.errors import EffectFailed, EffectLogControl
     from effectlog.store.rows import EffectRow, Question
 
 
@@ -303,6 +304,11 @@ class CallState:
             self._record_for_good(command)
         else:
             self.attempt.record(command)
+
+    def failure(self, error: ErrorInfo, fields: bytes | None) -> EffectFailed:
+        """Return what the caller gets for a ``final=`` error. It is built from the record, as in a replay."""
+        original = read_fields(fields, self.attempt.runtime.codec)
+        return declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key, original)
 
     def _record_for_good(self, command: c.FinishEffect) -> None:
         receipt = Receipt(f"effect {self.spec.name}", self.call.function)

@@ -8,11 +8,12 @@ import re
 import time
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
 
-from effectlog._base.error_info import type_name
+from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import RunRecord, RunState
-from effectlog._base.printable import effect_command
+from effectlog._base.printable import ONLY_REPLAYED, effect_command
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
@@ -21,6 +22,7 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.decorators.waits import attempt_to_wait_in
+from effectlog._core.effects.error_fields import loaded_class, read_fields
 from effectlog._core.features.children.tree import aftermath_of, cancel_tree
 from effectlog._core.features.undo.request import (
     begin_undo,
@@ -53,6 +55,7 @@ if TYPE_CHECKING:
     from effectlog._core.decorators.spec import Annotation
     from effectlog._core.runs.service import RunService
     from effectlog.clock import Duration
+    from effectlog.codec import Codec
     from effectlog.store.rows import RunEnd, StoredRun
 
 R_co = TypeVar("R_co", covariant=True)
@@ -164,6 +167,8 @@ class Run(Generic[R_co]):
         retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
+        elif is_final(error):
+            retry = f"; {ONLY_REPLAYED}"
         if self._undo is RunState.SUCCEEDED:
             retry = "; it is undone"
         elif self._undoes or self._undo is not None:
@@ -179,6 +184,8 @@ class Run(Generic[R_co]):
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
+        if end.error_fields is not None:
+            _fields[failed] = end.error_fields, self._log.codec
         raise failed
 
     async def record(self) -> RunRecord:
@@ -250,6 +257,40 @@ def note_undo(run: Run[Any], state: RunState) -> None:
     run._undo = state  # noqa: SLF001 - same module
 
 
+# --- The task's own error -----------------------------------------------------------------------------------
+
+_fields: WeakKeyDictionary[RunFailed, tuple[bytes, Codec]] = WeakKeyDictionary()
+"""The stored attributes behind each RunFailed. They may hold secrets, which must not be pickled with it."""
+
+
+def as_own_error(failed: RunFailed, *, replayed: bool = False) -> RunFailed:
+    """Return an error that is also of the task's class, with the text and the kept fields of its error.
+
+    ``failed`` is the error that a ``Run`` has raised. ``replayed``: the run had failed before this call.
+    """
+    if replayed:
+        failed.add_note(
+            f"This error is a replay: run {failed.run_id} had already failed under this key, so the task was "
+            "not executed again. For a second try, use a new key: add the number of the try to the task's "
+            "arguments and to its key="
+        )
+    original = read_fields(*_fields[failed]) if failed in _fields else None
+    name, text = _first_error(failed)
+    kind = original.kind if original else loaded_class([name if "." in name else f"builtins.{name}"])
+    own = with_original(failed, kind, original, (original and original.text) or text)
+    if own is failed:
+        return failed
+    kept = vars(original.error) if original else {}
+    vars(own)["message"] = str(own)
+    for field in ("message", "traceback"):
+        if field in kept:
+            vars(own)[field] = kept[field]
+        elif hasattr(kind, field) and not issubclass(kind, EffectLogError):
+            del vars(own)[field]  # The class has a default or a property.
+    vars(own)["__notes__"] = [*kept.get("__notes__", ()), str(failed), *getattr(failed, "__notes__", ())]
+    return own
+
+
 # --- Why a run stopped --------------------------------------------------------------------------------------
 
 
@@ -300,11 +341,17 @@ def failed_runs(error: ErrorInfo | None) -> list[str]:
     return found
 
 
-def is_caused_by(failed: RunFailed, kind: type[BaseException]) -> bool:
-    """Whether the run failed with this class or a subclass, directly or through the runs that it awaited."""
-    name, message = failed.type_name, failed.message
+def _first_error(failed: RunFailed) -> tuple[str, str]:
+    """Return the type and the text of the error that has come up through the runs that this run awaited."""
+    name, message = failed.type_name, as_run_failed(failed).__dict__["message"]
     while name in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None and match[3]:
         name, message = match[3], message[match.end() :]
+    return name, message
+
+
+def is_caused_by(failed: RunFailed, kind: type[BaseException]) -> bool:
+    """Whether the run failed with this class or a subclass, directly or through the runs that it awaited."""
+    name, _ = _first_error(failed)
     module, _, short = name.rpartition(".")
     found = getattr(loaded(module or "builtins"), "__dict__", {}).get(short)  # Imports nothing.
     return issubclass(found, kind) if isinstance(found, type) else _has_name(kind, name)

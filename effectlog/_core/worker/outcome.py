@@ -13,9 +13,9 @@ import traceback
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeGuard
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from effectlog._base.error_info import MESSAGE_LIMIT, describe, storable, with_causes
+from effectlog._base.error_info import MESSAGE_LIMIT, describe, is_final, storable, with_causes
 from effectlog._base.internals.callers import without_our_frames
 from effectlog._base.model import (
     BODY_MARKS,
@@ -32,11 +32,12 @@ from effectlog._base.model import (
     Policy,
     RunState,
 )
-from effectlog._base.printable import sent_by_retry
+from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.keys import new_run_id
 from effectlog.errors import (
@@ -170,9 +171,15 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
     pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
     give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
-    return _after_error(
+    end = _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
+    if (
+        end.state is RunState.FAILED and attempt.task.key is not None
+    ):  # Its plain call raises the error again.
+        fields = stored_fields(error, attempt.runtime.codec, attempt.runtime.max_value_bytes)
+        return structs.replace(end, error_fields=fields)
+    return end
 
 
 def _waits_for_a_person(attempt: Attempt) -> bool:
@@ -333,6 +340,7 @@ def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Cod
         depth=run.depth + 1,
         correlation_id=run.correlation_id,
         trace=run.last_trace,
+        carried=run.carried,
     )
 
 
@@ -540,7 +548,9 @@ def report_end(
             "effectlog: %s failed (%s), and the run is a dead letter; %s%s",
             _named(attempt),
             _try(attempt, command),
-            retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
+            ONLY_REPLAYED
+            if is_final(command.error) and not attempt.task.undoes
+            else retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
             _why(attempt, command, ". The cause"),
             exc_info=_raised(error),
             extra=_about_error(attempt, command),
@@ -643,9 +653,14 @@ def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
     ended_with, mine = command.error, attempt.fence.attempt
     for effect in attempt.journal.values():
         error = effect.error if effect.attempt == mine else None
-        if error is not None and ended_with is not None and error.message == ended_with.message:
+        if error is not None and ended_with is not None and _is_same(error, ended_with):
             return effect.key
     return None
+
+
+def _is_same(of_effect: ErrorInfo, of_attempt: ErrorInfo) -> bool:
+    """Whether the texts are equal, apart from advice that a doubt's error may have."""
+    return of_effect.message.partition(" (final= ")[0] == of_attempt.message
 
 
 def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:

@@ -1,0 +1,187 @@
+"""Stores an error's classes and attributes, and rebuilds the error from them without calling its code.
+
+Each attribute passes through the log's codec by itself, so one that can't be encoded or decoded costs no
+other. Errors inside attributes are stored the same way, because classes such as Django's ValidationError
+keep their messages in those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct, msgpack
+
+from effectlog._base.error_info import Original, attributes_of, bare_copy, is_joined, subclasses, text_of
+from effectlog._core.decorators.functions import all_names
+from effectlog.codec import encode_as
+from effectlog.errors import EffectFailed, RunFailed
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from effectlog.codec import Codec
+
+_TEXT = "__str__"
+_CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict}
+_FRAMING = 12
+"""The most bytes that msgpack adds to one name or value."""
+_CREDENTIALS = {"api_key", "auth", "authorization", "cookie", "cookies", "credentials", "password", "secret"}
+_MOST_NAMESAKES = 16
+
+
+class _Stored(Struct):
+    """One error. The first in the stored list is the raised one, and the others are in its attributes."""
+
+    classes: list[str]
+    attributes: dict[str, Any]
+    """Each is the codec's bytes, an index into the list, ``[container, parts]``, or None if it isn't kept."""
+
+
+def stored_fields(error: BaseException, codec: Codec, most: int) -> bytes | None:
+    """Encode what can be kept of the error in ``most`` bytes. Never raises."""
+    writer = _Writer(codec, most)
+    with suppress(Exception):
+        writer.part(error)
+        return msgpack.encode(writer.errors)
+    return None
+
+
+class _Writer:
+    def __init__(self, codec: Codec, most: int) -> None:
+        self.errors: list[_Stored] = []
+        self._seen: list[BaseException] = []
+        self._codec, self._room = codec, most - 3 * _FRAMING
+
+    def part(self, value: Any) -> Any:
+        self._spend(_FRAMING)
+        if isinstance(value, BaseException):
+            return next((i for i, seen in enumerate(self._seen) if seen is value), None) or self._error(value)
+        if _holds_errors(value):
+            parts = value.items() if type(value) is dict else value
+            return [type(value).__name__, [self.part(one) for one in parts]]
+        data = encode_as(self._codec, value, "value", self._room)
+        self._spend(len(data))
+        return data
+
+    def _error(self, error: BaseException) -> int:
+        if self._seen and self._seen[0] is error:
+            return 0
+        kinds = [kind for kind in type(error).__mro__ if issubclass(kind, Exception) and not is_joined(kind)]
+        names = [all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed)]
+        if is_joined(type(error)):
+            names = [name for name in names if name != "effectlog.errors.EffectLogError"]
+        attributes = {_TEXT: text_of(error), **attributes_of(error)}
+        self._spend(2 * _FRAMING + sum(len(name.encode()) + _FRAMING for name in (*names, *attributes)))
+        index, stored = len(self.errors), _Stored(names, dict.fromkeys(attributes))
+        self.errors.append(stored)
+        self._seen.append(error)
+        # Numbers and short texts come first, so that a long body leaves room for a code.
+        for name in sorted(attributes, key=lambda name: _length(attributes[name])):
+            room, count = self._room, len(self.errors)
+            try:
+                stored.attributes[name] = self.part(_without_credentials(error, name, attributes[name]))
+            except Exception:
+                self._room = room
+                del self.errors[count:], self._seen[count:]
+        return index
+
+    def _spend(self, size: int) -> None:
+        self._room -= size
+        if self._room < 0:
+            raise OverflowError
+
+
+def _length(value: object) -> int:
+    return len(value) if type(value) is str else 0 if value is None or type(value) is int else 1024
+
+
+def _holds_errors(value: Any, depth: int = 3) -> bool:
+    if depth and type(value) in (list, tuple, dict):
+        return any(
+            _holds_errors(one, depth - 1) for one in (value.values() if type(value) is dict else value)
+        )
+    return isinstance(value, BaseException)
+
+
+def _without_credentials(error: BaseException, name: str, value: Any) -> Any:
+    """Return the value to store. Raise ValueError for a credential, or for what usually contains one."""
+    if value is NotImplemented:  # An earlier record has already lost it.
+        raise ValueError(name)
+    word = name.strip("_").lower()
+    if isinstance(value, Mapping) and "headers" in word:
+        secret = [key for key in value if str(key).lower().endswith(("authorization", "cookie", "api-key"))]
+        rebuild: Any = type(value)
+        return rebuild({key: value[key] for key in value if key not in secret}) if secret else value
+    has_headers = "request" in word and (
+        "headers" in value if isinstance(value, Mapping) else hasattr(value, "headers")
+    )
+    # AttributeError.obj is whatever object the code has touched, such as the settings.
+    if value is not None and (
+        word in _CREDENTIALS or has_headers or (type(error), name) == (AttributeError, "obj")
+    ):
+        raise ValueError(name)
+    return value
+
+
+def read_fields(data: bytes | None, codec: Codec) -> Original | None:
+    """Rebuild the error as far as this process can. Return None if nothing usable is stored."""
+    with suppress(Exception):
+        reader = _Reader(msgpack.decode(data or b"", type=list[_Stored]), codec)
+        reader.part(0)
+        return reader.built[0]
+    return None
+
+
+class _Reader:
+    def __init__(self, errors: list[_Stored], codec: Codec) -> None:
+        self._errors, self._codec = errors, codec
+        self.built: dict[int, Original] = {}
+
+    def part(self, stored: Any) -> Any:
+        if isinstance(stored, bytes):
+            return self._codec.decode(stored)
+        if isinstance(stored, int):
+            return (self.built.get(stored) or self._error(stored)).error
+        container, parts = stored
+        return _CONTAINERS[container](map(self.part, parts))
+
+    def _error(self, index: int) -> Original:
+        stored = self._errors[index]
+        kind, members = loaded_class(stored.classes), ()
+        if issubclass(kind, BaseExceptionGroup):
+            with suppress(Exception):
+                members = self.part(stored.attributes["exceptions"])
+        original = self.built[index] = Original(bare_copy(kind, members), kind)
+        for name, part in stored.attributes.items():
+            try:
+                value = self.part(part)
+            except Exception:
+                original.lost.add(name)
+                continue
+            if name == _TEXT:
+                original.text = value
+            else:
+                original.restore(name, value)
+        if "args" in original.lost:
+            original.restore("args", (original.text,))
+        return original
+
+
+def loaded_class(names: Iterable[str]) -> type[Exception]:
+    """Return the first of the named exception classes that this process has. Imports nothing."""
+    known: dict[str, dict[type[Exception], None]] = {}
+    for kind in subclasses(Exception):
+        known.setdefault(kind.__name__, {})[kind] = None
+    for name in names:
+        alike = known.get(name.rpartition(".")[2], {})
+        found = [kind for kind in reversed(alike) if name in all_names(kind)][:_MOST_NAMESAKES]
+        # A function that defines a class makes one in each call, and the caller may catch any of them.
+        if len(found) > 1:
+            with suppress(Exception):
+                members = {"__module__": found[0].__module__, "_effectlog_joined": None}
+                return type(found[0].__name__, tuple(found), members)
+        if found:
+            return found[0]
+    return Exception
