@@ -123,9 +123,9 @@ class StoreClosed(StoreError):
 class EncodingError(EffectLogError):
     """A value can't be stored. Fields: ``path`` (the location inside the value), ``type_name``.
 
-    ``effect_key`` is set if the value is the result of an effect that already happened. Another attempt can't
-    fix such a result, so the error ends the run unless caught. To resume the run, supply a result with
-    ``resolve`` and call ``retry``.
+    ``effect_key`` is set if the value is the result of an effect that already happened. A run fails with
+    that error if a later attempt uses the result. To resume the run, supply a result with ``resolve`` and
+    call ``retry``.
     """
 
     path: str

@@ -21,7 +21,7 @@ class CausedBy(type):
 
 
 def caused_by(*causes: type[BaseException]) -> type[Exception]:
-    """Match an error that was raised directly ``from`` one of these, for a function that wraps an SDK's error.
+    """Match an error that was raised directly ``from`` one of these, as when an SDK's error is wrapped.
 
     Use it in ``final=``, ``not_applied=`` or ``give_up_on=``, alone or in a tuple, but not in ``except``:
     ``final=caused_by(stripe.CardError)``. The caller gets the outer error's class, in a replay too. In

@@ -5,8 +5,9 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import MarkKind, RunState
-from effectlog._base.printable import ago, awaited, effect_state, listed, totals
+from effectlog._base.printable import ONLY_REPLAYED, ago, awaited, effect_state, listed, totals
 from effectlog._core.features.children.tree import above, below
 from effectlog._core.features.undo.request import progress_of
 from effectlog._tools.doctor.examination import known_tasks, workers_of
@@ -55,6 +56,7 @@ async def one_run(request: Request) -> Response:
         timeline=_timeline(run, datetime.now(UTC)),
         waits=await _why_it_waits(log.run_service, run),
         undo=await progress_of(log.run_service, stored),
+        only_replayed=ONLY_REPLAYED if run.dead_letter and is_final(run.error) else "",
         relatives=await _relatives(log.run_service, run.id),
         values=await visitor.may(Action.VALUES, run.task),
         may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import RunState, error_path
 from effectlog._core.runs.records import folded
 from effectlog._tools.doctor.examination import about_unreadable, known_tasks, unreadable, workers_of
@@ -56,6 +57,7 @@ async def needs_you(request: Request) -> Response:
         more_doubts=len(doubts) > _DOUBTS or len(open_doubts) == 4 * _DOUBTS,
         answering=len(open_doubts) - len(doubts),
         causes=dead[:_CAUSES],
+        permanent={cause.id for cause in dead[:_CAUSES] if await _is_permanent(log.run_service, cause)},
         more_causes=len(dead) - _CAUSES,
         unserved=unserved,
         states=counts,
@@ -168,6 +170,12 @@ async def _causes(log: RunService) -> list[Cause]:
     """Return the causes of the newest dead letters, most frequent first."""
     # Use a thread: grouping 10,000 long messages takes seconds and would block the application's event loop.
     return await asyncio.to_thread(_by_cause, await log.engine.read(log.engine.reads.failures(MOST)))
+
+
+async def _is_permanent(log: RunService, cause: Cause) -> bool:
+    """Whether the cause is an effect's ``final=`` error, judged by its newest run."""
+    newest = await log.engine.read(log.engine.store.summary(cause.rows[0].id))
+    return newest is not None and is_final(newest.row.error)
 
 
 def _by_cause(failures: Iterable[FailureRow]) -> list[Cause]:

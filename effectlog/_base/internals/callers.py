@@ -62,6 +62,28 @@ def is_being_decorated(function: object, code: CodeType) -> bool:
     return made_here and not any(function is named for named in frame.f_locals.values())
 
 
+_LOGS = ("logging", "structlog", "loguru")
+_ONLOOKERS = (
+    *("asyncio", "concurrent", "inspect", "reprlib", "traceback", "pdb", "_pydevd_bundle", "debugpy"),
+    *("sentry_sdk", "rollbar", "bugsnag", "ddtrace", "opentelemetry", "rich", "_pytest"),
+)
+
+
+def is_onlooker() -> bool:
+    """Whether the code that touches the calling method's object only shows values or passes them on.
+
+    Python doesn't tell an object why it is asked. If the packages are no longer recognised, logging an
+    unstored result counts as a use. Tested in ``test_unstorable_results.py``.
+    """
+    packages = []
+    frame: FrameType | None = sys._getframe(2)  # noqa: SLF001
+    while frame is not None:
+        packages.append(str(frame.f_globals.get("__name__")).partition(".")[0])
+        frame = frame.f_back
+    nearest = next((package for package in packages if package not in ("abc", "typing")), "")
+    return nearest in _ONLOOKERS or any(package in _LOGS for package in packages)
+
+
 def stop_of_users(error: RuntimeError) -> BaseException:
     """Unwrap a StopIteration from user code that became a RuntimeError when it left a step or a generator.
 

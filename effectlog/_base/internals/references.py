@@ -1,4 +1,4 @@
-"""Asks the garbage collector what is still in use: a declared function, or a SQLite transaction."""
+"""Asks the garbage collector what is still in use, such as a declared function, and what a value holds."""
 
 from __future__ import annotations
 
@@ -27,6 +27,34 @@ _LINKS = (
 )
 """The types, besides effectlog's own, that are followed from a function to the objects in its closure."""
 _OURS = ("effectlog._core.decorators.", "effectlog._core.keys.")
+
+
+_NO_DATA = (
+    type,
+    types.ModuleType,
+    types.FunctionType,
+    types.FrameType,
+    types.CoroutineType,
+    types.GeneratorType,
+)
+_MOST_PARTS = 100_000
+
+
+def parts_of(value: object) -> list[Any]:
+    """Return the value and the data that it holds, nearest first, without calling any of its code.
+
+    Only the collector knows the content of every container. If it lists less, a stand-in in an ignored
+    argument is noticed only when the effect uses it. Tested in ``test_unstorable_results.py``.
+    """
+    found, seen = [value], {id(value)}
+    for part in found:
+        kind = type(part)
+        is_plumbing = str(kind.__module__).startswith(("effectlog.", "asyncio.", "_asyncio", "logging"))
+        if len(found) < _MOST_PARTS and not is_plumbing and not issubclass(kind, _NO_DATA):
+            new = {id(one): one for one in gc.get_referents(part) if id(one) not in seen}
+            seen.update(new)
+            found += new.values()
+    return found
 
 
 def would_outlive(target: weakref.ref[Any], registered: list[Any]) -> bool:

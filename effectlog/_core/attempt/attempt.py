@@ -28,6 +28,7 @@ from effectlog._core.attempt.calls import InFlight, Resting, Unanswered, Waits, 
 from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.attempt.lease import PauseAwareTimer, why_lost
 from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.attempt.stand_in import StandIn, refuse_stand_ins
 from effectlog._core.context import CurrentAttempt
 from effectlog._core.telemetry import SILENT
 from effectlog.clock import utc
@@ -44,7 +45,7 @@ if TYPE_CHECKING:
     from effectlog._core.engine.batches import Resolve
     from effectlog._core.engine.engine import Engine, Runtime
     from effectlog._core.telemetry import Observer
-    from effectlog.errors import StoreError
+    from effectlog.errors import EncodingError, StoreError
     from effectlog.store.rows import EffectRow, RunRow, StoredRun
 
 logger = logging.getLogger("effectlog")
@@ -174,6 +175,12 @@ class Attempt:
     """Whether a store outage cost the lease. Such losses are logged together when the store recovers."""
     shut_out: StoreError | None = None
     """The error set when an open transaction in this process, perhaps the body's, blocked an effect."""
+    unstored: dict[str, Any] = field(default_factory=dict)
+    """The results that this attempt got but could not store, by effect key."""
+    stand_ins: dict[str, StandIn] = field(default_factory=dict)
+    """What the body was given for such results of earlier attempts."""
+    misused: EncodingError | None = None
+    """The error that fails the run, because the body has used a stand-in."""
     _lost_in_time: bool = False
     """Whether the lease was lost before it had expired by this owner's clock."""
     _unrenewed: str = ""
@@ -367,6 +374,19 @@ class Attempt:
         """Release the run because this process can't continue it, although the run itself is healthy."""
         self.refused = True
         self.end(StopReason.UNABLE, reason, back_in=back_in)
+
+    def misuse(self, error: EncodingError) -> BaseException:
+        """Stop the attempt because a stand-in was used, and return what to raise. An earlier stop is kept."""
+        if self.body_is_over:
+            return error
+        if self.stop_reason in (None, StopReason.RELEASING):
+            self.misused = error
+        self.refuse(str(error))
+        return AttemptOver(str(error), run_id=self.run_id)
+
+    def refuse_stand_ins(self, value: object) -> None:
+        """Count it as a use if a value that is about to leave the body contains a stand-in."""
+        refuse_stand_ins(value, list(self.stand_ins.values()))
 
     @property
     def lost(self) -> bool:
@@ -641,6 +661,7 @@ class Attempt:
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
         self.earlier = None  # It refers to this attempt too.
+        self.unstored, self.stand_ins = {}, {}
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())

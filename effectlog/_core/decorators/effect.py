@@ -103,7 +103,8 @@ def effect(
         timeout: how many seconds a request may take, measured as for tasks. An async request that times out
             is cancelled, and its outcome is unknown. A sync request can't be cancelled and is only reported.
         not_applied: exceptions that prove that the destination did not apply this request.
-        final: exceptions that mean that the operation failed permanently.
+        final: exceptions that mean that the operation failed permanently. The caller's error keeps the
+            attributes that can be stored. For an error that the function wraps, use ``caused_by``.
         ignore: parameters that are not fingerprinted, and so may differ between calls with the same key.
         transactional: declares that the function only writes to the store's database, through
             ``current_transaction()``. The writes commit atomically with the completed record, so the effect
@@ -215,6 +216,7 @@ class _Caller:
         names = list(signature_of(function).parameters)
         self._template = KeyTemplate(key, function, names, what=f"effect {spec.name}")
         self._key = key
+        self._attached = None if self.is_method else _as_attached(spec, key, function)
         self._declared_in_attempt = place.get() is not None or context.running_attempts > 0
         self._defaults: dict[str, str] | None = None
         self._warned = False
@@ -238,8 +240,10 @@ class _Caller:
             elif here.attempt is not None and here.spec is not None and not here.spec.advice_for_nested:
                 check_nested(self.spec, here.spec, here.attempt)
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
-        call = self._bind(wrapped, instance, args, kwargs)
         attempt: Any = here  # A higher layer defines its class.
+        if attempt.stand_ins:
+            attempt.refuse_stand_ins((args, kwargs))
+        call = self._bind(wrapped, instance, args, kwargs)
         if (earlier := attempt.earlier) is not None:
             call = earlier.as_recorded(call, attempt.journal)
         if (keys := watched_keys.get()) is not None:
@@ -250,6 +254,8 @@ class _Caller:
         self, wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any, key: str | None = None
     ) -> EffectCall:
         owner = self.binder.first
+        if owner is None and instance is not None and self._attached is not None:
+            return self._bind_attached(*self._attached, (instance, *args), kwargs)
         if owner is not None and instance is None and args and getattr(wrapped, "__self__", None) is None:
             # Python 3.13's classmethod passes the class as an ordinary first argument.
             instance, args = args[0], args[1:]
@@ -261,6 +267,14 @@ class _Caller:
         return EffectCall(
             self.spec, key, given, self._default_fingerprints, wrapped, args, kwargs, instance, arguments
         )
+
+    def _bind_attached(self, spec: EffectSpec, key_from: int, args: Any, kwargs: Any) -> EffectCall:
+        """Bind a function that was made a method after its definition. Its object has no fingerprint."""
+        arguments = self.binder.named(*args, **kwargs)
+        given = fingerprints(arguments, spec.ignore, owner=spec.name)
+        key = self._template.render(arguments, args[key_from:], kwargs)
+        defaults = self._default_fingerprints
+        return EffectCall(spec, key, given, defaults, self.function, args, kwargs, args[0], arguments)
 
     def why_unmatched(self, arguments: Mapping[str, Any]) -> str:
         """Return why calls with equal fingerprints may be two operations, or "" if they are one."""
@@ -376,6 +390,18 @@ def _binder_of(function: Callable[..., Any]) -> Binder:
     first = next(iter(signature_of(function).parameters), None)
     is_method = first in ("self", "cls") and "." in getattr(function, "__qualname__", "")
     return Binder(function, skip_first=is_method)
+
+
+def _as_attached(spec: EffectSpec, key: Any, function: Callable[..., Any]) -> tuple[EffectSpec, int] | None:
+    """Return the declaration for calls as a method, and the index of the first argument of a key callable.
+
+    As for any method, that callable doesn't get the object, unless it names it as the function does.
+    """
+    first = next(iter(signature_of(function).parameters.values()), None)
+    if first is None or first.kind > first.POSITIONAL_OR_KEYWORD or hasattr(function, "__self__"):
+        return None
+    names = getattr(getattr(key, "__code__", None), "co_varnames", ())
+    return replace(spec, ignore=spec.ignore | {first.name}), 0 if names[:1] == (first.name,) else 1
 
 
 def _look_up_arguments(function: Any, look_up: Any) -> LookUpArguments | None:

@@ -219,7 +219,13 @@ class LookUpArguments:
         declared = list(inspect.signature(function).parameters.values())
         self._own = declared[1:] if binder.first else declared
         self._first = binder.first
-        self._by_name, self._with_first = self._chosen(effect, look_up)
+        try:
+            self._by_name, self._with_first = self._chosen(effect, look_up)
+        except ConfigurationError:
+            if binder.first or binder.parameters[:1] not in (("self",), ("cls",)):
+                raise
+            self._own = declared[1:]  # The function may be attached to a class later.
+            self._by_name, self._with_first = self._chosen(effect, look_up)
 
     def arguments(self, instance: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Arguments:
         return self._form(instance, self._binder.bind(args, kwargs), self._by_name, self._with_first)

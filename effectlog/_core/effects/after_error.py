@@ -65,7 +65,7 @@ async def after_error(
         runtime, info = state.attempt.runtime, describe(error)
         fields = stored_fields(error, runtime.codec, runtime.max_value_bytes)
         state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
-        raise state.failure(info, fields) from error
+        raise await state.failure(info, fields) from error
     if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)

@@ -33,6 +33,7 @@ from effectlog._core.effects.doubt import (
 )
 from effectlog._core.effects.fallbacks import caller, check_fallback
 from effectlog._core.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
+from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.effects.recorded import Recorded, confirm
 from effectlog._core.effects.sync_or_async import (
     Commit,
@@ -47,6 +48,7 @@ from effectlog._core.effects.transactional import InvokeWithin, after_rollback, 
 from effectlog._core.features.approvals.ask import ask_first, check_unchanged
 from effectlog._core.features.limits.slots import is_stale, limit_of, wait_for_slot
 from effectlog._core.keys import OtherSecretError, operation_id
+from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import EncodingError, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.rows import RequestClock
@@ -99,7 +101,7 @@ class Call(CallState):
             attempt.check_open(self.spec.name if self.in_time else None)
             attempt.resting.close(key)
             self._next_step(effect)  # Raises if the record belongs to a different call.
-            return self._replay(effect)
+            return await self._replay(effect)
         while other := attempt.enter(key, task if self.spec.is_async else None):
             try:
                 await Join(other, key)
@@ -168,11 +170,11 @@ class Call(CallState):
                     case NextStep.REPLAY:
                         if effect.resolved_by is not None and await take_back_unfit(self, effect):
                             continue
-                        return self._replay(effect)
+                        return await self._replay(effect)
                     case NextStep.RERAISE:
                         error = effect.error or ErrorInfo("", "it failed permanently")
                         attempt.observer.replayed(effect)
-                        raise self.failure(error, effect.error_fields)
+                        raise await self.failure(error, effect.error_fields)
                     case NextStep.DOUBT:
                         attempt.resting.open(effect.key, time.monotonic(), binds=self.binds)
                         if not await self._handle_doubt(effect):
@@ -201,10 +203,11 @@ class Call(CallState):
             if done:
                 return value
 
-    def _replay(self, effect: EffectRow) -> Any:
+    async def _replay(self, effect: EffectRow) -> Any:
         self.attempt.warn_repeated(self.call)
         self.attempt.observer.replayed(effect)
-        return recorded_result(self.attempt, self.spec, effect)
+        value = recorded_result(self.attempt, self.spec, effect)
+        return await Loaded(self.attempt, value) if effect.result is not None and rows_in(value) else value
 
     def _next_step(self, effect: EffectRow | None) -> NextStep:
         try:

@@ -1,6 +1,7 @@
 """Compares an effect call with the journal, replays its result, and records its outcome.
 
-The caller receives the same value that a replay would return. Every return of the function is recorded.
+The caller receives the same value that a replay would return, unless the store keeps less than that value.
+Every return of the function is recorded.
 """
 
 from __future__ import annotations
@@ -15,12 +16,15 @@ from msgspec import json
 from effectlog._base.error_info import declared_failure, describe
 from effectlog._base.model import UNREADABLE_HERE, EffectState, ErrorInfo, Policy
 from effectlog._base.printable import effect_command
+from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import Request
 from effectlog._core.effects.doubt_policy import contract_of
 from effectlog._core.effects.error_fields import read_fields
+from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.keys import Seals, differing, is_same_function
-from effectlog.codec import convert, declared, misfit
+from effectlog.codec import convert, declared, for_first_caller, misfit
 from effectlog.errors import (
     ConfigurationError,
     DecodingError,
@@ -116,7 +120,7 @@ _FIRST_PAUSE, _LONGEST_PAUSE = 5.0, 300.0
 def recorded_result(attempt: Attempt, spec: EffectSpec, effect: EffectRow) -> Any:
     """Return the effect's recorded result as the declared return type, without sending a request."""
     if effect.result is None:
-        raise _unstorable(effect.run_id, effect.key, effect.result_error or "")
+        return _unstored(attempt, effect)
     returns = spec.returns.value
     try:
         value = attempt.runtime.codec.decode(effect.result, returns)
@@ -137,16 +141,28 @@ def recorded_result(attempt: Attempt, spec: EffectSpec, effect: EffectRow) -> An
     return _as_declared(attempt, spec, effect, value, returns)
 
 
-def _unstorable(run_id: str, key: str, problem: str, cause: Exception | None = None) -> EncodingError:
-    """Return the error for a result that couldn't be stored. The first call and every replay raise it."""
-    command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
-    return EncodingError(
-        f"effect {key!r} of run {run_id} was completed, but its result could not be stored: {problem}. It is "
-        f"not sent again; supply the value with '{command}'",
-        path=getattr(cause, "path", "result"),
-        type_name=getattr(cause, "type_name", ""),
-        effect_key=key,
-    )
+def _unstored(attempt: Attempt, effect: EffectRow) -> Any:
+    """Return a result that couldn't be stored, if this attempt still has it, or else its stand-in."""
+    key, run_id = effect.key, effect.run_id
+    if key in attempt.unstored:
+        return attempt.unstored[key]
+
+    def report() -> BaseException:
+        command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
+        message = (
+            f"effect {key!r} of run {run_id} was completed, and the task uses its result, which could not be "
+            f"stored: {effect.result_error}. It is not sent again; supply the value with '{command}'"
+        )
+        return attempt.misuse(EncodingError(message, path="result", type_name="", effect_key=key))
+
+    return attempt.stand_ins.setdefault(key, StandIn(key, report))
+
+
+def release_if_unknown(attempt: Attempt, error: DecodingError, what: str) -> None:
+    """Release the run if only a newer effectlog or another program can decode ``what``."""
+    if error.unknown_tag:
+        reason = f"{error}; that is in {what}, so only a process that knows it can resume the run"
+        raise released(attempt, reason) from error
 
 
 def released(attempt: Attempt, reason: str) -> EffectLogControl:
@@ -305,9 +321,11 @@ class CallState:
         else:
             self.attempt.record(command)
 
-    def failure(self, error: ErrorInfo, fields: bytes | None) -> EffectFailed:
+    async def failure(self, error: ErrorInfo, fields: bytes | None) -> EffectFailed:
         """Return what the caller gets for a ``final=`` error. It is built from the record, as in a replay."""
         original = read_fields(fields, self.attempt.runtime.codec)
+        if original is not None:
+            await Loaded(self.attempt, vars(original.error))
         return declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key, original)
 
     def _record_for_good(self, command: c.FinishEffect) -> None:
@@ -316,24 +334,45 @@ class CallState:
         self.submitted = command, receipt
 
     def complete(self, value: Any) -> Any:
-        """Submit the *completed* record. Return the result as a replay would."""
+        """Submit the *completed* record. Return the result for the caller."""
         if inspect.isawaitable(value):
             refusal = awaitable_error(self.spec.name, value)
             # The coroutine never ran, but the function that made it did.
             self.finish(c.RequestOutcome.UNKNOWN, refusal)
             raise refusal
         try:
-            data, copy, not_as_declared = self.stored_form(value)
+            command, result = self.completed(value)
         except BaseException as error:
-            # The request has completed. It must not be repeated, even though its result can't be stored.
-            info = describe(error)
-            problem = info.message if isinstance(error, EffectLogError) else f"{info.type}: {info.message}"
-            self._record_for_good(self.completion(None, problem))
-            if not isinstance(error, Exception):
-                raise
-            raise _unstorable(self.attempt.run_id, self.call.key, problem, error) from error
-        self._record_for_good(self.completion(data, not_as_declared))
-        return copy
+            # The request has completed. It must not be repeated, even though its encoding was interrupted.
+            self._record_for_good(self.completion(None, describe(error).type))
+            raise
+        self._record_for_good(command)
+        return result
+
+    def completed(self, value: Any) -> tuple[c.FinishEffect, Any]:
+        """Return the *completed* record, and the result for the caller. Warn if the record lacks the value."""
+        try:
+            data, copy, not_as_declared = self.stored_form(value)
+        except Exception as error:
+            return self.completion(None, self.keep_unstored(value, error)), value
+        return self.completion(data, not_as_declared), for_first_caller(value, copy)
+
+    def keep_unstored(self, value: Any, error: Exception) -> str:
+        """Keep the value for the rest of this attempt, warn, and return why it can't be stored."""
+        attempt, spec, info = self.attempt, self.spec, describe(error)
+        problem = info.message if isinstance(error, EffectLogError) else f"{info.type}: {info.message}"
+        attempt.unstored[self.call.key] = value
+        if attempt.runtime.is_first("unstored", spec.name):
+            undo = ", and only a person can undo the effect" if spec.undo and spec.undo.result else ""
+            warn(
+                f"effect {spec.name} of run {attempt.run_id} is completed, but its result could not be stored: "
+                f"{problem}. This attempt goes on with the real value. After a crash, a retry, a wait or an "
+                f"approval the task gets a stand-in: any use of that fails the run{undo}. Return only what the "
+                "task needs, or pass the class to effectlog.codec.register with encode= and decode=",
+                self.call.function,
+                **self.extra,
+            )
+        return problem
 
     def stored_form(self, value: Any) -> tuple[bytes, Any, str | None]:
         """Return the encoded result, its decoded copy, and any mismatch with the declared return type.

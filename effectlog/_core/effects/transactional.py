@@ -53,7 +53,7 @@ def check_fits(spec: EffectSpec, store: Store) -> None:
 
 
 class InvokeWithin(UserCode):
-    """Call the function and commit its writes with its record. Returns the same value as a replay."""
+    """Call the function and commit its writes with its record. Returns the result for the caller."""
 
     state: CallState
     invoke: Invoke
@@ -135,8 +135,7 @@ class InvokeWithin(UserCode):
             raise awaitable_error(state.spec.name, value)
         if not opened.is_open:
             raise EndedByItselfError
-        data, result, not_as_declared = state.stored_form(value)
-        return state.completion(data, not_as_declared), result
+        return state.completed(value)
 
 
 def _stored(outcomes: list[c.Outcome]) -> EffectRow:

@@ -18,11 +18,13 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
+from effectlog._core.effects.journal import release_if_unknown
+from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
 from effectlog._core.effects.recorded import Recorded, confirm
 from effectlog._core.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog._core.features.children.wait import wait_for_ends
-from effectlog.codec import convert
+from effectlog.codec import convert, for_first_caller
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER, name_of_signal
@@ -68,7 +70,7 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             return await _sleep(attempt, call)
         case SignalCall():
             refuse_beside(attempt, call.what, call.length)
-            return await _SignalWait(attempt, call).run()
+            return await Loaded(attempt, await _SignalWait(attempt, call).run())
         case EndsCall():
             return await wait_for_ends(attempt, call)
 
@@ -84,6 +86,8 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
                 f"{call.what}: its function returned an awaitable; code that has to be awaited uses an "
                 "outside system, so make it an effect"
             )
+        if attempt.stand_ins:
+            attempt.refuse_stand_ins(value)
         data = attempt.runtime.stored(value, "the fact takes", path="fact")
         new = c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence)
         file, number = line = users_line()
@@ -93,9 +97,12 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
             await Recorded(attempt, receipt)
         else:
             attempt.waits.unconfirmed = receipt  # Waiting here would block the worker's loop.
-    else:
-        data = mark.value or b""
-    return attempt.runtime.codec.decode(data)
+        return for_first_caller(value, attempt.runtime.codec.decode(data))
+    try:
+        return await Loaded(attempt, attempt.runtime.codec.decode(mark.value or b""))
+    except DecodingError as error:
+        release_if_unknown(attempt, error, f"the fact {call.key!r}")
+        raise
 
 
 def _learn(attempt: Attempt, outcome: c.Outcome) -> MarkRow:
@@ -229,6 +236,7 @@ class _SignalWait:
             value = self._attempt.runtime.codec.decode(mark.value or b"")
             return convert(value, self._call.returns.value)
         except DecodingError as error:
+            release_if_unknown(self._attempt, error, f"the signal {self._call.key!r}")
             raise self._unfit(mark, error) from error
 
     def _unfit(self, mark: MarkRow, error: DecodingError) -> DecodingError:

@@ -7,7 +7,7 @@ import contextlib
 import re
 import time
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
@@ -23,6 +23,8 @@ from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.decorators.waits import attempt_to_wait_in
 from effectlog._core.effects.error_fields import loaded_class, read_fields
+from effectlog._core.effects.journal import release_if_unknown
+from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.features.children.tree import aftermath_of, cancel_tree
 from effectlog._core.features.undo.request import (
     begin_undo,
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from effectlog._base.model import ErrorInfo
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.decorators.spec import Annotation
     from effectlog._core.runs.service import RunService
     from effectlog.clock import Duration
@@ -112,7 +115,7 @@ class Run(Generic[R_co]):
         """
         if (attempt := attempt_or_none()) is not None:
             (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
-            return self._outcome(end)
+            return await Loaded(cast("Attempt", attempt), self._outcome(end)).wait()
         limit = timeout_seconds(timeout, "result(timeout")
         check = _WorkerCheck(self._log, self.id, _waiting_line.get() or users_line())
         try:
@@ -142,7 +145,12 @@ class Run(Generic[R_co]):
 
     def _value(self, end: RunEnd) -> R_co:
         returns = Any if self._returns is None else self._returns.value
-        value: R_co = self._log.codec.decode(end.result or b"null", returns)
+        try:
+            value: R_co = self._log.codec.decode(end.result or b"null", returns)
+        except DecodingError as error:
+            if (attempt := attempt_or_none()) is not None:
+                release_if_unknown(cast("Attempt", attempt), error, f"the result of run {self.id}")
+            raise
         if (found := misfit(value, returns)) is not None:
             raise DecodingError(
                 f"the result of run {self.id} is {found}, and its task is declared to return "
@@ -379,7 +387,8 @@ async def join(runs: Iterable[Run[R]]) -> list[R]:
         return first_error_or_all(
             await asyncio.gather(*(run.result() for run in wanted), return_exceptions=True)
         )
-    return results_of(wanted, await attempt.call_effect(_ends_call("join()", wanted, is_async=True)))
+    ends = await attempt.call_effect(_ends_call("join()", wanted, is_async=True))
+    return await Loaded(cast("Attempt", attempt), results_of(wanted, ends)).wait()
 
 
 def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None) -> list[R]:
@@ -388,7 +397,8 @@ def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None
         raise ConfigurationError(f"{what} would block a running event loop; await the async version instead")
     attempt = attempt_or_none()
     assert attempt is not None  # noqa: S101 - callers check this
-    return results_of(runs, attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout)))
+    ends = attempt.call_effect(_ends_call(what, runs, is_async=False, timeout=timeout))
+    return Loaded(cast("Attempt", attempt), results_of(runs, ends)).block()
 
 
 def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:

@@ -92,6 +92,10 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
     stop_reason = attempt.stop_reason
     if stop_reason is StopReason.LOST:
         return None
+    if attempt.misused is not None:
+        used_at = "" if body.error is None else describe(body.error).traceback
+        info = replace(describe(attempt.misused), traceback=used_at)
+        return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
     if _is_held(attempt):
         holds, asks = dict(attempt.resting.doubts), tuple(sorted(attempt.resting.questions))
         reasons = _hold_reasons(holds | dict.fromkeys(asks, "it waits for an approval"))
@@ -170,7 +174,9 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
         info = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
     pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
-    give_up = any(isinstance(leaf, pointless) or _is_unstorable(leaf) for leaf in (error, *_leaves(error)))
+    give_up = any(
+        isinstance(leaf, pointless) or _is_unfit_argument(leaf) for leaf in (error, *_leaves(error))
+    )
     end = _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
@@ -200,9 +206,9 @@ def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt
     return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=info, delay=GIVE_BACK_DELAY)
 
 
-def _is_unstorable(error: BaseException) -> bool:
-    """Whether an effect completed but its result can't be stored, so a retry would fail the same way."""
-    return isinstance(error, EncodingError) and error.effect_key is not None
+def _is_unfit_argument(error: BaseException) -> bool:
+    """Whether an argument can't be fingerprinted, so that another attempt would fail the same way."""
+    return isinstance(error, EncodingError) and hasattr(error, "parameter")
 
 
 def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
@@ -229,6 +235,8 @@ def _how_to_wait(name: str, task: TaskSpec) -> str:
 
 def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
     try:
+        if attempt.stand_ins:
+            attempt.refuse_stand_ins(value)
         what = f"the result of task {attempt.task.name} takes"
         data = attempt.runtime.stored(value, what, path="result")
     except EncodingError as error:

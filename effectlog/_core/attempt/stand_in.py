@@ -1,0 +1,72 @@
+"""The stand-in that a replay returns for a result that could not be stored.
+
+A caller that ignores it goes on. Any use reports to the attempt, which then sends nothing more and fails the
+run, whatever the caller catches. Python can't report ``is`` and ``type()``. But ``is None`` is false as it was
+for the real value, because None can always be stored.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from effectlog._base.internals.callers import is_onlooker
+from effectlog._base.internals.references import parts_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+_own = object.__getattribute__
+
+
+class StandIn:
+    """``report`` tells the attempt of a use, and returns the exception to raise."""
+
+    __slots__ = ("report", "text")
+
+    def __init__(self, key: str, report: Callable[[], BaseException]) -> None:
+        object.__setattr__(self, "text", f"<unstored result of effect {key!r}>")
+        object.__setattr__(self, "report", report)
+
+    def __repr__(self) -> str:
+        text: str = _own(self, "text")
+        return text
+
+
+def _used(stand_in: StandIn, *_: Any, **__: Any) -> NoReturn:
+    error = _own(stand_in, "report")()
+    raise error
+
+
+def _used_unless_shown(plain: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a method that acts as ``plain`` does for a log, an error tracker or a debugger."""
+    return lambda stand_in, *args: plain(stand_in, *args) if is_onlooker() else _used(stand_in)
+
+
+_OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and xor or"
+_OTHERS = """
+    setattr delattr call len iter next reversed contains getitem setitem delitem enter exit aenter aexit aiter
+    anext lt le gt ge neg pos abs invert int float complex index round trunc floor ceil bytes fspath
+"""
+_SHOWN: dict[str, Callable[..., Any]] = {
+    "getattribute": _own,  # ``isinstance`` reads ``__class__``.
+    "str": repr,
+    "format": lambda stand_in, _: repr(stand_in),
+    "bool": lambda _: True,
+    "eq": object.__eq__,
+    "hash": object.__hash__,
+}
+for _name in (*_OPERATORS.split(), *(f"r{one}" for one in _OPERATORS.split()), *_OTHERS.split()):
+    setattr(StandIn, f"__{_name}__", _used)
+for _name, _plain in _SHOWN.items():
+    setattr(StandIn, f"__{_name}__", _used_unless_shown(_plain))
+
+
+def refuse_stand_ins(value: object, given: Collection[StandIn]) -> None:
+    """Report a use if the value contains a stand-in, or text that was made of one's ``repr``."""
+    texts = {repr(one): one for one in given}
+    for part in parts_of(value):
+        if type(part) is StandIn:
+            _used(part)
+        if issubclass(type(part), str) and "<unstored result" in part:
+            for text in filter(part.__contains__, texts):
+                _used(texts[text])
