@@ -308,7 +308,7 @@ def _is_group(kind: type) -> bool:
 
 def _bare(kind: Any, text: str, members: Sequence[BaseException]) -> BaseException:
     if _is_group(kind):
-        return BaseExceptionGroup.__new__(kind, text, members)
+        return cast("BaseException", BaseExceptionGroup.__new__(kind, text, members))
     # Built-in ``__new__`` methods accept any arguments. Find one that matches this class's memory layout.
     for own in kind.__mro__:
         if own.__module__ == "builtins":

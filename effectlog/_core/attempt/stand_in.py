@@ -1,8 +1,8 @@
 """The stand-in that a replay returns for a result that could not be stored.
 
 A caller that ignores it goes on. Any use reports to the attempt, which then sends nothing more and fails the
-run, whatever the caller catches. Python can't report ``is`` and ``type()``. But ``is None`` is false as it was
-for the real value, because None can always be stored.
+run, whatever the caller catches. Python can't report ``is`` and ``type()``. But ``is None`` is false, as it
+was for the real value, because None can always be stored.
 """
 
 from __future__ import annotations

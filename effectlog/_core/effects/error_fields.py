@@ -16,7 +16,7 @@ from msgspec import Struct, msgpack
 from effectlog._base.error_info import Original, attributes_of, bare_copy, is_joined, subclasses, text_of
 from effectlog._core.decorators.functions import all_names
 from effectlog.codec import encode_as
-from effectlog.errors import EffectFailed, RunFailed
+from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -69,9 +69,9 @@ class _Writer:
         if self._seen and self._seen[0] is error:
             return 0
         kinds = [kind for kind in type(error).__mro__ if issubclass(kind, Exception) and not is_joined(kind)]
-        names = [all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed)]
-        if is_joined(type(error)):
-            names = [name for name in names if name != "effectlog.errors.EffectLogError"]
+        names = [
+            all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed, EffectLogError)
+        ]
         attributes = {_TEXT: text_of(error), **attributes_of(error)}
         self._spend(2 * _FRAMING + sum(len(name.encode()) + _FRAMING for name in (*names, *attributes)))
         index, stored = len(self.errors), _Stored(names, dict.fromkeys(attributes))

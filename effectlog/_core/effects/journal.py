@@ -350,7 +350,7 @@ class CallState:
         return result
 
     def completed(self, value: Any) -> tuple[c.FinishEffect, Any]:
-        """Return the *completed* record, and the result for the caller. Warn if the record lacks the value."""
+        """Return the *completed* record, and the result for the caller. Warn if the value isn't stored."""
         try:
             data, copy, not_as_declared = self.stored_form(value)
         except Exception as error:
@@ -364,11 +364,11 @@ class CallState:
         attempt.unstored[self.call.key] = value
         if attempt.runtime.is_first("unstored", spec.name):
             undo = ", and only a person can undo the effect" if spec.undo and spec.undo.result else ""
+            cure = "" if "register" in problem else "; effectlog.codec.register lets you choose what to store"
             warn(
                 f"effect {spec.name} of run {attempt.run_id} is completed, but its result could not be stored: "
-                f"{problem}. This attempt goes on with the real value. After a crash, a retry, a wait or an "
-                f"approval the task gets a stand-in: any use of that fails the run{undo}. Return only what the "
-                "task needs, or pass the class to effectlog.codec.register with encode= and decode=",
+                f"{problem}{cure}. This attempt goes on with the real value. After a crash, a retry, a wait or "
+                f"an approval the task gets a stand-in: any use of that fails the run{undo}",
                 self.call.function,
                 **self.extra,
             )

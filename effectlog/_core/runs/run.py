@@ -176,7 +176,7 @@ class Run(Generic[R_co]):
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
         elif is_final(error):
-            retry = f"; {ONLY_REPLAYED}"
+            retry = "" if message.endswith(ONLY_REPLAYED) else f"; {ONLY_REPLAYED}"
         if self._undo is RunState.SUCCEEDED:
             retry = "; it is undone"
         elif self._undoes or self._undo is not None:

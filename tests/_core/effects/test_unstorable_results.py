@@ -1,47 +1,220 @@
-"""A result could not be stored: the message names only ``retry``, after which every attempt fails the
-same."""
+"""A result can't be stored: the run goes on, and a replay must send nothing that depends on its value."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import copy
+import dataclasses
 import io
+import json
+import logging
 import re
-import threading
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from click.testing import CliRunner
 
-from effectlog import Applied, EncodingError, Retry, RunFailed, durable_task, effect
+from effectlog import (
+    Applied,
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunFailed,
+    current_attempt,
+    current_transaction,
+    durable_task,
+    effect,
+    fact,
+    signal,
+)
 from effectlog.cli.main import command_line
+from effectlog.codec import JsonCodec
 
 if TYPE_CHECKING:
-    from effectlog import EffectLog
+    from pathlib import Path
 
-caught: list[EncodingError] = []
+pytestmark = pytest.mark.filterwarnings("ignore:.*its result could not be stored:effectlog.EffectLogWarning")
+AGAIN = Retry(delay=0.0)
+sent: list[Any] = []
+given: dict[str, Any] = {}
+
+
+class Receipt:
+    id = "re_1"
+
+
+@dataclasses.dataclass(slots=True)
+class Box:
+    held: Any
+
+
+@pytest.fixture(autouse=True)
+def _fresh() -> None:
+    sent.clear()
+    given.clear()
 
 
 @effect(key="odd one")
 def odd() -> Any:
-    return threading.Lock()
+    sent.append("odd")
+    return given.get("result", Receipt())
 
 
-@durable_task(retry=Retry(delay=0.0))
+@effect(key="odd async")
+async def odd_async() -> Any:
+    return Receipt()
+
+
+@effect(key="mail", ignore="unseen")
+def mail(text: Any = "", unseen: Any = None) -> None:
+    sent.append("mail")
+
+
+@durable_task
+def child(value: Any) -> None:
+    sent.append("child")
+
+
+def first_attempt_fails() -> None:
+    if current_attempt().number == 1:
+        raise RuntimeError("once more")
+
+
+@durable_task(retry=AGAIN)
+def replays() -> Any:
+    result = odd()
+    first_attempt_fails()
+    with contextlib.suppress(BaseException):
+        given["use"](result)
+    with contextlib.suppress(BaseException):
+        mail()
+    return [Box(result)] if given.get("returns") else "done"
+
+
+@durable_task(retry=AGAIN)
 def looks() -> str:
-    try:
-        return str(odd())
-    except EncodingError as error:
-        caught.append(error)
-        raise
+    result = odd()
+    first_attempt_fails()
+    return str(result)
 
 
-@durable_task(retry=Retry(delay=0.0))
+@durable_task(retry=AGAIN)
 def returns_a_file() -> Any:
     return io.BytesIO()
 
 
-async def test_what_helps_is_named_first_the_first_time_and_on_every_replay(log: EffectLog) -> None:
-    caught.clear()
+@pytest.mark.parametrize("result", [Receipt(), "x" * 3000], ids=["class", "size"])
+async def test_the_first_attempt_gets_the_real_value(tmp_path: Path, result: Any) -> None:
+    @durable_task
+    def order() -> bool:
+        return odd() is result
+
+    given["result"] = result
+    async with EffectLog(tmp_path / "runs.db", max_value_bytes=2000) as log:
+        with pytest.warns(
+            EffectLogWarning, match=r"codec\.register.*stand-in: any use of that fails the run"
+        ):
+            assert await log.run(order)
+
+
+@pytest.mark.filterwarnings("ignore:.*was used again:effectlog.EffectLogWarning")
+async def test_a_repeated_call_in_that_attempt_gets_it_too(log: EffectLog) -> None:
+    @durable_task
+    async def order() -> bool:
+        one, other = await asyncio.gather(odd_async(), odd_async())
+        return one is other and one.id == "re_1"
+
+    assert await log.run(order)
+
+
+USES: dict[str, Any] = {
+    "attribute": lambda x: x.id,
+    "hasattr": lambda x: hasattr(x, "id"),
+    "truth": bool,
+    "iteration": list,
+    "item": lambda x: x["id"],
+    "str": str,
+    "format": lambda x: f"{x}",
+    "percent": lambda x: "%s" % x,  # noqa: UP031
+    "equal": lambda x: x == "re_1",
+    "unequal": lambda x: "re_1" != x,  # noqa: SIM300
+    "sum": lambda x: 1 + x,
+    "hash": lambda x: {x},
+    "isinstance": lambda x: isinstance(x, Receipt),
+    "copy": copy.deepcopy,
+    "json": json.dumps,
+    "argument": mail,
+    "ignored": lambda x: mail(unseen=x),
+    "nested": lambda x: mail(unseen={"a": [Box(x)]}),
+    "repr in a mail": lambda x: mail(f"Your receipts: {[x]}"),
+    "fact": lambda x: fact("f", lambda: [x]),
+    "once": lambda x: child.once("k", Box(x)),
+    "enqueue": lambda x: given["log"].sync.enqueue(child.with_options(idempotency_key="k"), Box(x)),
+}
+
+
+@pytest.mark.parametrize("use", USES)
+async def test_any_use_in_a_replay_fails_the_run_whatever_is_caught(log: EffectLog, use: str) -> None:
+    given.update(use=USES[use], log=log)
+    with pytest.raises(RunFailed, match="the task uses its result, which could not be stored") as failed:
+        await log.run(replays)
+    assert sent == ["odd"]
+    assert len((await log.run_service.stored(failed.value.run_id)).attempts) == 2
+
+
+@pytest.mark.parametrize("bare", [False, True])
+async def test_returning_it_is_a_use(log: EffectLog, bare: bool) -> None:
+    @durable_task(retry=AGAIN)
+    def returns() -> Any:
+        result = odd()
+        first_attempt_fails()
+        return result
+
+    given.update(use=id, returns=True)
+    with pytest.raises(RunFailed, match="the task uses its result"):
+        await log.run(returns if bare else replays)
+
+
+@pytest.mark.parametrize(
+    "use", [id, repr, lambda x: x is None, lambda x: logging.getLogger("shop").warning("got %s", x)]
+)
+async def test_a_caller_that_ignores_or_logs_it_goes_on(log: EffectLog, use: Any) -> None:
+    given["use"] = use
+    assert await log.run(replays) == "done"
+    assert sent == ["odd", "mail"]
+
+
+async def test_asyncio_passes_it_on(log: EffectLog) -> None:
+    @durable_task(retry=AGAIN)
+    async def order() -> None:
+        await asyncio.gather(asyncio.wait_for(odd_async(), 10), asyncio.to_thread(odd))
+        first_attempt_fails()
+        await asyncio.to_thread(mail)
+
+    await log.run(order)
+    assert sent == ["odd", "mail"]
+
+
+async def test_a_transactional_effect_is_committed_once(log: EffectLog) -> None:
+    @effect(key="write", transactional=True)
+    def write() -> Any:
+        return current_transaction().execute("CREATE TABLE only_once (n INTEGER)")
+
+    @effect(key="read", transactional=True)
+    def read() -> int:
+        return int(current_transaction().execute("SELECT count(*) FROM only_once").fetchone()[0])
+
+    @durable_task(retry=AGAIN)
+    def order() -> int:
+        write()
+        first_attempt_fails()
+        return read()
+
+    assert await log.run(order) == 0
+
+
+async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
     run = await log.enqueue(looks)
     async with log.worker():
         for _ in range(2):
@@ -50,7 +223,8 @@ async def test_what_helps_is_named_first_the_first_time_and_on_every_replay(log:
             text = str(failed.value)
             remedy = f"'effectlog resolve {run.id} 'odd one' --applied JSON --by YOU'"
             assert text.count(remedy) == 1
-            assert "_thread.lock can't be stored" in text
+            assert "Receipt can't be stored" in text
+            assert "return str(result)" in failed.value.traceback
             assert text.index(remedy) < text.index(f"once that is done, 'effectlog retry {run.id} --store ")
             command = ["show", run.id, "--store", log.run_service.engine.store.name]
             shown = await asyncio.to_thread(CliRunner().invoke, command_line, command)
@@ -60,13 +234,60 @@ async def test_what_helps_is_named_first_the_first_time_and_on_every_replay(log:
                 shown.output,
             ), shown.output
             await run.retry()
-            assert (await run.record()).effects[0].requests == 1
         with pytest.raises(RunFailed):
             await run.result(10)
-        assert len({str(error) for error in caught}) == 1
         await log.resolve(run.id, "odd one", Applied("by hand"), by="ann")
         await run.retry()
         assert await run.result(10) == "by hand"
+    assert sent == ["odd"]
+
+
+async def test_an_argument_without_a_fingerprint_fails_the_run_at_once(log: EffectLog) -> None:
+    @durable_task(retry=AGAIN)
+    def order() -> None:
+        sent.append("attempt")
+        mail(Receipt())
+
+    with pytest.raises(RunFailed, match="can't be fingerprinted"):
+        await log.run(order)
+    assert sent == ["attempt"]
+
+
+class Newer(JsonCodec):
+    """Writes one value as a later release might."""
+
+    def encode(self, value: object) -> bytes:
+        return b'{"!":"later"}' if value == "new" else super().encode(value)
+
+
+@signal(key="news")
+def news() -> str: ...
+
+
+@durable_task
+def makes() -> str:
+    return "new"
+
+
+@durable_task(retry=AGAIN)
+def reads(where: str) -> object:
+    return {"fact": lambda: fact("f", lambda: "new"), "signal": news, "result": lambda: makes.once("k")}[
+        where
+    ]()
+
+
+@pytest.mark.parametrize("where", ["fact", "signal", "result"])
+async def test_an_unknown_tag_releases_the_run(tmp_path: Path, where: str) -> None:
+    async with EffectLog(tmp_path / "runs.db", codec=Newer()) as log:
+        run = await log.enqueue(reads, where)
+        if where == "signal":
+            await run.send("news", "new", by="ann")
+        async with log.worker(), asyncio.timeout(10):
+            while not any(one.outcome == "released" for one in (await run.record()).attempts):
+                await asyncio.sleep(0.01)
+        record = await run.record()
+    assert record.state == "pending"
+    assert "only a process that knows it can resume" in record.attempts[-1].error.message
 
 
 async def test_a_tasks_own_result_has_to_be_mended_first(log: EffectLog) -> None:

@@ -1,0 +1,93 @@
+"""The errors of real libraries keep what their handlers read, and none of the request's credentials."""
+
+from __future__ import annotations
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import TYPE_CHECKING, Any
+
+import httpx
+import pytest
+import requests
+import stripe
+from django.core.exceptions import ValidationError
+from support.final_errors import caught_twice
+
+from effectlog import EffectLog
+from effectlog.clients.failures import CARD_DECLINED_STRIPE
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+KEY = "sk_test_" + "hush"
+BODY = {
+    "error": {"type": "card_error", "code": "card_declined", "decline_code": "lost_card", "message": "No."}
+}
+
+
+class Declines(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"] or 0))
+        self.send_response(402)
+        self.send_header("Request-Id", "req_1")
+        self.send_header("Set-Cookie", f"session={KEY}")
+        self.end_headers()
+        self.wfile.write(json.dumps(BODY).encode())
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def url() -> Iterator[str]:
+    with ThreadingHTTPServer(("127.0.0.1", 0), Declines) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+        thread.join()
+
+
+async def kept(folder: Path, error: Exception, final: Any) -> list[Any]:
+    async with EffectLog(folder / "runs.db") as log:
+        caught = await caught_twice(log, error, final)
+        (row,) = (await log.run_service.stored(caught[0].run_id)).effects
+    assert KEY.encode() not in row.error_fields
+    return caught
+
+
+@pytest.mark.parametrize("final", [stripe.CardError, CARD_DECLINED_STRIPE])
+async def test_a_card_error(tmp_path: Path, url: str, final: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(stripe, "api_base", url)
+    with pytest.raises(stripe.CardError) as raised:
+        stripe.PaymentIntent.create(amount=1, currency="eur", api_key=KEY)
+    for caught in await kept(tmp_path, raised.value, final):
+        assert isinstance(caught, stripe.CardError)
+        assert (caught.code, caught.user_message, caught.http_status) == ("card_declined", "No.", 402)
+        assert (caught.json_body, caught.error.decline_code, caught.request_id) == (
+            BODY,
+            "lost_card",
+            "req_1",
+        )
+
+
+@pytest.mark.parametrize(("client", "kind"), [(requests, requests.HTTPError), (httpx, httpx.HTTPStatusError)])
+async def test_an_http_error(tmp_path: Path, url: str, client: Any, kind: type[Exception]) -> None:
+    response = client.post(f"{url}/pay", headers={"Authorization": KEY}, timeout=10)
+    with pytest.raises(kind) as raised:
+        response.raise_for_status()
+    for caught in await kept(tmp_path, raised.value, kind):
+        assert (caught.response.status_code, caught.response.json()) == (402, BODY)
+        with pytest.raises(AttributeError, match=r"has not kept _?request of"):
+            _ = caught.request
+
+
+async def test_a_validation_error(tmp_path: Path) -> None:
+    one = ValidationError("%(n)s is odd", code="odd", params={"n": 3})
+    for caught in await kept(tmp_path, one, ValidationError):
+        assert (caught.messages, caught.code) == (["3 is odd"], "odd")
+    for caught in await kept(tmp_path, ValidationError({"n": [one, "too small"]}), ValidationError):
+        assert caught.message_dict == {"n": ["3 is odd", "too small"]}
+        assert caught.error_dict["n"][0].code == "odd"
