@@ -22,7 +22,7 @@ NAVIGATION = {
     "Begin here": "quickstart when_to_use",
     "Guide": "start waiting operate reference",
     "In depth": "doubt reconcile testing limits",
-    "Frameworks": "django idempotency_key keep_your_queue agents cron",
+    "Frameworks": "existing_code django idempotency_key keep_your_queue agents cron",
     "Running it": "deployment upgrading postgresql web_page",
     "Look up": "api figures changelog",
     "Contributors": "architecture store contributing",

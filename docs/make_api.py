@@ -37,7 +37,7 @@ every other name, and every path with an underscore, is private and may change i
 SECTIONS = {
     "Tasks and effects": {
         "effectlog": "durable_task effect operation_id Retry Task fact current_attempt CurrentAttempt "
-        "current_log current_transaction",
+        "current_log current_transaction carry caused_by",
     },
     "The log, runs and workers": {"effectlog": "EffectLog Run Worker Within BlockingWithin"},
     "Waiting": {"effectlog": "sleep sleep_until signal Signal join"},

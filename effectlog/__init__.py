@@ -8,19 +8,19 @@ After a crash a task runs again, but its completed effects do not::
     def charge(order: str) -> str:
         return operation_id()  # Send this id as the provider's idempotency key.
 
-    @durable_task
+    @durable_task(key="order:{order}")
     def pay(order: str) -> str:
         return charge(order)
 
-    with EffectLog("shop.db") as log:
-        log.sync.run(pay.with_options(idempotency_key="order:A-42"), "A-42")
+    with EffectLog("shop.db"):
+        pay("A-42")
 
 Next: ``help(effectlog.effect)``, ``help(effectlog.EffectLog)``, and the command
 ``effectlog demo``. The repository has docs/quickstart.md and docs/api.md.
 
 The main names, each with its own help::
 
-    declare   durable_task, effect, Retry, Task
+    declare   durable_task, effect, Retry, Task, carry, caused_by
     execute   EffectLog, Run, Worker
     inside    operation_id, fact, current_attempt, current_log
     wait      sleep, sleep_until, signal, join
@@ -105,8 +105,10 @@ from effectlog.errors import (
 )
 
 if TYPE_CHECKING:
+    from effectlog._base.caused_by import caused_by as caused_by
     from effectlog._base.contract import Destination, Rate
     from effectlog._base.retry import Retry
+    from effectlog._core.carried import carry as carry
     from effectlog._core.context import CurrentAttempt, current_attempt, current_transaction, operation_id
     from effectlog._core.decorators.effect import effect
     from effectlog._core.decorators.task import Task, durable_task
@@ -132,6 +134,8 @@ _LATER = {
     "Task": "_core.decorators.task",
     "Within": "_core.runs.within",
     "Worker": "_core.worker.worker",
+    "carry": "_core.carried",
+    "caused_by": "_base.caused_by",
     "current_attempt": "_core.context",
     "current_log": "log",
     "current_transaction": "_core.context",
@@ -249,4 +253,4 @@ def __getattr__(name: str) -> Any:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *_LATER})

@@ -8,8 +8,9 @@ import socket
 import uuid
 import weakref
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing
 from datetime import timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from effectlog._base.model import RunState
@@ -20,7 +21,7 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog._core.decorators.registry import registered
-from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
+from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of, with_key
 from effectlog._core.engine.engine import Engine, Runtime, Unclosed
 from effectlog._core.features.approvals.answers import answer_command, commit_answer, open_questions
 from effectlog._core.features.children.tree import aftermath_among
@@ -38,6 +39,7 @@ from effectlog._core.runs.find import (
     run_id_by_key,
     unknown_task,
 )
+from effectlog._core.runs.plain_call import PlainCall
 from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.resolve import decision
 from effectlog._core.runs.run import Run
@@ -50,9 +52,10 @@ from effectlog._core.worker.lease_renewal import Owner, checked_lease
 from effectlog._core.worker.maintenance import ENDED
 from effectlog._core.worker.shutdown import abandon, let_go
 from effectlog._core.worker.worker import Worker
-from effectlog.codec import Codec, JsonCodec
+from effectlog.codec import Codec, JsonCodec, orm_rows
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.store import commands as c
+from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp
 
@@ -103,6 +106,9 @@ class EffectLog:
         fingerprint_secret: the secret key for stored argument fingerprints, so that read access to the store
             isn't enough to brute-force short values. All logs on a store need the same secret. In a tuple,
             the first secret is used for new rows and the others only to compare with older rows.
+        around: returns a context manager to enter around each attempt's body and each undo, in their own
+            thread and context, such as Flask's ``app.app_context``. Carried variables are set by then. An
+            async context manager serves only code with ``async def``.
 
     Raises:
         ConfigurationError: the heartbeat is longer than half the lease, or the store type is unknown.
@@ -118,14 +124,20 @@ class EffectLog:
         check_store: bool = True,
         max_value_bytes: int = MAX_VALUE_BYTES,
         fingerprint_secret: str | bytes | Sequence[str | bytes] | None = None,
+        around: Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]] | None = None,
     ) -> None:
+        if around is not None and (not callable(around) or isinstance(around, AbstractContextManager)):
+            raise ConfigurationError(
+                f"EffectLog(around=) takes a function that returns a context manager, not a "
+                f"{type(around).__qualname__}; write around=app.app_context, without calling it"
+            )
         lease, heartbeat = checked_lease(lease, heartbeat)
         most = whole(max_value_bytes, "EffectLog(max_value_bytes", least=1)
         self._check_store = check_store
         self._engine = Engine(resolve_store(store))
         seals = seals_of(fingerprint_secret)
         self._runtime = Runtime(
-            self._engine, codec or JsonCodec(), seals, most, lease, heartbeat, weakref.ref(self)
+            self._engine, codec or JsonCodec(), seals, most, lease, heartbeat, weakref.ref(self), around
         )
         self._service = RunService(self._runtime)
         self._enqueuer = Enqueuer(self._runtime, self._service)
@@ -273,8 +285,9 @@ class EffectLog:
     async def enqueue(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> Run[R]:
         """Store a run of the task. When this method returns, the run is durable and workers may execute it.
 
-        If the key given with ``task.with_options(idempotency_key=…)`` already has a run, that run is
-        returned. Inside an attempt, a key is required. An attempt that has lost its lease creates no run.
+        If the call's key already has a run, that run is returned. The key comes from the task's ``key=``, or
+        from ``task.with_options(idempotency_key=…)``. Inside an attempt, a key is required. An attempt that
+        has lost its lease creates no run.
 
         Raises:
             TypeError: the arguments don't match the task's signature.
@@ -340,7 +353,7 @@ class EffectLog:
         ``Task.once``, and the task needs an idempotency key.
         """
         if attempt_or_none() is not None:
-            return cast("R", await self._once_call("log.run(...)", task, args, kwargs).make(is_async=True))
+            return cast("R", await self._once_inside("log.run(...)", task, args, kwargs, is_async=True))
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
         run = await RunHere(self._runtime, self._enqueuer, executor, task).run(args, kwargs)
@@ -353,22 +366,40 @@ class EffectLog:
         """Implement ``Task.once``. Return the result if the task is sync, or a coroutine if it is async."""
         is_async = spec_of(task).is_async
         if not is_async and running_loop() is not None:
+            name = what.removesuffix("(...)")
             raise ConfigurationError(
                 f"{what} would block a running event loop, because its task is declared with 'def'; write "
-                f"'await asyncio.to_thread({what.removesuffix('(...)')}, key, ...)'"
+                f"'await asyncio.to_thread({name}, {'key, ' if name.endswith('.once') else ''}...)'"
             )
         if attempt_or_none() is not None:
-            return self._once_call(what, task, args, kwargs).make(is_async=is_async)
+            return self._once_inside(what, task, args, kwargs, is_async=is_async)
         return (self.run if is_async else self.sync.run)(task, *args, **kwargs)
 
-    def _once_call(self, what: str, task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> OnceCall:
+    def _plain_call(self, what: str, task: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Implement the call of a task with ``key=``. Returns what ``_once`` does."""
+        once = partial(self._once, what, task, args, kwargs)
+        return PlainCall(self._runtime, what, task, args, kwargs, once).make()
+
+    def _once_inside(
+        self, what: str, task: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_async: bool
+    ) -> Any:
         attempt = cast("Attempt", attempt_or_none())
         log_for_once(what)  # Raises inside an effect.
         if attempt.engine is not self._engine:
             raise ConfigurationError(
                 f"{what} inside run {attempt.run_id} can't use another log than that run's; use current_log()"
             )
-        return OnceCall(attempt, what, self._enqueuer, task, args, kwargs)
+        call = OnceCall(attempt, what, self._enqueuer, with_key(task, args, kwargs), args, kwargs)
+
+        async def checked() -> Any:
+            await orm_rows.off_loop(self._enqueuer.check_saved, (task, args, kwargs))
+            return await call.make(is_async=True)
+
+        if orm_rows.rows_in((args, kwargs)):
+            if is_async:
+                return checked()
+            self._enqueuer.check_saved((task, args, kwargs))
+        return call.make(is_async=is_async)
 
     async def _own(self) -> Owner:
         if self._owner is None:
@@ -807,8 +838,8 @@ class SyncLog:
     def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Blocking version of ``EffectLog.run``, for scripts that must resume after being killed."""
         if attempt_or_none() is not None and running_loop() is None:
-            call = self._async._once_call("log.sync.run(...)", task, args, kwargs)  # noqa: SLF001 - its twin
-            return cast("R", call.make(is_async=False))
+            once = self._async._once_inside  # noqa: SLF001 - its twin
+            return cast("R", once("log.sync.run(...)", task, args, kwargs, is_async=False))
         return self._call(self._async.run(task, *args, **kwargs), "log.run(...)")
 
     def worker(
@@ -910,32 +941,47 @@ def opened_for_good(log: EffectLog) -> EffectLog:
     return log
 
 
-def keyed_call(
-    log: EffectLog,
-    task: Task[P, R, Any],
-    args: tuple[Any, ...],
-    kwargs: dict[str, Any],
-    on_commit: Callable[[Callable[[], None]], object],
-) -> tuple[Task[P, R, Any], str]:
-    """Check a call that is enqueued later. Return the task with an idempotency key, and that key.
+class PreparedCall:
+    """A checked call that is enqueued later, with the arguments and carried values that it has now.
 
-    A missing key is random, or inside an attempt is derived from the call, so that a replay finds the same
-    run. ``on_commit`` must call its argument at the commit, and drop it at a rollback, which frees the key
-    for a repeat of the transaction. Raises TypeError or EncodingError, as ``enqueue`` does.
+    A missing ``key`` is random, or inside an attempt is derived from the call, so that a replay finds the
+    same run. ``on_commit`` must call its argument at the commit, and drop it at a rollback, which frees the
+    key for a repeat of the transaction. Raises TypeError or EncodingError, as ``enqueue`` does.
     """
-    spec, attempt, key = spec_of(task), attempt_or_none(), options_of(task).idempotency_key
-    if key is None and attempt is not None:
-        call = [spec.name, argument_fingerprints(spec, bound(spec, args, kwargs))]
-        key = f"{attempt.run_id}:{(derived := derived_key(call))}"
 
-        def committed() -> None:
-            rolled_back.detach()
+    def __init__(
+        self,
+        log: EffectLog,
+        task: Task[..., Any, Any],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        on_commit: Callable[[Callable[[], None]], object],
+    ) -> None:
+        spec, attempt = spec_of(task), attempt_or_none()
+        key = options_of(with_key(task, args, kwargs)).idempotency_key
+        if key is None and attempt is not None:
+            call = [spec.name, argument_fingerprints(spec, bound(spec, args, kwargs))]
+            key = f"{attempt.run_id}:{(derived := derived_key(call))}"
 
-        rolled_back = weakref.finalize(committed, derived_keys().discard, derived)
-        on_commit(committed)
-    keyed = task.with_options(idempotency_key=(key := key or str(uuid.uuid4())))
-    log._enqueuer.command(keyed, args, kwargs, attempt, None)  # noqa: SLF001 - of this module
-    return keyed, key
+            def committed() -> None:
+                rolled_back.detach()
+
+            rolled_back = weakref.finalize(committed, derived_keys().discard, derived)
+            on_commit(committed)
+        self.key = key or str(uuid.uuid4())
+        keyed, enqueuer = task.with_options(idempotency_key=self.key), log._enqueuer  # noqa: SLF001 - ours
+        command = enqueuer.command(keyed, args, kwargs, attempt, None)
+        enqueuer.check_saved((keyed, args, kwargs))
+        self.log = log
+        self._enqueue = partial(enqueuer.enqueue, keyed, args, kwargs, prepared=command)
+
+    def __call__(self) -> Run[Any]:
+        """Store the run; durable on return."""
+        return self.log.sync._call(signals_last(self._enqueue()), "log.enqueue(...)")  # noqa: SLF001 - ours
+
+    def within(self, transaction: Any) -> None:
+        """Store the run in a sync driver's open transaction."""
+        without_waiting(self._enqueue(into=self.log.within(transaction).blocking()))
 
 
 def _by_name(chosen: list[TaskSpec] | None) -> Mapping[str, TaskSpec]:

@@ -2,11 +2,10 @@
 
     python examples/decorate_existing_functions.py
 
-Worker A is killed between the charge and the mail. Worker B goes on: the charge is replayed, not repeated.
+A process is killed between the charge and the mail. The same call goes on: the charge is replayed.
 (A kill *inside* the charge is what the other examples are about.)
 """
 
-import asyncio
 import os
 import signal
 import subprocess
@@ -54,43 +53,28 @@ def read_ledger() -> list[str]:
 
 charge_card = effect(key="charge:{order}")(charge_card)
 send_mail = effect(key="mail:{order}")(send_mail)
-fulfil_durably = durable_task(fulfil)
+fulfil = durable_task(key="order:{order}")(fulfil)
 
 
-async def worker(store: str) -> None:
-    async with EffectLog(store) as log, log.worker(name="A"):
-        await asyncio.Event().wait()
-
-
-def run_doomed_worker(store: str) -> int:
-    """Worker A in a process of its own, until it is killed; gives the signal."""
-    command, mortal = [sys.executable, __file__, store], {"DIES_HERE": "1"}
-    return -subprocess.run(command, env=os.environ | mortal, check=False).returncode
-
-
-async def main(folder: str) -> None:
+def main(folder: str) -> None:
     store = f"{folder}/orders.db"
     os.environ["LEDGER"] = f"{folder}/ledger.txt"
-    async with EffectLog(store) as log:
-        run = await log.enqueue(fulfil_durably.with_options(idempotency_key="order:A-42"), "A-42", 1999)
-        signal_number = await asyncio.to_thread(run_doomed_worker, store)
-        print(f"worker A was killed by signal {signal_number}, after the charge and before the mail")
-        async with log.worker(name="B"):
-            print(f"worker B returned {await run.result()!r}")
-        record = await run.record()
-    attempts = [f"{attempt.number} by {attempt.worker}: {attempt.outcome}" for attempt in record.attempts]
-    print(f"attempts: {'; '.join(attempts)}")
+    mortal = os.environ | {"EFFECTLOG_STORE": store, "DIES_HERE": "1"}
+    first = subprocess.run([sys.executable, __file__, "A-42"], env=mortal, check=False)
+    print(f"the first call was killed by signal {-first.returncode}, after the charge and before the mail")
+    with EffectLog(store) as log:
+        print(f"the second call returned {fulfil('A-42', 1999)!r}")
+        print(f"the third call returned {fulfil('A-42', 1999)!r}")
+        (record,) = log.sync.list_runs()
+    print(f"attempts: {'; '.join(f'{attempt.number} {attempt.outcome}' for attempt in record.attempts)}")
     for found in record.effects:
         print(f"effect {found.key}: {found.requests} request, {found.state} in attempt {found.attempt}")
     print(f"the outside world saw: {read_ledger()}")
 
-    # Called outside a run, a decorated function is the function that it was.
-    charge_card("B-7", 500)
-
 
 if __name__ == "__main__":
     if sys.argv[1:]:
-        asyncio.run(worker(sys.argv[1]))
+        fulfil(sys.argv[1], 1999)  # The call as it was. Its store is the one in EFFECTLOG_STORE.
     else:
         with TemporaryDirectory() as folder:
-            asyncio.run(main(folder))
+            main(folder)

@@ -10,11 +10,13 @@ import contextvars
 import hashlib
 import itertools
 import json
+import os
 import threading
 import uuid
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
@@ -293,6 +295,12 @@ class Hooks:
     """Entered on the loop, until an async body and its requests have ended. The body inherits the context."""
     default_log: Callable[[], Any] | None = None
     """Returns the open log that ``once`` uses outside attempts."""
+    read_locale: Callable[[], list[Any]] = list
+    """Returns the caller's locale, to store with a new run, or an empty list."""
+    enter_locale: Callable[[list[Any]], AbstractContextManager[object]] = contextlib.nullcontext
+    """Entered with the run's locale, or an empty list, in the thread and context of a body or undo."""
+    around_plain_call: Callable[[Any], AbstractContextManager[object]] = contextlib.nullcontext
+    """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
 
 
 hooks = Hooks()
@@ -337,10 +345,12 @@ class _OneThread(ThreadPoolExecutor):
 open_logs: weakref.WeakSet[Any] = weakref.WeakSet()
 """The logs that this process has opened. Typed as ``Any`` because a higher layer defines the class."""
 on_fork(after_in_child=open_logs.clear)
+logs_of_environment: dict[str, Any] = {}
+"""The log that was opened for ``EFFECTLOG_STORE``. A log that the program opens takes precedence."""
 
 
 def log_for_once(what: str) -> Any:
-    """Return the log of the current attempt, or else the one open log. Raises ConfigurationError."""
+    """Return the log of the current attempt, or else the process's log. Raises ConfigurationError."""
     here = place.get()
     if isinstance(here, Request):
         raise ConfigurationError(
@@ -349,11 +359,25 @@ def log_for_once(what: str) -> Any:
         )
     if here is not None and (log := here.runtime.log()) is not None:
         return log
-    logs = list(open_logs) if hooks.default_log is None else [hooks.default_log()]
+    if hooks.default_log is not None:
+        return hooks.default_log()
+    logs = [log for log in list(open_logs) if log not in logs_of_environment.values()]
     if len(logs) == 1:
         return logs[0]
-    found = ", ".join(sorted(map(repr, logs))) or "none; open one with 'with EffectLog(...)' or 'async with'"
+    if logs:
+        raise ConfigurationError(
+            f"{what} outside a task uses the one open log of this process, which has "
+            f"{', '.join(sorted(map(repr, logs)))}. To choose the log, write "
+            "log.run(task.with_options(idempotency_key=key), ...)"
+        )
+    if store := os.environ.get("EFFECTLOG_STORE"):
+        # By name: a program that only decorates functions has never imported the layer above.
+        above = import_module("effectlog.log")
+        if store not in logs_of_environment:
+            logs_of_environment.setdefault(store, above.EffectLog(store))
+        return above.opened_for_good(logs_of_environment[store])
     raise ConfigurationError(
-        f"{what} outside a task uses the one open log of this process, which has {found}. To choose the log, "
-        "write log.run(task.with_options(idempotency_key=key), ...)"
+        f"{what} outside a task uses the one open log of this process, which has none; open one with 'with "
+        "EffectLog(...)' or 'async with', or set EFFECTLOG_STORE to a path or URL. In a Django project, add "
+        "'effectlog.django' to INSTALLED_APPS"
     )

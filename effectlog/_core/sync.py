@@ -21,6 +21,7 @@ from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
+from effectlog._core.runs.callers_thread import BlockedCaller, blocked
 from effectlog._core.runs.run import Run, results_in_attempt, waiting_at
 from effectlog._core.runs.within import BlockingWithin, Within
 from effectlog._core.worker.worker import Worker
@@ -230,7 +231,7 @@ class Portal:
             except RuntimeError:  # The background thread has just closed the loop.
                 call.cancel()
                 raise _lost() from None
-            return future.result()
+            return call.caller.result_of(future)
         except BaseException:
             if not call.done.is_set() and not (future and future.done()):
                 with contextlib.suppress(RuntimeError):  # The loop has closed.
@@ -325,13 +326,16 @@ class _Call(Generic[T]):
         self._coroutine = coroutine
         self._task: asyncio.Task[Any] | None = None
         self.done = threading.Event()
+        self.caller = BlockedCaller()
         self.watched = self._run()
 
     async def _run(self) -> T:
         self._task = asyncio.current_task()
+        blocked[self._task] = self.caller
         try:
             return await self._coroutine
         finally:
+            del blocked[self._task]
             self._task = None  # The task holds the result, which must not wait for garbage collection.
             self.done.set()
 

@@ -1,7 +1,9 @@
-"""Imports each app's ``tasks`` module, and gives each attempt its own database connections."""
+"""Imports each app's ``tasks`` module, and gives each attempt its database connections and its locale."""
 
+import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any
 
 from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 from django.apps import AppConfig
@@ -10,7 +12,9 @@ from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
 from effectlog._core.context import hooked_thread, hooks
-from effectlog.django.project import get_log, open_before_locking
+from effectlog.django import locale
+from effectlog.django.project import get_log, open_before_locking, test_logs, under_test
+from effectlog.django.testing import lending
 
 
 class EffectlogConfig(AppConfig):
@@ -21,8 +25,16 @@ class EffectlogConfig(AppConfig):
             hooks.default_log = get_log
             hooks.around_thread.append(_close_new_connections)
             hooks.around_async_attempt.append(_own_orm_thread)
+            hooks.read_locale, hooks.enter_locale = locale.read, locale.entered
+            hooks.around_plain_call = _around_plain_call
         connection_created.connect(open_before_locking)
         autodiscover_modules("tasks")
+
+
+def _around_plain_call(function: Any) -> AbstractContextManager[object]:
+    locale.warn_if_lost(function)
+    in_test = under_test() and threading.current_thread() is threading.main_thread()
+    return lending(connections.all()) if in_test and not test_logs else nullcontext()
 
 
 @contextmanager

@@ -1,18 +1,20 @@
 """The project's settings, its log, and enqueueing with its transactions."""
 
 import sys
-from functools import partial
+from functools import cache
 from typing import Any
 from urllib.parse import quote, urlencode
 
+import wrapt
 from django.conf import settings
 from django.db import connection, transaction
 
 from effectlog import ConfigurationError, EffectLog, Task, current_log
 from effectlog._core.context import attempt_or_none
-from effectlog.log import P, keyed_call, opened_for_good
+from effectlog._core.decorators.registry import registered
+from effectlog.log import P, PreparedCall, opened_for_good
 
-_KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT")
+_KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT", "CARRY_LOCALE")
 _logs: dict[bool, EffectLog] = {}
 test_logs: list[EffectLog] = []
 
@@ -33,7 +35,25 @@ def configured_log() -> EffectLog:
     if (testing := under_test()) not in _logs:
         store = ":memory:" if testing else setting("STORE") or _default_database(connection.settings_dict)
         _logs.setdefault(testing, EffectLog(store, **setting("OPTIONS", {})))
+        if testing:
+            _empty_before_each_test()
     return test_logs[-1] if test_logs else _logs[testing]
+
+
+@cache
+def _empty_before_each_test() -> None:
+    """Drop the tests' log when a test begins, because its rows reuse the ids of which keys are made.
+
+    Django has no signal for that. Its runner and pytest-django's database fixtures both call this method.
+    """
+
+    def begin(wrapped: Any, _case: object, args: Any, kwargs: Any) -> Any:
+        # A project without ``key=`` may rely on one log for all its tests.
+        if any(task.key for task in registered().values()) and (log := _logs.pop(True, None)):
+            log.sync.close()
+        return wrapped(*args, **kwargs)
+
+    wrapt.wrap_function_wrapper("django.test", "SimpleTestCase._pre_setup", begin)
 
 
 def _default_database(given: dict[str, Any]) -> Any:
@@ -64,11 +84,11 @@ def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> st
 
     The run is durable on return, or inside ``atomic()`` once that has committed. A rollback discards it.
     """
-    keyed, key = keyed_call(log := get_log(), task, args, kwargs, transaction.on_commit)
+    call = PreparedCall(get_log(), task, args, kwargs, transaction.on_commit)
     if connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
-        log.sync.enqueue(keyed, *args, **kwargs)
+        call()
     elif setting("STORE") or under_test():
-        transaction.on_commit(partial(log.sync.enqueue, keyed, *args, **kwargs))
+        transaction.on_commit(call)
     else:
-        log.sync.within(connection).enqueue(keyed, *args, **kwargs)
-    return key
+        call.within(connection)
+    return call.key

@@ -12,6 +12,7 @@ from effectlog import EffectLog
 from effectlog._core.context import hooks
 from effectlog._core.worker.idle import wait_until_idle
 from effectlog.django.project import get_log, setting, test_logs
+from effectlog.log import PreparedCall
 
 
 @contextmanager
@@ -23,9 +24,18 @@ def temporary_log(store: Any = None) -> Iterator[EffectLog]:
     with TemporaryDirectory() as folder, ExitStack() as stack:
         test_logs.append(log := EffectLog(store or f"{folder}/runs.db", **setting("OPTIONS", {})))
         stack.callback(test_logs.remove, log)
-        hooks.around_thread.append(lend := partial(_lend, connections.all()))
-        stack.callback(hooks.around_thread.remove, lend)
+        stack.enter_context(lending(connections.all()))
         yield stack.enter_context(log)
+
+
+@contextmanager
+def lending(lent: Any) -> Iterator[None]:
+    """Let the threads of all attempts use these connections."""
+    hooks.around_thread.append(lend := partial(_lend, lent))
+    try:
+        yield
+    finally:
+        hooks.around_thread.remove(lend)
 
 
 def _lend(lent: Any) -> ExitStack:
@@ -44,7 +54,10 @@ def run_tasks(timeout: float = 60) -> None:
 
     def commit() -> bool:  # These calls have idempotency keys, so repeating them is harmless.
         calls: list[Any] = [entry[1] for entry in connection.run_on_commit]
-        return sum(call().created for call in calls if getattr(call, "func", None) == log.enqueue) > 0
+        return (
+            sum(call().created for call in calls if isinstance(call, PreparedCall) and call.log.sync is log)
+            > 0
+        )
 
     with log.worker(concurrency=1):
         wait_until_idle(log.list_runs, timeout, refill=commit)

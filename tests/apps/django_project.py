@@ -52,7 +52,8 @@ def build(folder: Path) -> Path:
     tasks.write_text(f"import os\n{tasks.read_text()}\nimport shop.more\n")
     with (folder / "site_" / "settings.py").open("a") as file:
         file.write(f"import django\n{OVERRIDES}")
-    for source, name in ("more_tasks", "more"), ("checks", "test_more"), ("scenarios", "scenarios"):
+    files = {"more_tasks": "more", "checks": "test_more", "keyed_tasks": "keyed", "plain_calls": "plain"}
+    for source, name in (*files.items(), ("scenarios", "scenarios")):
         shutil.copy(HERE / f"django_{source}.py", folder / "shop" / f"{name}.py")
     return folder
 

@@ -15,7 +15,7 @@ from shop import more  # noqa: E402
 from shop.models import Order  # noqa: E402
 from shop.tasks import fulfil  # noqa: E402
 
-from effectlog import RunFailed, RunHeld  # noqa: E402
+from effectlog import ConfigurationError, RunFailed, RunHeld  # noqa: E402
 from effectlog.django import enqueue, get_log  # noqa: E402
 
 
@@ -112,6 +112,28 @@ def manual_rollback():
     place()
     transaction.rollback()
     print("runs", len(get_log().sync.list_runs()))
+
+
+def plain_calls():
+    from shop import keyed
+
+    order, _ = Order.objects.get_or_create(email="ann@example.com", cents=80)
+    get_log()
+
+    def locked():
+        order.save()
+        try:
+            keyed.pay(order)
+        except ConfigurationError:
+            return "refused"
+
+    in_atomic = transaction.atomic(locked)()
+    transaction.set_autocommit(False)
+    by_hand = locked()
+    transaction.rollback()
+    transaction.set_autocommit(True)
+    keyed.pay(order)
+    print(in_atomic, by_hand, order.charge_id, keyed.SENT)
 
 
 def superuser():

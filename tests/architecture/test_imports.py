@@ -33,8 +33,12 @@ LAYERS = (
     "cli django __main__",
 )
 """Every module and package at the root, from the ground up. An import goes down, or stays in its layer."""
-MAY_CLIMB = [("effectlog.testing.plugin", "effectlog.django.testing")]
-"""pytest loads one plugin, whose fixture for Django imports the app only when a test asks for it."""
+MAY_CLIMB = [
+    # A plain call opens the log of ``EFFECTLOG_STORE`` in a program that has imported only the decorators.
+    ("effectlog._core.context", "effectlog.log"),
+    # pytest loads one plugin, whose fixture for Django imports the app only when a test asks for it.
+    ("effectlog.testing.plugin", "effectlog.django.testing"),
+]
 
 FLOORS = {
     "store": (
@@ -45,7 +49,7 @@ FLOORS = {
         "__init__ from_url optional_reads pending_migrations",
     ),
     "_core": (
-        "__init__ features keys context child_processes",
+        "__init__ features keys context carried child_processes",
         "decorators clients",
         "telemetry",
         "engine",
@@ -71,7 +75,7 @@ ONLY_IN = {
     "asyncpg": "effectlog.store.postgres",
     "psycopg": "effectlog.store.postgres",
     "cronsim": "effectlog.store.rules.schedules",
-    "wrapt": ("effectlog._core.decorators", "effectlog._core.clients.stripe_sdk"),
+    "wrapt": ("effectlog._core.decorators", "effectlog._core.clients.stripe_sdk", "effectlog.django"),
     "opentelemetry": "effectlog._core.telemetry",
 }
 STRANGERS = (("store.sqlite", "store.postgres"),)

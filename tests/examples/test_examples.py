@@ -31,9 +31,10 @@ SAYS = {
         "no retry: its undo has begun, so its recorded results no longer hold; enqueue it anew, under another key",
     ],
     "decorate_existing_functions": [
-        "worker A was killed by signal 9, after the charge and before the mail",
-        "worker B returned 'ch_A-42'",
-        "attempts: 1 by A: expired; 2 by B: succeeded",
+        "the first call was killed by signal 9, after the charge and before the mail",
+        "the second call returned 'ch_A-42'",
+        "the third call returned 'ch_A-42'",
+        "attempts: 1 expired; 2 succeeded",
         "effect charge:A-42: 1 request, completed in attempt 1",
         "effect mail:A-42: 1 request, completed in attempt 2",
         "the outside world saw: ['charged A-42 1999', 'mailed A-42 ch_A-42']",

@@ -109,8 +109,13 @@ def refuse_subclass(method: Any) -> None:
         )
 
 
-def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signature, Callable[..., Any]]:
-    """Return the signature that callers see and the callable that a worker invokes."""
+def callable_form(
+    function: Any, inner: Any, name: str, *, keyed: bool
+) -> tuple[inspect.Signature, Callable[..., Any]]:
+    """Return the signature that callers see and the callable that a worker invokes.
+
+    The instance of a ``keyed`` method is stored like any other argument.
+    """
     signature = signature_of(inner)
     first = next(iter(signature.parameters), None)
     qualified = getattr(inner, "__qualname__", "")
@@ -118,10 +123,11 @@ def callable_form(function: Any, inner: Any, name: str) -> tuple[inspect.Signatu
     if isinstance(function, classmethod) or (first == "cls" and in_class):
         parameters = list(signature.parameters.values())[1:]
         return signature.replace(parameters=parameters), _on_its_class(inner)
-    if first == "self" and in_class and not isinstance(function, staticmethod):
+    if first == "self" and in_class and not keyed and not isinstance(function, staticmethod):
         raise ConfigurationError(
-            f"@durable_task can't decorate the instance method {name}: its object can't be stored; make it "
-            "a function or static method that takes the object's id"
+            f"@durable_task can't decorate the instance method {name} without key=; make it a function or "
+            "static method that takes the object's id. With key=, each call is durable and stores its "
+            "object, which must be a Django row, a dataclass or another storable value"
         )
     return signature, inner
 

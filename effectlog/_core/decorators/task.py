@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
 import pickle
 import typing
+import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
+from functools import partial
 from types import MethodType
 from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, overload
 
+from msgspec.structs import replace
+
 from effectlog._base.printable import shown
 from effectlog._base.retry import Retry
+from effectlog._base.user_warnings import warn
 from effectlog._base.validation import (
     OF_CALLS,
     OF_TASKS,
@@ -25,8 +32,9 @@ from effectlog._base.validation import (
     texts,
     whole,
 )
+from effectlog._core.carried import in_both
 from effectlog._core.child_processes import publish_task_status
-from effectlog._core.context import log_for_once
+from effectlog._core.context import log_for_once, open_logs, place, plain_task
 from effectlog._core.decorators.functions import (
     BoundFunctionWrapper,
     FunctionWrapper,
@@ -79,6 +87,7 @@ def durable_task(function: Callable[P, R], /) -> Task[P, R, R]: ...
 @overload
 def durable_task(
     *,
+    key: str | Callable[..., str] | None = None,
     name: str | None = None,
     aliases: str | tuple[str, ...] | list[str] = (),
     on: str | tuple[str, ...] | list[str] | None = None,
@@ -97,7 +106,13 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
     """Make a function a durable task. Use the decorator with or without options.
 
     Args:
-        function: a function, static method or class method. Instance methods can't be stored.
+        function: a function, static method or class method. An instance method needs ``key``, and its
+            instance is stored like any other argument.
+        key: the idempotency key of each call, as a template over the parameters (``"order:{order_id}"``) or
+            a callable that takes the call's arguments. A key from ``with_options`` or ``once`` wins. Calling
+            the task is then ``once`` with that key, and raises an error that is both RunFailed and the
+            task's own class if the run fails. Without ``key``, calling the task runs the plain function.
+            Excludes ``on`` and ``every``.
         name: the stored name, by default ``module.function``. After renaming the function, pass its old name.
         aliases: additional stored names whose runs this function executes.
         on: the event or events to subscribe to. Each ``emit`` of such an event creates one run.
@@ -143,6 +158,7 @@ class _Decorator(typing.Protocol):
 def _declare(
     function: Any,
     *,
+    key: str | Callable[..., str] | None = None,
     name: str | None = None,
     aliases: str | tuple[str, ...] | list[str] = (),
     on: str | tuple[str, ...] | list[str] | None = None,
@@ -158,14 +174,20 @@ def _declare(
     refuse_generator(function, "@durable_task")
     inner = plain(function)
     stored = qualified_name(function) if name is None else name
-    signature, call = callable_form(function, inner, stored)
+    signature, call = callable_form(function, inner, stored, keyed=key is not None)
     limit = None if timeout is None else seconds(timeout, f"task {stored} (timeout", positive=True)
     if concurrency is not None:
         whole(concurrency, f"task {stored} (concurrency", least=1)
-    key = None
-    if concurrency_key is not None:
-        what = f"task {stored} (concurrency_key=)"
-        key = KeyTemplate(concurrency_key, inner, signature.parameters, what=what)
+    if key is not None and (on is not None or schedule.get("every") is not None):
+        raise ConfigurationError(
+            f"task {stored}: key= excludes on= and every=, because an event or a tick gives its runs their "
+            "key. Remove key=, or have this task call another task that has it"
+        )
+
+    def template(option: str, given: Any) -> KeyTemplate | None:
+        what = f"task {stored} ({option}=)"
+        return None if given is None else KeyTemplate(given, inner, signature.parameters, what=what)
+
     ticks = None
     if schedule:
         from effectlog._core.features.schedules.declared import schedule_of  # noqa: PLC0415 - most tasks have none
@@ -188,12 +210,13 @@ def _declare(
         events=() if on is None else texts(on, f"task {stored}: on="),
         timeout=limit,
         concurrency=concurrency,
-        concurrency_key=key,
+        concurrency_key=template("concurrency_key", concurrency_key),
         concurrency_template=concurrency_key if isinstance(concurrency_key, str) else None,
         on_dead=_task_name(on_dead, stored),
         schedule=ticks,
         undoes=_undoes(on_failure, on_dead, stored),
         named_by_module=name is None,
+        key=template("key", key),
     )
     for text in (spec.name, *spec.aliases):
         check_name(f"task {stored}: a name", text)
@@ -329,7 +352,7 @@ def _declared(task: Any) -> Any:
 
 
 class _BoundTask(_Options, BoundFunctionWrapper):
-    """A task on a class method or static method, accessed through its class."""
+    """A task on a method, accessed through its class or an instance."""
 
     @property
     def spec(self) -> TaskSpec:
@@ -342,12 +365,20 @@ class _BoundTask(_Options, BoundFunctionWrapper):
     def with_options(self, **options: Any) -> Any:
         """Return a copy of the task with call options. See ``Task.with_options``."""
         refuse_subclass(self)
-        return self._self_parent.with_options(**options)
+        task = self._self_parent.with_options(**options)
+        return task if (instance := _instance_of(self)) is None else task.__get__(instance, type(instance))
 
     def once(self, key: str, /, *args: Any, **kwargs: Any) -> Any:
         """Return the result of the one run with this key. See ``Task.once``."""
         refuse_subclass(self)
-        return self._self_parent.once(key, *args, **kwargs)
+        own = () if (instance := _instance_of(self)) is None else (instance,)
+        return self._self_parent.once(key, *own, *args, **kwargs)
+
+
+def _instance_of(task: _BoundTask) -> Any:
+    """Return the object to which an instance method with ``key=`` is bound, or else None."""
+    found = getattr(task.__wrapped__, "__self__", None)
+    return None if task.spec.key is None or isinstance(found, type) else found
 
 
 class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
@@ -358,18 +389,30 @@ class _ClassMethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
     def _result(self) -> R_co: ...
 
 
+class _MethodTask(typing.Protocol[Owner_contra, Q, R_co, Call_co]):
+    """The static type of an instance method task, whose first parameter is bound to the instance."""
+
+    def __call__(self, instance: Owner_contra, /, *args: Q.args, **kwargs: Q.kwargs) -> Call_co: ...
+
+    def _result(self) -> R_co: ...
+
+
 class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
-    """A durable task. Calling it runs the plain function; ``log.enqueue`` and ``log.run`` make it durable."""
+    """A durable task, for ``log.enqueue`` and ``log.run``. Calling it is durable only if it has ``key=``."""
 
     __module__ = "effectlog"  # Not ``shown_in``: set later, it would hide the wrapped function's module.
 
     def __init__(
         self, function: Any, spec: TaskSpec, definition: Definition, options: CallOptions | None = None
     ) -> None:
-        super().__init__(function, _plain_call)
+        options = options or CallOptions()
+        if spec.key is None:
+            super().__init__(function, partial(_call_unrecorded, spec, options))
+        else:
+            super().__init__(function, partial(_call_durably, function, spec, definition, options))
         self._self_spec = spec
         self._self_definition = definition
-        self._self_options = options or CallOptions()
+        self._self_options = options
 
     def _self_described(self) -> str:
         spec = self._self_spec
@@ -384,6 +427,12 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         @overload
         def __get__(
             self: _ClassMethodTask[Owner, Q, R, Call_co], instance: Any, owner: Any = None
+        ) -> Task[Q, R, Call_co]: ...
+        @overload
+        def __get__(self, instance: None, owner: Any = None) -> Task[P, R_co, Call_co]: ...
+        @overload
+        def __get__(
+            self: _MethodTask[Owner, Q, R, Call_co], instance: Owner, owner: Any = None
         ) -> Task[Q, R, Call_co]: ...
         @overload
         def __get__(self, instance: Any, owner: Any = None) -> Task[P, R_co, Call_co]: ...
@@ -408,16 +457,17 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         The first caller creates the run and executes it here, without a worker. Later callers, in any run or
         process, wait for it and get its result, until the run is purged. Await the call if the task is
         ``async def``; otherwise it blocks. Inside an attempt, the result is recorded for replay, and a long
-        wait parks the calling run. Elsewhere this is ``log.run`` on the process's one open log.
-        With a key from ``effectlog.web.IdempotencyKey``, it raises that module's RunUnderWay instead of
-        waiting for another caller's attempt or for a long delay.
+        wait parks the calling run. Elsewhere this is ``log.run`` on the Django project's log, or else the
+        process's one open log, or else the store in ``EFFECTLOG_STORE``. With a key from
+        ``effectlog.web.IdempotencyKey``, it raises that module's RunUnderWay instead of waiting for another
+        caller's attempt or for a long delay.
 
         Raises:
             IdempotencyConflict: the key belongs to a run with different arguments.
             RunFailed: the run failed; RunCancelled if it was cancelled.
             RunHeld: outside attempts, if the run waits for a person.
             ConfigurationError: the call is inside an effect, the runs would wait for each other, or the
-                process has no open log or several.
+                process has no log or several.
         """
         what = f"{short_name(self._self_spec.function)}.once(...)"
         check_name(f"{what}: the key, its first argument,", key)
@@ -474,8 +524,85 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         return self.with_call_options(options)
 
 
-def _plain_call(wrapped: Callable[..., Any], instance: Any, args: Any, kwargs: Any) -> Any:  # noqa: ARG001
+# --- Calling a task -----------------------------------------------------------------------------------------
+
+
+def _call_durably(
+    function: Any,
+    spec: TaskSpec,
+    definition: Definition,
+    options: CallOptions,
+    wrapped: Callable[..., Any],
+    instance: Any,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+) -> Any:
+    if spec.function is plain(function):
+        args = args if instance is None else (instance, *args)
+    elif not hasattr(wrapped, "__self__"):
+        # Python 3.13's classmethod passes the class as an ordinary first argument.
+        wrapped, args = MethodType(wrapped, args[0]), args[1:]
+    refuse_subclass(wrapped)
+    # Python never checked the function's result against its annotation, so this call must not either.
+    returns = Annotation(spec.function, lambda _: typing.Union[spec.returns.value, Any])  # noqa: UP007
+    task: Any = with_key(Task(function, replace(spec, returns=returns), definition, options), args, kwargs)
+    what = f"{short_name(spec.function)}(...)"
+    return log_for_once(what)._plain_call(what, task, args, kwargs)  # noqa: SLF001 - ours
+
+
+def _call_unrecorded(
+    spec: TaskSpec, options: CallOptions, wrapped: Callable[..., Any], _instance: Any, args: Any, kwargs: Any
+) -> Any:
+    if options != _NO_OPTIONS:
+        name = short_name(spec.function)
+        ignored = "options are" if options.idempotency_key is None else "idempotency key is"
+        warn(
+            f"{name}.with_options(...) was called directly, so its {ignored} ignored and no run is made. "
+            f"Pass it to log.run or log.enqueue, or declare key= in the @durable_task of {name}"
+        )
+    elif open_logs and place.get() is None:
+        notice = partial(_warn_unrecorded, spec)
+        if spec.is_async:
+            return _watched(wrapped(*args, **kwargs), notice)
+        token = plain_task.set(notice)
+        try:
+            return wrapped(*args, **kwargs)
+        finally:
+            plain_task.reset(token)
     return wrapped(*args, **kwargs)
+
+
+def _watched(body: Any, notice: Callable[[str], None]) -> Any:
+    """Return a coroutine that stands in for the body's, and sets ``plain_task`` while it runs."""
+    if not inspect.iscoroutine(body):
+        return body
+
+    async def watching() -> Any:
+        token = plain_task.set(notice)
+        try:
+            return await body
+        finally:
+            with contextlib.suppress(ValueError):  # The garbage collector closes it in another context.
+                plain_task.reset(token)
+
+    coroutine = watching()
+    coroutine.__name__, coroutine.__qualname__ = body.__name__, body.__qualname__
+    weakref.finalize(coroutine, body.close).atexit = False  # Or a cancelled call would warn "never awaited".
+    return coroutine
+
+
+def _warn_unrecorded(task: TaskSpec, effect: str) -> None:
+    if task.name not in _warned:
+        _warned.add(task.name)
+        warn(
+            f"task {task.name} was called as a plain function, so its effect {effect} is not recorded, and a "
+            "repeat sends it again. Declare key= in its @durable_task to make such calls durable, or use "
+            f"log.run. For a call without a record, write {short_name(task.function)}.__wrapped__(...)"
+        )
+
+
+_NO_OPTIONS = CallOptions()
+_warned: set[str] = set()
 
 
 def _unbound(task: Any) -> Any:
@@ -489,6 +616,11 @@ def spec_of(task: Any) -> TaskSpec:
     if isinstance(found, _Options):
         # Bypass the task's ``__getattr__``, which would build an error message for a missing ``__self__``.
         refuse_subclass(task.__wrapped__ if type(task) is Task else task)
+        if type(found) is _BoundTask and _instance_of(found) is not None:
+            raise ConfigurationError(
+                f"task {found.spec.name} is bound to an instance; name the task through its class, and pass "
+                f"the instance first: log.enqueue({found.__wrapped__.__qualname__}, instance, ...)"
+            )
         return found.spec
     raise no_task(found)
 
@@ -496,6 +628,22 @@ def spec_of(task: Any) -> TaskSpec:
 def options_of(task: Any) -> CallOptions:
     task = _unbound(task)
     return task.options if isinstance(task, _Options) else CallOptions()
+
+
+def with_key(task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    """Return the task with its declared key for this call among its options, unless a key was given."""
+    spec = spec_of(task)
+    if spec.key is None or options_of(task).idempotency_key is not None:
+        return task
+    return task.with_options(idempotency_key=rendered(spec.key, spec, bound(spec, args, kwargs)))
+
+
+def rendered(key: KeyTemplate, task: TaskSpec, arguments: Mapping[str, Any]) -> str:
+    """Return the key for a call with these arguments. Raises KeyTemplateError."""
+    call = inspect.BoundArguments(task.signature, OrderedDict(arguments))
+    args, kwargs = call.args, call.kwargs
+    call.apply_defaults()
+    return key.render(call.arguments, args, kwargs)
 
 
 # --- Stored arguments ---------------------------------------------------------------------------------------
@@ -531,7 +679,7 @@ def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec, most: in
 
 def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
     """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
-    return fingerprints(arguments, frozenset(), owner=task.name)
+    return fingerprints(arguments, frozenset(), owner=task.name, can_ignore=False)
 
 
 def differing_parameters(
@@ -550,7 +698,11 @@ def differing_parameters(
             defaults[name] = {}
         elif parameter.default is not _KINDS.empty:
             defaults[name] = parameter.default
-    bare = fingerprints(defaults, frozenset(), owner=task.name)
+    bare: dict[str, str] = {}
+    for name, default in defaults.items():
+        with contextlib.suppress(EncodingError):  # No call can have passed such a default, as a client is.
+            bare |= argument_fingerprints(task, {name: default})
+    stored, given = in_both(stored, given), in_both(given, stored)
     return differing(stored, seals.like(stored, given, run_id), seals.like(stored, bare, run_id))
 
 

@@ -530,6 +530,8 @@ class Runtime:
     heartbeat: float
     log: Callable[[], Any] = lambda: None
     """Returns the ``EffectLog`` for ``current_log()``, or None if there is none or it was collected."""
+    around: Callable[[], Any] | None = None
+    """Returns the context manager to enter around a body or an undo: ``EffectLog(around=)``."""
     around_request: Callable[[Request], AbstractContextManager[object]] | None = None
     """A test hook: a context manager entered around each call of an effect's function. None in production."""
     longest_settle: float = math.inf

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 import json
-from collections import OrderedDict
+import sys
 from collections.abc import Sized
 from datetime import UTC, datetime
 from functools import partial
@@ -13,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 from effectlog._base.printable import shown
 from effectlog._base.validation import encoded_within
-from effectlog._core import telemetry
+from effectlog._core import carried, telemetry
 from effectlog._core.attempt.attempt import record_failures, stopped_by
 from effectlog._core.context import Request, attempt_or_none, place
 from effectlog._core.decorators.registry import registered
@@ -25,27 +24,41 @@ from effectlog._core.decorators.task import (
     encoded,
     options_of,
     payload_parameter,
+    rendered,
     spec_of,
+    with_key,
 )
-from effectlog._core.keys import KeyTemplate, check_name, fingerprints, new_run_id
+from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
+from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.moved_tasks import MovedTasks
 from effectlog._core.runs.run import Run
 from effectlog._core.worker.outcome import MAX_DEPTH
-from effectlog.codec import encode_as
-from effectlog.errors import ConfigurationError, IdempotencyConflict, KeyTemplateError, NoSubscriber
+from effectlog.codec import encode_as, orm_rows
+from effectlog.errors import (
+    ConfigurationError,
+    EncodingError,
+    IdempotencyConflict,
+    KeyTemplateError,
+    NoSubscriber,
+)
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import check_carries
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterable, Iterator, Mapping, Sequence
 
     from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.carried import Carried
     from effectlog._core.context import RunningAttempt
     from effectlog._core.decorators.spec import TaskSpec
     from effectlog._core.engine.engine import Engine, Runtime
     from effectlog._core.runs.service import RunService
 
 T = TypeVar("T")
+Call = tuple[Any, tuple[Any, ...], "Mapping[str, Any]"]
+"""A task, and the arguments that it is called with."""
 
 _CHUNK = 250
 """Number of runs that ``enqueue_many`` stores per transaction."""
@@ -69,18 +82,26 @@ class Enqueuer:
             await (into or self._by_engine).read(self.moved.check(spec))
 
     async def enqueue(
-        self, task: Any, args: tuple[Any, ...], kwargs: Mapping[str, Any], into: Target | None = None
+        self,
+        task: Any,
+        args: tuple[Any, ...],
+        kwargs: Mapping[str, Any],
+        into: Target | None = None,
+        prepared: c.CreateRuns | None = None,
     ) -> Run[Any]:
         """Store one task call and return its run. A repeated idempotency key returns the original run.
 
         ``into`` stores the run; by default the engine commits it before this method returns. Raises TypeError
         if the arguments don't match the signature, EncodingError if they can't be stored, and
         IdempotencyConflict if the key was used with different arguments. Inside an attempt, raises
-        ConfigurationError if there is no key, and LeaseLost if the attempt has lost its run.
+        ConfigurationError if there is no key, and LeaseLost if the attempt has lost its run. ``prepared`` is
+        the call's command, if it was built earlier.
         """
         spec, attempt = spec_of(task), attempt_or_none()
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
-            command = self.command(task, args, kwargs, attempt, producer.trace)
+            if (command := prepared) is None:
+                (command,) = await self.commands([(task, args, kwargs)], attempt, producer.trace)
+            command.runs[0].trace = producer.trace
             await self.check_moved(spec, command, into)
             (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
             run = self.handle(spec, command, outcome, attempt)
@@ -100,10 +121,8 @@ class Enqueuer:
         runs: list[Run[Any]] = []
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
             while chunk := list(itertools.islice(keyed, _CHUNK)):
-                commands = [
-                    self.command(_keyed_task(task, key), args, {}, attempt, producer.trace)
-                    for args, key in chunk
-                ]
+                each: list[Call] = [(_keyed_task(task, key), args, {}) for args, key in chunk]
+                commands = await self.commands(each, attempt, producer.trace)
                 await self.check_moved(spec, commands[0])
                 outcomes = await self._by_engine.apply(*commands, attempt=attempt)
                 runs += self._chunk_handles(spec, commands, outcomes, attempt, before=runs)
@@ -139,17 +158,57 @@ class Enqueuer:
                     f"@durable_task(on={event!r}) and open a log or worker in a process that imports it",
                     event=event,
                 )
-            new = tuple(
-                _inherit(self._subscriber_run(subscription, payload, correlation_id, producer.trace), attempt)
-                for subscription in _once_each(subscriptions)
-            )
-            command = self._event_command(event, new, payload, idempotency_key, attempt)
+
+            def build() -> c.CreateRuns:
+                new = (
+                    self._subscriber_run(subscription, payload, correlation_id, producer.trace)
+                    for subscription in _once_each(subscriptions)
+                )
+                return self._event_command(event, tuple(new), payload, idempotency_key, attempt)
+
+            command = await on_callers_thread(build) if "django" in sys.modules else build()
+            if orm_rows.rows_in(payload):
+                check = partial(
+                    self._check_saved, [subscriptions[0].task], {"payload": payload}, idempotency_key
+                )
+                await on_callers_thread(check, queries=True)
             (outcome,) = await target.apply(command, attempt=attempt)
             runs = self._event_handles(command, _created(outcome, attempt))
             producer.made([run.id for run in runs], created=any(run.created for run in runs))
         return runs
 
     # --- Building commands ----------------------------------------------------------------------------------
+
+    async def commands(
+        self, calls: Sequence[Call], attempt: RunningAttempt | None, trace: str | None
+    ) -> list[c.CreateRuns]:
+        """Build the commands for calls of one task, and refuse database rows with unsaved changes."""
+
+        def build() -> list[c.CreateRuns]:
+            return [self.command(*call, attempt, trace) for call in calls]
+
+        if "django" not in sys.modules and spec_of(calls[0][0]).key is None:
+            return build()  # Nothing belongs to the caller's thread, so spare the two switches.
+        commands = await on_callers_thread(build)
+        if orm_rows.rows_in([call[1:] for call in calls]):
+            await on_callers_thread(partial(self.check_saved, *calls), queries=True)
+        return commands
+
+    def check_saved(self, *calls: Call) -> None:
+        """Raise EncodingError if a call would make a run for a Django row with unsaved changes. Blocks."""
+        for task, args, kwargs in calls:
+            spec, key = spec_of(task), options_of(with_key(task, args, kwargs)).idempotency_key
+            self._check_saved(spec.names, bound(spec, args, kwargs), key)
+
+    def _check_saved(self, tasks: Sequence[str], arguments: Mapping[str, Any], key: str | None) -> None:
+        try:
+            orm_rows.check_saved(tasks[0], arguments)
+        except EncodingError:
+            # A repeat makes no run, and the first run may have changed or deleted the row.
+            engine = self._runtime.engine
+            queries = (RunFilter(task=task, idempotency_key=key, limit=1) for task in tasks)
+            if key is None or not any(engine.call(engine.store.find(one)).result() for one in queries):
+                raise
 
     def command(
         self,
@@ -160,14 +219,16 @@ class Enqueuer:
         trace: str | None,
     ) -> c.CreateRuns:
         """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
-        spec, options = spec_of(task), options_of(task)
+        spec, options = spec_of(task), options_of(with_key(task, args, kwargs))
         _check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
-        return self._task_command(spec, bound(spec, args, dict(kwargs)), options, attempt, trace)
+        return self._task_command(
+            spec, bound(spec, args, dict(kwargs)), options, attempt, trace, carried.current()
+        )
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
         """Build the command that creates a scheduled run, with the tick's time as its idempotency key."""
         key = f"tick:{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
-        return self._task_command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None)
+        return self._task_command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None, {})
 
     def _task_command(
         self,
@@ -176,9 +237,12 @@ class Enqueuer:
         options: CallOptions,
         attempt: RunningAttempt | None,
         trace: str | None,
+        values: Carried,
     ) -> c.CreateRuns:
-        run = _inherit(self._new_run(spec, arguments, options, trace), attempt)
-        prints = {} if options.idempotency_key is None else argument_fingerprints(spec, arguments)
+        run = _inherit(self._new_run(spec, arguments, options, trace), attempt, self._stored(values))
+        prints = {}
+        if options.idempotency_key is not None:
+            prints = argument_fingerprints(spec, arguments | carried.compared(values))
         return c.CreateRuns(
             (run,),
             scope=f"task:{spec.name}",
@@ -188,6 +252,20 @@ class Enqueuer:
             fence=_fence_of(attempt),
             older_scopes=tuple(f"task:{name}" for name in spec.aliases),
         )
+
+    def _stored(self, values: Carried) -> bytes | None:
+        """Encode the carried values of a new run. Raises EncodingError, or ConfigurationError."""
+        if not values:
+            return None
+        check_carries(self._runtime.store, [name or "the locale" for name in values])
+        try:
+            return self._runtime.stored(values, "the carried values take", path="carried")
+        except EncodingError as error:
+            raise EncodingError(
+                f"no run was made, because a carried context variable can't be stored: {error}. Carry a "
+                "variable that holds an id, and look the object up in EffectLog(around=)",
+                **vars(error),
+            ) from error
 
     def _new_run(
         self, spec: TaskSpec, arguments: dict[str, Any], options: CallOptions, trace: str | None
@@ -218,11 +296,13 @@ class Enqueuer:
         key: str | None,
         attempt: RunningAttempt | None,
     ) -> c.CreateRuns:
-        prints = (
-            {} if key is None else fingerprints({"payload": payload}, frozenset(), owner=f"emit({event!r})")
-        )
+        values, prints = carried.current(), {}
+        stored = self._stored(values)
+        if key is not None:
+            compared = {"payload": payload} | carried.compared(values)
+            prints = fingerprints(compared, frozenset(), owner=f"emit({event!r})", can_ignore=False)
         return c.CreateRuns(
-            runs,
+            tuple(_inherit(run, attempt, stored) for run in runs),
             scope=f"event:{event}",
             idempotency_key=key,
             fingerprints=json.dumps(self._runtime.seals.seal(prints, runs[0].id)),
@@ -285,9 +365,12 @@ class Enqueuer:
 
     def _event_handles(self, command: c.CreateRuns, made: c.Created) -> list[Run[Any]]:
         if not made.created:
-            stored = json.loads(made.fingerprints)
-            if stored != self._runtime.seals.like(stored, command.compared, made.run_ids[0]):
-                raise _conflict(command, made, ["payload"])
+            stored = carried.in_both(json.loads(made.fingerprints), command.compared)
+            given = self._runtime.seals.like(
+                stored, carried.in_both(command.compared, stored), made.run_ids[0]
+            )
+            if names := differing(stored, given, {}):
+                raise _conflict(command, made, names)
         # A repeated key returns the original runs, even if the subscribers have changed since.
         return [Run(self.service, run_id, created=made.created) for run_id in made.run_ids]
 
@@ -379,8 +462,9 @@ def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> 
         )
 
 
-def _inherit(run: NewRun, attempt: RunningAttempt | None) -> NewRun:
-    """Make the run a child of the attempt's run, if there is an attempt, and return the run."""
+def _inherit(run: NewRun, attempt: RunningAttempt | None, values: bytes | None) -> NewRun:
+    """Give the run its carried values, make it a child of the attempt's run, if any, and return it."""
+    run.carried = values
     if attempt is not None:
         run.parent_id = attempt.run_id
         run.depth = attempt.run.depth + 1
@@ -398,12 +482,7 @@ def _fence_of(attempt: RunningAttempt | None) -> c.Fence | None:
 
 def _concurrency_key(spec: TaskSpec, arguments: dict[str, Any]) -> str | None:
     """Return the key by which concurrent runs are limited, or None if the task declares no such key."""
-    if spec.concurrency_key is None:
-        return None
-    parameters = spec.signature.parameters.values()
-    defaults = {one.name: one.default for one in parameters if one.default is not one.empty}
-    call = inspect.BoundArguments(spec.signature, OrderedDict(arguments))
-    return spec.concurrency_key.render(defaults | arguments, call.args, call.kwargs)
+    return None if spec.concurrency_key is None else rendered(spec.concurrency_key, spec, arguments)
 
 
 def subscriber_key(subscription: c.Subscription, arguments: dict[str, Any]) -> str | None:
@@ -436,10 +515,12 @@ def _created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
 
 def _conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
     """Build the error for an idempotency key that was reused with different values for ``names``."""
+    cure = "use a new key for a new operation, or the first call's arguments"
+    if any(name.startswith(carried.COMPARED_AS) for name in names):
+        cure = "put the carried value into the key, or declare carry(..., compare=False) if any value will do"
     return IdempotencyConflict(
         f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
-        f"{existing.run_ids[0]} with another {', '.join(names)}; use a new key for a new operation, or the "
-        "first call's arguments",
+        f"{existing.run_ids[0]} with another {', '.join(names)}; {cure}",
         scope=command.scope,
         idempotency_key=command.idempotency_key,
         parameters=names,

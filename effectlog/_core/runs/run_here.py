@@ -17,7 +17,7 @@ from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, Run
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.decorators.registry import registered
-from effectlog._core.decorators.task import options_of, spec_of
+from effectlog._core.decorators.task import spec_of
 from effectlog._core.features.children.wait import wake_parents
 from effectlog._core.features.once.marks import joined_runs, undone_runs
 from effectlog._core.features.undo.declared import undos
@@ -67,7 +67,7 @@ class RunHere:
         self._executor = executor
         self._task = task
         self._spec = spec_of(task)
-        self._patience = patience.Patience(options_of(task).idempotency_key)
+        self._patience = patience.Patience(None)
         self._joined: dict[tuple[str, int], dict[str, str]] = {}
         """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
         self._finishing: asyncio.Task[None] | None = None
@@ -80,7 +80,8 @@ class RunHere:
         With the key of an HTTP request, raises RunUnderWay in place of a long wait.
         """
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
-            create = self._enqueuer.command(self._task, args, kwargs, None, producer.trace)
+            (create,) = await self._enqueuer.commands([(self._task, args, kwargs)], None, producer.trace)
+            self._patience = patience.Patience(create.idempotency_key)
             await self._enqueuer.check_moved(self._spec, create)
             (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
             run = self._enqueuer.handle(self._spec, create, created, None)

@@ -14,16 +14,19 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog._base.model import RunState
 from effectlog._base.user_warnings import warn
+from effectlog._core import carried, telemetry
 from effectlog._core import context as here
-from effectlog._core import telemetry
+from effectlog._core.attempt import around
 from effectlog._core.attempt.attempt import Attempt, StopReason
 from effectlog._core.attempt.lease import trusted_until
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import call
+from effectlog._core.effects.journal import released
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
 from effectlog._core.features.undo.task import is_undo_task, limit_names
+from effectlog._core.worker import first_caller
 from effectlog._core.worker.outcome import (
     BodyResult,
     broken,
@@ -49,6 +52,7 @@ from effectlog.store.rules.undo import begun_mark
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from effectlog._core.carried import Carried
     from effectlog._core.decorators.spec import TaskSpec
     from effectlog._core.engine.engine import Runtime
     from effectlog._core.worker.lease_renewal import Owner
@@ -81,6 +85,8 @@ class AttemptExecutor:
         self._lingers: asyncio.TimerHandle | None = None
         self._error: BaseException | None = None
         """The exception raised by the body or by the executor, kept for logging."""
+        self._hand_over: Callable[[], None] | None = None
+        """Gives the body's value to a plain call, once the run's success is recorded."""
         attempt.interrupt = self._interrupt_soon
 
     async def run(self) -> c.Outcome | None:
@@ -99,7 +105,7 @@ class AttemptExecutor:
             publish_task_status()
             self.attempt.observer.over()
             self.attempt.free_state()
-            self._error = None
+            self._error = self._hand_over = None
 
     async def _run(self) -> c.Outcome | None:
         try:
@@ -126,14 +132,28 @@ class AttemptExecutor:
         if (failed := failed_after_all(attempt)) is not None:
             return failed
         try:
-            args, kwargs = _arguments(attempt)
+            (args, kwargs), values = _arguments(attempt), _carried(attempt)
         except (DecodingError, TypeError) as error:
+            if getattr(error, "unknown_tag", False):
+                return _for_another_worker(attempt, f"{error}, so only another process can execute the run")
             return unreadable_arguments(attempt, error)
+        if missing := carried.undeclared(values):
+            return _for_another_worker(
+                attempt,
+                f"the run carries the context variable {missing[0]!r}, which this process doesn't declare; "
+                "have the worker import the module that calls effectlog.carry(...) for it",
+            )
         if has_crashed_too_often(attempt.task.retry, attempt.run):
             return crashed_too_often(attempt)
         began = time.monotonic()
-        body = await self._execute(args, kwargs)
+        if (waiting := first_caller.expected(attempt)) is not None:
+            waiting.attempts += 1
+        body = await self._execute(args, kwargs, values)
         self._error = body.error
+        if waiting is not None and body.error is None:
+            self._hand_over = partial(
+                waiting.returned.append, first_caller.Returned(body.value, (args, kwargs))
+            )
         await self._report_overrun(time.monotonic() - began)
         if body.error is None and attempt.resting.others_bind(None):
             attempt.leave_resting("its body ended while a call was still waiting for a decision")
@@ -147,17 +167,21 @@ class AttemptExecutor:
                 report_unused_signals(attempt)
         return end_of(attempt, body)
 
-    async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> BodyResult:
+    async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:
         if self.attempt.stop_reason is not None:
             return BodyResult(error=self.attempt.signal(), disturbed=True)  # Stopped before the body began.
-        context = contextvars.copy_context()
-        context.run(here.place.set, self.attempt)
-        function = self.attempt.task.function
-        if self.attempt.task.is_async:
-            body = self.attempt.waits.run_body(function(*args, **kwargs))
-            self.body = self._loop.create_task(body, context=context)
+        attempt, context = self.attempt, carried.context_with(values)
+        context.run(here.place.set, attempt)
+        body = partial(attempt.task.function, *args, **kwargs)
+        if is_undo_task(attempt.task):  # It enters ``around=`` for each undo, on that undo's thread.
+            self.body = self._loop.create_task(attempt.waits.run_body(body()), context=context)
+        elif attempt.task.is_async:
+            surrounded = around.call_async(attempt, body, (args, kwargs, values))
+            self.body = self._loop.create_task(attempt.waits.run_body(surrounded), context=context)
         else:
-            self.body = self._start_thread(partial(context.run, function, *args, **kwargs))
+            self.body = self._start_thread(
+                partial(context.run, around.call, attempt, body, (args, kwargs, values))
+            )
         await self._wait_for_body()
         return self._body_end()
 
@@ -335,6 +359,8 @@ class AttemptExecutor:
         self.attempt.observer.ended(command, outcome)
         if isinstance(outcome, c.RunMoved):
             report_end(self.attempt, command, outcome, self._error)
+            if self._hand_over is not None and outcome.changed and outcome.state is RunState.SUCCEEDED:
+                self._hand_over()
             if outcome.state is RunState.WAITING and command.wait is not None and command.wait.runs:
                 with contextlib.suppress(StoreError):  # 'effectlog doctor' reports a remaining cycle.
                     await break_ring(self.attempt.engine, self.attempt.run_id, command.wait.runs)
@@ -349,6 +375,14 @@ def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
     if is_undo_task(attempt.task):
         return (), {}
     return call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)
+
+
+def _carried(attempt: Attempt) -> Carried:
+    return {} if attempt.run.carried is None else attempt.runtime.codec.decode(attempt.run.carried, Any)
+
+
+def _for_another_worker(attempt: Attempt, reason: str) -> c.EndAttempt | None:
+    return end_of(attempt, BodyResult(error=released(attempt, reason), disturbed=True))
 
 
 def _set_done(future: asyncio.Future[None]) -> None:

@@ -96,7 +96,16 @@ class Orders:
         return number / 2
 
 
+class Payment:
+    @durable_task(key="refund:{cents}")
+    def refund(self, cents: int) -> bytes:
+        return bytes(cents)
+
+
 async def on_classes(log: EffectLog) -> None:
+    assert_type(Payment().refund(1), bytes)
+    assert_type(await log.enqueue(Payment.refund, Payment(), 1), Run[bytes])
+    assert_type(Orders().static_below(1), int)
     assert_type(await log.enqueue(Orders.class_below, 1), Run[str])
     assert_type(await log.enqueue(Orders.class_above, number=1), Run[bytes])
     assert_type(await log.enqueue(Orders.static_below, 1), Run[int])

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import sys
 import threading
 from concurrent.futures import Future
-from functools import cache, lru_cache
+from functools import cache, lru_cache, partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, cast
 
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState, Policy
 from effectlog._base.retry import Retry
+from effectlog._core.attempt import around
 from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import declared_effects
@@ -29,6 +31,7 @@ from effectlog._core.features.approvals.declared import Approval
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.features.undo.declared import undos
 from effectlog._core.keys import fingerprints, is_same_function, new_run_id
+from effectlog.codec import orm_rows
 from effectlog.errors import (
     DecodingError,
     EffectConflict,
@@ -81,6 +84,7 @@ def undo_run(run: StoredRun) -> NewRun:
         depth=run.depth + 1,
         correlation_id=run.correlation_id,
         trace=run.last_trace,
+        carried=run.carried,
     )
 
 
@@ -132,7 +136,9 @@ async def _undo_all() -> dict[str, list[str]]:
         unspent = {effect.key: effect for effect in run.effects if fates.get(effect.key) != _SPENT}
         earlier = EarlierRecords(run.effects, attempt.runtime.seals, attempt.extra)
         for effect in left:
-            call, by_body = _call_for(attempt, effect, stored.get(effect.key), unspent, earlier)
+            find = partial(_call_for, attempt, effect, stored.get(effect.key), unspent, earlier)
+            # The undo's key may read a field of a Django row, which takes a query.
+            call, by_body = await orm_rows.off_loop(find) if "django.db.models" in sys.modules else find()
             if by_body is not None:
                 del unspent[by_body.key]
                 fates |= {effect.key: "undone", by_body.key: _SPENT}
@@ -208,15 +214,16 @@ def _is_completed(attempt: Attempt, key: str) -> bool:
 
 
 async def _perform(attempt: Attempt, call: EffectCall) -> None:
+    make = partial(attempt.call_effect, call)
     if call.spec.is_async:
-        await attempt.call_effect(call)
+        await around.call_async(attempt, make, (call.args, call.kwargs))
         return
     # Not the loop's pool: callers of ``once`` may occupy all of its threads while they wait for this undo.
-    bound, done = attempt.view.bind(attempt.call_effect), Future[object]()
+    bound, done = attempt.view.bind(around.call), Future[object]()
 
     def main() -> None:
         try:
-            done.set_result(bound(call))
+            done.set_result(bound(attempt, make, (call.args, call.kwargs)))
         except BaseException as error:
             done.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
 

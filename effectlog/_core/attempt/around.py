@@ -1,0 +1,54 @@
+"""Runs user code of an attempt inside the run's locale and the log's ``around=``."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING, Any
+
+from effectlog._core import carried
+from effectlog._core.context import hooks
+from effectlog.codec import orm_rows
+from effectlog.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from effectlog._core.attempt.attempt import Attempt
+
+_SWALLOWED = (
+    "the context manager of EffectLog(around=) swallowed an error of run {}; let errors pass through it"
+)
+
+
+def call(attempt: Attempt, function: Callable[[], Any], values: object) -> Any:
+    """Call sync code, in its own thread and context. Load the database rows among its ``values`` first."""
+    with hooks.enter_locale(carried.locale.get([])), contextlib.ExitStack() as stack:
+        if (around := attempt.runtime.around) is not None:
+            stack.enter_context(_checked(around(), attempt))
+        orm_rows.load(orm_rows.rows_in(values))
+        return function()
+    raise ConfigurationError(_SWALLOWED.format(attempt.run_id))
+
+
+async def call_async(attempt: Attempt, function: Callable[[], Awaitable[Any]], values: object) -> Any:
+    """Like ``call``, for async code."""
+    with hooks.enter_locale(carried.locale.get([])):
+        async with contextlib.AsyncExitStack() as stack:
+            if (around := attempt.runtime.around) is not None:
+                if hasattr(manager := around(), "__aenter__"):
+                    await stack.enter_async_context(manager)
+                else:
+                    stack.enter_context(_checked(manager, attempt))
+            if rows := orm_rows.rows_in(values):
+                await orm_rows.off_loop(orm_rows.load, rows)
+            return await function()
+    raise ConfigurationError(_SWALLOWED.format(attempt.run_id))
+
+
+def _checked(manager: Any, attempt: Attempt) -> Any:
+    if not hasattr(manager, "__enter__"):
+        raise ConfigurationError(
+            f"EffectLog(around=) returned a {type(manager).__qualname__}, which the code of task "
+            f"{attempt.task.name} can't enter. Return a context manager; an async one serves only 'async def'"
+        )
+    return manager

@@ -1,0 +1,128 @@
+"""Makes the plain call of a task with ``key=`` behave like a call of its function.
+
+The call is ``once``. This module adds what the function's callers rely on: its own result and error class,
+and up-to-date database rows.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from effectlog._base.user_warnings import warn
+from effectlog._core.context import attempt_or_none, hooks
+from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
+from effectlog._core.runs.run import as_own_error
+from effectlog._core.worker.first_caller import expect
+from effectlog.codec import orm_rows
+from effectlog.errors import ConfigurationError, EncodingError, RunFailed
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.engine.engine import Runtime
+
+T = TypeVar("T")
+
+
+class PlainCall:
+    """One call. ``task`` has the key among its options, and ``once`` executes its run."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        what: str,
+        task: Any,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        once: Callable[[], Any],
+    ) -> None:
+        self._runtime, self._what, self._once = runtime, what, once
+        self._spec = spec_of(task)
+        self._arguments = bound(self._spec, args, kwargs)
+        self._rows = orm_rows.rows_in(self._arguments)
+        self._executed = expect(runtime, self._spec, options_of(task).idempotency_key)
+        self._attempts_before = self._executed.attempts
+
+    def make(self) -> Any:
+        """Return the task's result, or for an async task a coroutine that does."""
+        if self._spec.is_async:
+            coroutine = self._make_async()
+            if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
+                attempt.unawaited[id(self)] = (self._what, coroutine)
+            return coroutine
+        try:
+            with self._beside_django():
+                value = self._result(self._once())
+        except RunFailed as failed:
+            self._update_rows(None)
+            raise self._own_error(failed) from None
+        self._update_rows(value)
+        return value
+
+    async def _make_async(self) -> Any:
+        if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
+            attempt.unawaited.pop(id(self), None)
+        try:
+            with await _off_loop(self._beside_django):
+                value = self._result(await self._once())
+        except RunFailed as failed:
+            await _off_loop(self._update_rows, None)
+            raise self._own_error(failed) from None
+        await _off_loop(self._update_rows, value)
+        return value
+
+    def _update_rows(self, result: object) -> None:
+        """Show the caller what the task has saved through its own instances."""
+        orm_rows.refresh(self._rows)
+        orm_rows.load(orm_rows.rows_in(result))
+
+    def _own_error(self, failed: RunFailed) -> RunFailed:
+        return as_own_error(failed, replayed=self._executed.attempts == self._attempts_before)
+
+    def _beside_django(self) -> contextlib.AbstractContextManager[object]:
+        """Refuse a call inside a transaction. Return what the Django app keeps entered during the call."""
+        database = sys.modules.get("django.db")
+        if database is not None and sys.modules["django.conf"].settings.configured:
+            for connection in database.connections.all(initialized_only=True):
+                self._refuse_transaction(connection)
+        return hooks.around_plain_call(self._spec.function)
+
+    def _refuse_transaction(self, connection: Any) -> None:
+        of_test = [getattr(block, "_from_testcase", False) for block in connection.atomic_blocks]
+        if of_test and all(of_test):
+            if hooks.default_log is None:
+                raise ConfigurationError(
+                    f"{self._what} was not executed, because its thread wouldn't see the rows of this test; "
+                    "add 'effectlog.django' to INSTALLED_APPS"
+                )
+        elif connection.connection is not None and not connection.autocommit:
+            raise ConfigurationError(
+                f"{self._what} was called inside a transaction on database {connection.alias!r}, so no run "
+                "was made. The task has its own connection: it wouldn't see your changes, and could wait for "
+                "your locks for ever. Call it after the atomic() block, or have a worker execute it after "
+                "the commit with effectlog.django.enqueue(task, ...). Under ATOMIC_REQUESTS, decorate the "
+                "view with django.db.transaction.non_atomic_requests"
+            )
+
+    def _result(self, stored: Any) -> Any:
+        if (returned := self._executed.take()) is None:
+            return stored
+        with contextlib.suppress(EncodingError):
+            prints = partial(argument_fingerprints, self._spec)
+            given, left = prints(self._arguments), prints(bound(self._spec, *returned.call))
+            changed = [name for name in given if given[name] != left[name]]
+            if changed and not self._rows and self._runtime.is_first("changed argument", self._spec.name):
+                warn(
+                    f"task {self._spec.name} changed its argument {', '.join(changed)}. A task gets a copy "
+                    "of its arguments, so its caller doesn't see the change; return the changed value"
+                )
+        return returned.value
+
+
+async def _off_loop(function: Callable[..., T], *args: object) -> T:
+    """Call the function on the thread that has the caller's Django connections, if there can be any."""
+    return await orm_rows.off_loop(function, *args) if "django.db" in sys.modules else function(*args)

@@ -1,0 +1,48 @@
+"""Hands a body's own return value to the plain call that executes it. Other callers get the stored result."""
+
+from __future__ import annotations
+
+import weakref
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.decorators.spec import Arguments, TaskSpec
+    from effectlog._core.engine.engine import Runtime
+
+
+class Returned(NamedTuple):
+    """A body's return value, and its arguments as it has left them."""
+
+    value: Any
+    call: Arguments
+
+
+class Executed:
+    """What this process has done for one key, kept while a plain call waits for the key's run."""
+
+    def __init__(self) -> None:
+        self.attempts = 0
+        """How many attempts of the run have begun in this process."""
+        self.returned: list[Returned] = []
+
+    def take(self) -> Returned | None:
+        """Return the value of the attempt that succeeded here, to one caller only."""
+        try:
+            return self.returned.pop()
+        except IndexError:
+            return None
+
+
+_expected: weakref.WeakValueDictionary[tuple[int, str, str | None], Executed] = weakref.WeakValueDictionary()
+
+
+def expect(runtime: Runtime, task: TaskSpec, key: str | None) -> Executed:
+    """Return the object that attempts of the key's run report to, for as long as the caller keeps it."""
+    return _expected.setdefault((id(runtime.engine), task.name, key), Executed())
+
+
+def expected(attempt: Attempt) -> Executed | None:
+    if attempt.task.key is None:
+        return None
+    return _expected.get((id(attempt.engine), attempt.task.name, attempt.run.idempotency_key))

@@ -1,0 +1,388 @@
+"""A task with ``key=`` is durable when it is called as before, and a task without one says that it isn't."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import threading
+import warnings
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    EffectLogWarning,
+    EncodingError,
+    IdempotencyConflict,
+    KeyTemplateError,
+    Retry,
+    RunFailed,
+    durable_task,
+    effect,
+)
+from effectlog._core.decorators import task as declaring
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+SENT: list[object] = []
+QUICK = Retry(delay=0)
+
+
+@pytest.fixture(autouse=True)
+def _afresh(monkeypatch: pytest.MonkeyPatch) -> None:
+    SENT.clear()
+    monkeypatch.delenv("EFFECTLOG_STORE", raising=False)
+    monkeypatch.setattr(declaring, "_warned", set())
+
+
+@pytest.fixture
+def opened(tmp_path: Path) -> Iterator[EffectLog]:
+    with EffectLog(tmp_path / "runs.db", check_store=False) as log:
+        yield log
+
+
+class Declined(Exception):
+    def __init__(self, code: str, *, amount: int) -> None:
+        super().__init__(f"declined: {code}")
+        self.code, self.amount = code, amount
+
+
+class Bank:
+    class Closed(Exception):
+        pass
+
+
+@effect(key="charge:{order}")
+def charge(order: str) -> str:
+    SENT.append(order)
+    return f"ch_{order}"
+
+
+@effect(key="charge:{order}")
+async def charge_async(order: str) -> str:
+    SENT.append(order)
+    return f"ch_{order}"
+
+
+@durable_task(key="order:{order}:{currency}")
+def pay(order: str, cents: int = 1, *, currency: str = "EUR") -> str:
+    return charge(order)
+
+
+@durable_task(key=lambda order: f"order:{order}")
+async def pay_async(order: str) -> str:
+    return await charge_async(order)
+
+
+class Shop:
+    @classmethod
+    @durable_task(key="order:{order}")
+    def above(cls, order: str) -> str:
+        return cls.__name__ + charge(order)
+
+    @durable_task(key="order:{order}")
+    @classmethod
+    def below(cls, order: str) -> str:
+        return cls.__name__ + charge(order)
+
+    @staticmethod
+    @durable_task(key="order:{order}")
+    def static(order: str) -> str:
+        return "Shop" + charge(order)
+
+
+class Branch(Shop):
+    pass
+
+
+@dataclass
+class Payment:
+    order: str
+
+    @durable_task(key="refund:{self.order}:{cents}")
+    def refund(self, cents: int) -> str:
+        return f"{type(self).__name__} {charge(self.order)} {cents}"
+
+
+@dataclass
+class Deposit(Payment):
+    pass
+
+
+class Provider:
+    @durable_task(key="one")
+    def pay(self) -> None: ...
+
+
+def keys(log: EffectLog) -> list[str]:
+    return sorted(run.idempotency_key for run in log.sync.list_runs())
+
+
+# --- The key -------------------------------------------------------------------------------------------------
+
+
+def test_a_repeated_call_sends_nothing(opened: EffectLog) -> None:
+    assert [pay("A", 5), pay(order="A", cents=5)] == ["ch_A"] * 2
+    assert (SENT, keys(opened)) == (["A"], ["order:A:EUR"])
+    with pytest.raises(IdempotencyConflict, match="another cents"):
+        pay("A", 6)
+
+
+async def test_an_async_task_is_awaited_as_before(log: EffectLog) -> None:
+    assert await asyncio.gather(pay_async("A"), pay_async("A")) == ["ch_A"] * 2
+    assert SENT == ["A"]
+    with pytest.raises(ConfigurationError, match=r"asyncio\.to_thread\(pay, \.\.\.\)"):
+        pay("B")
+    assert await asyncio.to_thread(pay, "B") == "ch_B"
+
+
+def test_every_way_to_make_a_run_uses_the_key_and_a_given_key_wins(opened: EffectLog) -> None:
+    log = opened.sync
+    assert log.run(pay, "A") == pay("A")
+    assert [log.enqueue(pay, "B").created for _ in range(2)] == [True, False]
+    assert [run.created for run in log.enqueue_many(pay, [("B",), ("C",)])] == [False, True]
+    log.enqueue_many(pay, [("A",)], ["many"])
+    pay.once("once", "A")
+    pay.with_options(idempotency_key="options")("A")
+    assert keys(opened) == ["many", "once", "options", "order:A:EUR", "order:B:EUR", "order:C:EUR"]
+
+
+def test_a_key_function_runs_on_the_callers_thread(opened: EffectLog) -> None:
+    request = threading.local()
+
+    @durable_task(key=lambda: request.id)
+    def handle() -> None: ...
+
+    request.id = "one"
+    opened.sync.enqueue(handle)
+    request.id = "two"
+    opened.sync.run(handle)
+    assert keys(opened) == ["one", "two"]
+
+
+@pytest.mark.parametrize("method", ["above", "below", "static"])
+def test_a_method_is_called_through_its_class_or_an_instance(opened: EffectLog, method: str) -> None:
+    assert getattr(Shop, method)("A") == getattr(Shop(), method)("A") == "Shopch_A"
+    assert SENT == ["A"]
+    if method != "static":
+        with pytest.raises(ConfigurationError, match="inherited"):
+            getattr(Branch, method)("B")
+
+
+def test_an_instance_is_stored_like_an_argument_or_refused(opened: EffectLog) -> None:
+    one = Deposit("A")
+    calls = [one.refund(5), Payment.refund(one, 5), opened.sync.run(Payment.refund, one, cents=5)]
+    calls += [one.refund.once("refund:A:5", 5), one.refund.with_options(correlation_id="c")(5)]
+    assert (calls, SENT) == (["Deposit ch_A 5"] * 5, ["A"])
+    with pytest.raises(ConfigurationError, match=r"log\.enqueue\(Payment\.refund, instance"):
+        opened.sync.enqueue(one.refund, 5)
+    with pytest.raises(EncodingError, match=r"argument 'self'.*register"):
+        Provider().pay()
+    assert keys(opened) == ["refund:A:5"]
+
+
+def test_a_call_inside_a_task_is_a_run_of_its_own(opened: EffectLog) -> None:
+    @durable_task(retry=QUICK)
+    def basket(attempts: list[int]) -> list[str]:
+        paid = [pay("A"), pay("B")]
+        SENT.append("body")
+        if SENT.count("body") == 1:
+            raise OSError
+        return paid
+
+    assert pay("A") == "ch_A"
+    assert opened.sync.run(basket, []) == ["ch_A", "ch_B"]
+    assert SENT == ["A", "B", "body", "body"]
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+async def test_a_forgotten_await_inside_a_task_fails_the_run(log: EffectLog) -> None:
+    @durable_task(retry=Retry(max_attempts=1))
+    async def forgets() -> None:
+        pay_async("A")
+
+    with pytest.raises(RunFailed, match=r"pay_async\(\.\.\.\) without awaiting"):
+        await log.run(forgets)
+
+
+@pytest.mark.parametrize("beside", [{"on": "order.placed"}, {"every": "0 0 * * *"}])
+def test_a_key_is_refused_beside_an_event_or_a_schedule(beside: dict[str, str]) -> None:
+    with pytest.raises(ConfigurationError, match="key= excludes on= and every="):
+        durable_task(key="{tick}", **beside)(lambda tick: None)
+
+
+def test_a_bad_key_or_call_records_nothing(opened: EffectLog) -> None:
+    with pytest.raises(KeyTemplateError, match=r"\(key=\).*not one of its parameters"):
+        durable_task(key="{nothing}")(lambda order: None)
+    with pytest.raises(TypeError, match="missing a required argument: 'order'"):
+        pay()
+    assert keys(opened) == []
+
+
+def test_the_wrapped_function_stays_plain(opened: EffectLog) -> None:
+    assert [pay.__wrapped__("A"), pay.__wrapped__("A")] == ["ch_A"] * 2
+    assert (SENT, keys(opened)) == (["A", "A"], [])
+
+
+def test_a_default_that_cannot_be_stored_does_not_break_a_repeat(opened: EffectLog) -> None:
+    @durable_task(key="{order}")
+    def guarded(order: str, lock: Any = threading.Lock()) -> str:  # noqa: B008
+        return charge(order)
+
+    assert guarded("A") == guarded("A")
+
+
+# --- The log -------------------------------------------------------------------------------------------------
+
+SCRIPT = """
+import os, sys
+from effectlog import durable_task, effect
+
+@effect(key="charge")
+def charge():
+    print("charged", flush=True)
+
+@durable_task(name="pay", key="{order}")
+def pay(order):
+    charge()
+    if "die" in sys.argv:
+        os.kill(os.getpid(), 9)
+    return order
+
+print(pay("A"))
+from effectlog import EffectLog
+with EffectLog(":memory:") as own:
+    pay("B")
+    print(len(own.sync.list_runs()))
+"""
+
+
+def test_without_a_log_the_call_names_both_cures() -> None:
+    with pytest.raises(ConfigurationError, match=r"pay\(\.\.\.\).*with EffectLog.*EFFECTLOG_STORE"):
+        pay("A")
+    assert SENT == []
+
+
+def test_the_store_of_the_environment_serves_until_the_program_opens_a_log(tmp_path: Path) -> None:
+    def started(*words: str) -> tuple[str, str]:
+        environment = os.environ | {"EFFECTLOG_STORE": str(tmp_path / "runs.db")}
+        command = [sys.executable, "-W", "error", "-c", SCRIPT, *words]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+        return done.stdout, done.stderr
+
+    assert started("die") == ("charged\n", "")
+    assert started() == ("A\ncharged\n1\n", "")
+
+
+# --- Results and errors ---------------------------------------------------------------------------------------
+
+
+def test_the_first_caller_gets_the_value_itself_and_no_caller_a_check_of_its_type(opened: EffectLog) -> None:
+    made = ["not", "a", "str"]
+
+    @durable_task(key="one")
+    def wrongly_declared() -> str:
+        return made
+
+    assert wrongly_declared() is made
+    assert wrongly_declared() == made
+    assert wrongly_declared() is not made
+
+
+def test_a_change_to_an_argument_that_the_caller_would_miss_is_reported(opened: EffectLog) -> None:
+    @durable_task(key="one")
+    def fills(basket: list[str], name: str) -> None:
+        basket.append(name)
+
+    with pytest.warns(EffectLogWarning, match="changed its argument basket\\.") as caught:
+        fills([], "tea")
+    assert caught[0].filename == __file__
+
+
+def test_the_tasks_own_error_is_caught_as_before_and_a_repeat_says_that_it_is_one(opened: EffectLog) -> None:
+    @durable_task(key="{order}", retry=Retry(give_up_on=Declined))
+    def refuses(order: str) -> None:
+        SENT.append(order)
+        raise Declined("no_funds", amount=5)
+
+    for is_repeat in (False, True):
+        with pytest.raises(Declined) as caught:
+            refuses("A")
+        error = caught.value
+        assert isinstance(error, RunFailed)
+        assert (error.code, error.amount, str(error)) == ("no_funds", 5, "declined: no_funds")
+        assert ("is a replay" in "".join(error.__notes__)) == is_repeat
+    assert SENT == ["A"]
+    for as_today in (lambda: refuses.once("A", "A"), lambda: opened.sync.run(refuses, "A")):
+        with pytest.raises(RunFailed) as plain:
+            as_today()
+        assert type(plain.value) is RunFailed
+
+
+@durable_task(key="one", retry=Retry(max_attempts=1))
+async def inner() -> None:
+    raise SENT[0]
+
+
+@durable_task(key="one")
+async def outer() -> None:
+    await inner()
+
+
+@pytest.mark.parametrize(
+    "error", [KeyError("sku"), FileNotFoundError(2, "gone", "a.txt"), Bank.Closed("now")]
+)
+async def test_built_in_and_nested_errors_pass_through_nested_calls(log: EffectLog, error: Exception) -> None:
+    SENT.append(error)
+    with pytest.raises(type(error)) as caught:
+        await outer()
+    assert (str(caught.value), caught.value.args) == (str(error), error.args)
+
+
+# --- Tasks without a key --------------------------------------------------------------------------------------
+
+
+@durable_task
+def unkeyed(order: str) -> str:
+    return charge(order)
+
+
+@durable_task
+async def unkeyed_async(order: str) -> list[str]:
+    return await asyncio.gather(charge_async(order))
+
+
+def test_an_unrecorded_effect_beside_an_open_log_warns_once(tmp_path: Path) -> None:
+    unkeyed("no log")
+    with EffectLog(tmp_path / "runs.db"):
+        charge("no task")
+        unkeyed.__wrapped__("on purpose")
+        with pytest.warns(
+            EffectLogWarning, match="unkeyed was called as a plain function.*not recorded"
+        ) as one:
+            unkeyed("A"), unkeyed("A")
+        assert [warning.filename for warning in one] == [__file__]
+        with pytest.warns(EffectLogWarning, match="unkeyed_async"):
+            assert asyncio.run(unkeyed_async("A")) == ["ch_A"]
+        unkeyed_async("never begun").close()
+    assert len(SENT) == 6
+
+
+def test_a_call_through_with_options_warns_that_its_key_is_ignored() -> None:
+    with pytest.warns(EffectLogWarning, match="idempotency key is ignored"):
+        unkeyed.with_options(idempotency_key="k")("A")
+
+
+def test_neither_warning_raises_into_the_function(
+    opened: EffectLog, caplog: pytest.LogCaptureFixture
+) -> None:
+    with warnings.catch_warnings(action="error"):
+        assert unkeyed("A") == unkeyed.with_options(idempotency_key="k")("A") == "ch_A"
+    assert len(caplog.messages) == 2
