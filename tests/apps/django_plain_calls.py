@@ -104,6 +104,10 @@ class Locale(SimpleTestCase):
             keyed.trip()
         assert keyed.SENT == [["Ja", "Asia/Tokyo"]]
 
+    def test_lazy_text_is_no_key(self):
+        with self.assertRaisesMessage(ConfigurationError, "changes with the active language"):
+            keyed.speak(translation.gettext_lazy("Yes"))
+
     def test_without_the_setting_attempts_start_with_the_defaults(self):
         for speak in (keyed.speak, async_to_sync(keyed.speak_async)):
             with self.assertWarnsRegex(EffectLogWarning, "CARRY_LOCALE"):

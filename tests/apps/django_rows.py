@@ -460,8 +460,6 @@ class Runs(unittest.TestCase):
         deadline = time.monotonic() + 30
         while time.monotonic() < deadline:
             record = run.record()
-            if record.state == "failed":  # Only until the store asks again.
-                run.retry()
             if record.state == "held" and (found := [one for one in record.questions if one.open]):
                 return found[0]
             time.sleep(0.01)

@@ -585,7 +585,7 @@ def _watched(body: Any, notice: Callable[[str], None]) -> Any:
             with contextlib.suppress(ValueError):  # The garbage collector closes it in another context.
                 plain_task.reset(token)
 
-    coroutine = watching()
+    coroutine: Any = watching()
     coroutine.__name__, coroutine.__qualname__ = body.__name__, body.__qualname__
     weakref.finalize(coroutine, body.close).atexit = False  # Or a cancelled call would warn "never awaited".
     return coroutine

@@ -25,6 +25,7 @@ from effectlog._base.printable import shown
 from effectlog._base.validation import is_storable
 from effectlog.codec import classes, form_of
 from effectlog.codec.orm_rows import deleted_key
+from effectlog.codec.plain_like import LAZY_TEXT
 from effectlog.errors import KeyTemplateError
 
 if TYPE_CHECKING:
@@ -252,6 +253,8 @@ def _unstable(value: Any, as_text: Callable[[Any], str], *, in_object: bool = Fa
     cls = type(value)
     if cls in _STABLE or isinstance(value, Enum):
         return None
+    if form_of(cls) is LAZY_TEXT:
+        return "lazy text changes with the active language"
     if isinstance(value, (set, frozenset)):
         return "the order of a set changes"
     if isinstance(value, dict) and len(value) > 1 and (in_object or cls not in (dict, OrderedDict)):

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, RunRow
     from effectlog.store.working_set import MarkId, WorkingSet
 
+SHOWN = "what the question shows"
+"""Names one more fingerprint, which a question gets once a row that it shows has changed."""
+
 
 def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: EffectRow | None) -> bool:
     """Whether the request needs an approval and no person has approved this exact request."""
@@ -36,6 +39,8 @@ def is_unapproved(working_set: WorkingSet, command: c.StartEffect, effect: Effec
 
 def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
     """Record a question or return the open one. Return ``Done`` if the request may already begin.
+
+    If only a shown value has changed, such as a row's field, a new question replaces the last one.
 
     No question is recorded if the command is refused:
 
@@ -50,6 +55,10 @@ def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
         return c.Refused(c.Refusal.CANCELLING, run.state)
     effect = working_set.effects.get((run.id, command.key))
     stands, asked = standing(working_set, run.id, command.key, effect)
+    in_force = stands in (ApprovalStatus.OPEN, ApprovalStatus.APPROVED, ApprovalStatus.FREE)
+    if in_force and asked is not None and differing(question_of(asked), command.question) == [SHOWN]:
+        working_set.add_mark(MarkRow(run.id, MarkKind.VOID, asked.key, None, working_set.now))
+        stands = ApprovalStatus.VOID
     match stands:
         case ApprovalStatus.FREE:
             return c.Done()

@@ -21,14 +21,11 @@ from effectlog.codec import fingerprint
 from effectlog.errors import EffectConflict, EffectRejected, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rows import Question
-from effectlog.store.rules.approvals import differing, newest, question_of, verdict_of
+from effectlog.store.rules.approvals import SHOWN, differing, newest, question_of, verdict_of
 
 if TYPE_CHECKING:
     from effectlog._core.effects.journal import CallState
     from effectlog.store.rows import MarkRow
-
-SHOWN = "what the question shows"
-"""Names one more fingerprint, which a question gets once a row that it shows has changed."""
 
 
 async def ask_first(call: CallState) -> None:
@@ -46,9 +43,8 @@ async def ask_first(call: CallState) -> None:
         return
     attempt, key = call.attempt, call.call.key
     asked = _last_question(call)
-    changed = asked is not None and SHOWN in differing(question_of(asked), call.question)
     if call.effect is not None and call.effect.unsettled:
-        if changed:
+        if asked is not None and SHOWN in differing(question_of(asked), call.question):
             call.hold("a value that its approval showed has changed since, so it is not sent again")
         return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
     if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.waits.marks:
@@ -62,8 +58,6 @@ async def ask_first(call: CallState) -> None:
     attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
         _raise_refused(call, call.question, outcome)
-    if changed and _last_question(call) == asked:  # A used approval covers retries, but not of other values.
-        raise _conflict(call, [SHOWN])
 
 
 async def _ask(call: CallState, question: Question) -> c.Outcome:

@@ -86,8 +86,6 @@ def buys() -> None:
 async def held(run: Run[Any]) -> RunRecord:
     async with asyncio.timeout(30):
         while (record := await run.record()).state != "held":
-            if record.state == "failed":  # Only until the store asks again.
-                await run.retry()
             await asyncio.sleep(0.01)
     return record
 
