@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from effectlog._base.model import RunRecord
     from effectlog._core.context import Request
     from effectlog._core.decorators.spec import EffectSpec
+    from effectlog.store.rows import StoredRun
 
     Runs: TypeAlias = Mapping[str, RunRecord]
     """The followed runs of one round, by name."""
@@ -196,6 +197,20 @@ def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
 
 def _effect(name: str, key: str) -> str:
     return label(name, f"effect {key!r}")
+
+
+def behaviour_of(name: str, record: RunRecord, stored: StoredRun) -> dict[str, object]:
+    """Return what a run did, in parts that can be compared between rounds."""
+    error = record.error and (record.error.type, _VARYING.sub("", record.error.message))
+    return {
+        f"the arguments of {_effect(name, effect.key)}": effect.fingerprints for effect in stored.effects
+    } | {
+        f"the outcome of {name or 'the run'}": (record.state, error, repr(record.result)),
+        **{
+            f"the outcome of {_effect(name, one.key)}": (one.state, repr(one.result))
+            for one in record.effects
+        },
+    }
 
 
 def _is_held(runs: Runs) -> bool:

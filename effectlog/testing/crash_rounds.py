@@ -22,9 +22,10 @@ import threading
 import uuid
 import warnings
 from collections import Counter
+from contextvars import copy_context
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
@@ -38,6 +39,8 @@ from effectlog._core.decorators.task import spec_of
 from effectlog._core.engine.batches import ENGINE_THREAD
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import with_undo_tasks
+from effectlog._core.keys.identity import Seals
+from effectlog._core.runs.run_here import RunHere
 from effectlog._core.worker.worker import Worker
 from effectlog.errors import (
     ActionRefused,
@@ -52,6 +55,7 @@ from effectlog.store.from_url import resolve_store, sqlite_path
 from effectlog.store.rules.holds_and_waits import FOREVER
 from effectlog.store.sqlite.database_file import let_time_pass
 from effectlog.store.sqlite.store import SqliteStore
+from effectlog.testing.crash_context import LaterAttempts, LostContext, inherit, lost_context
 from effectlog.testing.crash_points import Boundary, kill_this_process, stopping
 from effectlog.testing.crash_report import (
     DESTINATION_DOWN,
@@ -61,6 +65,7 @@ from effectlog.testing.crash_report import (
     Calls,
     CrashReport,
     CrashResult,
+    behaviour_of,
     judge,
     other_runs,
     unfinished,
@@ -68,14 +73,14 @@ from effectlog.testing.crash_report import (
 from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label, without_ids
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 
     from effectlog._base.model import RunRecord
     from effectlog._core.decorators.task import Task
     from effectlog.store.protocol import Store
     from effectlog.store.rows import StoredSummary
 
-    Ended: TypeAlias = tuple[dict[str, RunRecord], Counter[str]]
+    Ended: TypeAlias = tuple[dict[str, RunRecord], Counter[str], dict[str, object]]
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)
 KEY = "matrix"
@@ -85,6 +90,10 @@ ROUND_TIMEOUT = 30.0
 """Timeout for one round of the crash matrix, in seconds."""
 _BLOCKED_AFTER = 0.1
 """Seconds without an answer from the test's event loop, after which the paused owner seems to block it."""
+_CONTROLS = (True, False) * 3
+"""Whether later attempts inherit the caller's context, in each repetition of a round that seems to need it.
+Several, so that a task's own randomness isn't taken for a difference."""
+_NOT_GIVEN: Any = ...
 
 
 def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
@@ -95,6 +104,8 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
     setup: Callable[[str], object] | None = None,
     store: str | None = None,
     signals: Mapping[str, Any] | None = None,
+    around: Any = _NOT_GIVEN,
+    codec: Any = _NOT_GIVEN,
     **kwargs: Any,
 ) -> CrashReport:
     """Run a task once without a fault, then once per fault and fault location, and return a report.
@@ -122,18 +133,24 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
             temporary schema in that database. By default each round gets a SQLite file.
         signals: values for the signals that the task waits for, by key, such as ``{delivered.key("A-42"):
             "UPS"}``. Each signal is sent once the run waits for it.
+        around: the ``around=`` of the application's ``EffectLog``.
+        codec: its ``codec=``. If the task has a parameter ``around`` or ``codec``, the task gets that value.
+
+    The first attempt inherits the caller's context variables. After a fault, attempts run without them, as in
+    a worker, and the report names a variable that they miss.
 
     Time is fast-forwarded: a run that sleeps for a year wakes immediately, and a deadline passes if its
     signal is not in ``signals``. Every approval is granted, in every round. Runs that the task enqueues get
     no faults. They are compared between rounds, and are executed only if the task waits for them.
     """
+    kwargs |= {"around": around, "codec": codec}
     matrix = run_matrix(
         task, *args, faults=faults, kill=kill, setup=setup, store=store, signals=signals, **kwargs
     )
     if running_loop() is None:
         return asyncio.run(matrix)
     outcome: list[CrashReport | BaseException] = []
-    thread = threading.Thread(target=lambda: outcome.append(_caught(matrix)))
+    thread = threading.Thread(target=copy_context().run, args=(lambda: outcome.append(_caught(matrix)),))
     thread.start()
     thread.join()
     if isinstance(outcome[0], BaseException):
@@ -157,6 +174,8 @@ async def run_matrix(
     setup: Callable[[str], object] | None = None,
     store: str | None = None,
     signals: Mapping[str, Any] | None = None,
+    around: Any = _NOT_GIVEN,
+    codec: Any = _NOT_GIVEN,
     **kwargs: Any,
 ) -> CrashReport:
     """Run a crash matrix on the current event loop. This is the async version of ``crash_matrix``."""
@@ -165,8 +184,15 @@ async def run_matrix(
         raise ConfigurationError(
             f"crash_matrix(faults={faults!r}): give a tuple of some of these: {', '.join(map(repr, FAULTS))}"
         )
-    with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet():
-        rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {})
+    options = {
+        name: value for name, value in (("around", around), ("codec", codec)) if value is not _NOT_GIVEN
+    }
+    kwargs |= {
+        name: options.pop(name) for name in options.keys() & inspect.signature(spec.function).parameters
+    }
+    lost = LostContext(spec)
+    with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet(), lost.watched():
+        rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {}, options, lost)
         results = await rounds.play(faults, kill=kill)
         if spec.undoes and results[0].state is RunState.SUCCEEDED:
             results += await replace(rounds, made_to_fail=True).play(faults, kill=kill)
@@ -197,6 +223,9 @@ class _Rounds:
     new_place: Callable[[], Place]
     setup: Callable[[str], object] | None
     signals: Mapping[str, Any]
+    options: Mapping[str, Any]
+    """The keywords for each ``EffectLog``."""
+    lost: LostContext
     made_to_fail: bool = False
     """Whether the task fails at the end of its body, and only its undo gets faults."""
     results: list[CrashResult] = field(init=False, default_factory=list)
@@ -205,6 +234,11 @@ class _Rounds:
     expected: dict[str, RunRecord] = field(init=False, default_factory=dict)
     calls: Calls = field(init=False, default_factory=Calls)
     made: Counter[str] = field(init=False, default_factory=Counter)
+    behaviour: dict[str, object] = field(init=False, default_factory=dict)
+    changed: set[str] = field(init=False, default_factory=set)
+    """The parts of the latest round's behaviour that differ from the fault-free round's."""
+    needs_context: set[str] = field(init=False, default_factory=set)
+    """The parts that have been shown to differ for lack of the caller's context."""
 
     async def play(self, faults: tuple[str, ...], *, kill: bool) -> tuple[CrashResult, ...]:
         """Play the fault-free round, and then one round per fault and fault location."""
@@ -216,19 +250,45 @@ class _Rounds:
         boundaries = [boundary for boundary in self.boundaries[:-1] if self._gets_faults(boundary.run)]
         if "crash" in faults:
             for boundary in boundaries:
-                await (self.kill(boundary) if kill else self.crash(boundary))
+                await self._checked(partial(self.kill if kill else self.crash, boundary))
         if "stale owner" in faults:
             for boundary in boundaries:
                 # An owner paused inside a transaction would block the next owner for the whole pause.
                 if boundary.moment == "before" and boundary.record not in ("started", "committed"):
-                    await self.stale_owner(boundary)
+                    await self._checked(partial(self.stale_owner, boundary))
         names = filter(self._gets_faults, self.expected)
         effects = [label(name, effect.key) for name in names for effect in self.expected[name].effects]
         for kind in (LOST_ANSWER, DESTINATION_DOWN):
             if kind in faults:
                 for effect in effects:
-                    await self.request_fault(effect, kind)
+                    await self._checked(partial(self.request_fault, effect, kind))
         return tuple(self.results)
+
+    async def _checked(self, play: Callable[[], Awaitable[None]]) -> None:
+        """Play a round, and report the caller's context variables whose absence has changed it."""
+        lost = self.lost
+        lost.read, lost.read_in_effects = set(), set()
+        await play()
+        result, names, what = self.results.pop(), set(lost.read_in_effects), "an effect reads another value"
+        if lost.read and not names:
+            read, changed = set(lost.read), await self._changed_by_context(play)
+            names, what = read if changed else set(), f"there is a difference in {min(changed, default='')}"
+        found = [lost_context(names, what)] if names else []
+        self.results.append(replace(result, problems=(*found, *result.problems)))
+
+    async def _changed_by_context(self, play: Callable[[], Awaitable[None]]) -> set[str]:
+        """Repeat the latest round with and without the context. Return what differs only without it."""
+        changed = self.changed
+        if not changed & self.needs_context:
+            for inherited in _CONTROLS:
+                if changed:
+                    self.lost.inherited = inherited
+                    await play()
+                    self.results.pop()
+                    changed = changed - self.changed if inherited else changed & self.changed
+            self.lost.inherited = False
+            self.needs_context |= changed
+        return changed & self.needs_context
 
     def _is_sound(self) -> bool:
         """Whether the fault-free round ended with a run that has succeeded, is undone or is held."""
@@ -251,7 +311,7 @@ class _Rounds:
             await place.remove()
 
     def _around(self, place: Place) -> _Surroundings:
-        return _Surroundings(place, self.signals, self.made_to_fail)
+        return _Surroundings(place, self.signals, self.made_to_fail, self.options)
 
     async def _execute(self, log: _WatchedLog, place: Place) -> None:
         await self._around(place).execute(log, self.task, *self.args, **self.kwargs)
@@ -261,22 +321,26 @@ class _Rounds:
 
     async def _finish(self, place: Place, calls: Calls) -> Ended:
         """Take over the run as a new owner and execute it to the end."""
-        log = _WatchedLog(place.store(), calls)
+        log = _WatchedLog(place.store(), calls, self.options, self.lost)
         async with asyncio.timeout(ROUND_TIMEOUT), log:
             await self._execute(log, place)
             return await self._ended(log)
 
     async def _ended(self, log: EffectLog) -> Ended:
-        """Return the followed runs, and count their child runs by task name and idempotency key."""
-        runs, made = await self._runs(log), Counter[str]()
-        for record in runs.values():
+        """Return the followed runs, their child runs by task name and idempotency key, and their behaviour."""
+        runs, made, behaviour = await self._runs(log), Counter[str](), dict[str, object]()
+        for run_name, record in runs.items():
             children = await log.list_runs(parent_id=record.id, limit=1000, values=False)
-            names = [f"{run.task} {run.idempotency_key!r}" for run in children if not is_undo(run)]
-            made.update(without_ids(name, [record.id]) for name in names)
-        return runs, made
+            for run in (run for run in children if not is_undo(run)):
+                name = without_ids(f"{run.task} {run.idempotency_key!r}", [record.id])
+                made[name] += 1
+                behaviour[f"the arguments of run {name}"] = (await log.run_service.stored(run.id)).args
+            behaviour |= behaviour_of(run_name, record, await log.run_service.stored(record.id))
+        return runs, made, behaviour
 
     def _judge(self, fault: str, ended: Ended, calls: Calls) -> None:
-        runs, made = ended
+        runs, made, seen = ended
+        self.changed = {part for part in seen | self.behaviour if seen.get(part) != self.behaviour.get(part)}
         if self.made_to_fail:
             fault = MADE_TO_FAIL if fault == WITHOUT_FAULT else f"{MADE_TO_FAIL}, {fault}"
         found = judge(fault, runs, calls, self.expected)
@@ -290,10 +354,10 @@ class _Rounds:
         async with self._place() as place:
             store = stopping(place.store())
             with _recording_sends(Calls()) as calls:
-                log = _WatchedLog(store, calls)
+                log = _WatchedLog(store, calls, self.options)
                 async with log:
                     await self._execute(log, place)
-                    self.expected, self.made = ended = await self._ended(log)
+                    self.expected, self.made, self.behaviour = ended = await self._ended(log)
         self.boundaries = store.boundaries.passed
         self.calls = calls
         self._judge(WITHOUT_FAULT, ended, calls)
@@ -302,7 +366,7 @@ class _Rounds:
         async with self._place() as place:
             with _recording_sends(Calls()) as calls:
                 store = stopping(place.store(), boundary)
-                first = _WatchedLog(store, calls)
+                first = _WatchedLog(store, calls, self.options)
                 with contextlib.suppress(EffectLogError):
                     async with first:
                         await self._execute(first, place)
@@ -321,7 +385,7 @@ class _Rounds:
     async def _kill_at(self, place: Place, boundary: Boundary) -> None:
         child = multiprocessing.get_context("spawn").Process(
             target=_execute_until_killed,
-            args=(self._around(place), boundary, self.task, self.args, self.kwargs),
+            args=(self._around(place), boundary, self.task, self.args, self.kwargs, self.lost.pickled()),
         )
         await asyncio.to_thread(child.start)
         await asyncio.to_thread(child.join, ROUND_TIMEOUT)
@@ -336,7 +400,7 @@ class _Rounds:
     async def _calls_of_killed_process(self, place: Place, boundary: Boundary) -> Calls:
         """Reconstruct a killed process's effect calls from its journal and its crash point."""
         calls = Calls(keyed=set(self.calls.keyed), specs=dict(self.calls.specs))
-        async with EffectLog(place.store(), lease=LEASE, check_store=False) as log:
+        async with _WatchedLog(place.store(), calls, self.options) as log:
             runs = await self._runs(log)
         for name, record in runs.items():
             calls.names[record.id] = name
@@ -368,7 +432,7 @@ class _Rounds:
         async with self._place() as place:
             store = stopping(place.store(), boundary, pause)
             with _recording_sends(Calls()) as calls:
-                log = _WatchedLog(store, calls)
+                log = _WatchedLog(store, calls, self.options)
                 async with asyncio.timeout(ROUND_TIMEOUT), log:
                     first = asyncio.create_task(self._execute(log, place))
                     # A task body that takes a different branch this time may never reach the boundary.
@@ -396,15 +460,17 @@ def _execute_until_killed(
     task: Task[..., Any, Any],
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
+    variables: list[tuple[str, str, bytes]],
 ) -> None:
     """Execute the task in a round's child process, which kills itself at the boundary."""
 
     async def main() -> None:
         store = stopping(around.place.store(), boundary, kill_this_process)
-        log = _WatchedLog(store, Calls())
+        log = _WatchedLog(store, Calls(), around.options)
         async with log:
             await around.execute(log, task, *args, **kwargs)
 
+    inherit(variables)
     asyncio.run(main())
 
 
@@ -436,17 +502,38 @@ def _failing(task: Task[..., Any, Any]) -> Task[..., Any, Any]:
 # --- Observing the task -------------------------------------------------------------------------------------
 
 
+class _SameSeals(Seals):
+    """Leaves the run's id out of an effect's fingerprints, so that rounds can be compared."""
+
+    def _sealed(self, name: str, prints: Mapping[str, str], run_id: str, **options: Any) -> dict[str, str]:  # noqa: ARG002
+        return super()._sealed(name, prints, "", **options)
+
+
 class _WatchedLog(EffectLog):
     """An ``EffectLog`` that counts effect function calls and skips the destinations' settle time.
 
     No request is still in transit when the next simulated process starts, so rounds don't need to wait.
+    With ``lost``, later attempts lack the caller's context.
     """
 
-    def __init__(self, store: Any, calls: Calls) -> None:
-        super().__init__(store, lease=LEASE, check_store=False)
-        self._runtime = replace(self._runtime, around_request=calls.around, longest_settle=0.0, patience=0.02)
+    def __init__(
+        self, store: Any, calls: Calls, options: Mapping[str, Any], lost: LostContext | None = None
+    ) -> None:
+        super().__init__(store, lease=LEASE, check_store=False, **options)
+        self.lost = lost
+        self._runtime = replace(
+            self._runtime, seals=_SameSeals(), around_request=calls.around, longest_settle=0.0, patience=0.02
+        )
         self.under_test = ""
         """The id of the run under test, once it has been found."""
+
+    async def run_watched(self, task: Task[..., Any, Any], args: Any, kwargs: Any) -> Any:
+        if self.lost is None:
+            return await self.run(task, *args, **kwargs)
+        executor = LaterAttempts(self._runtime, await self._own())
+        executor.lost = self.lost
+        self._inline.add(executor)
+        return await (await RunHere(self._runtime, self._enqueuer, executor, task).run(args, kwargs)).result()
 
     def worker_for(self, tasks: Iterable[str]) -> Worker:
         """Return a worker that executes only the declared tasks, or undo tasks, with these names."""
@@ -586,6 +673,7 @@ class _Surroundings:
     place: Place
     signals: Mapping[str, Any]
     made_to_fail: bool
+    options: Mapping[str, Any]
 
     async def execute(self, log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
         """Execute the task until its run and the undos have ended, or need an unavailable input.
@@ -652,6 +740,9 @@ class _Surroundings:
             await log.send(run_id, key, self.signals[key], by=_SENDER)
 
     async def _execute_awaited(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
+        return await asyncio.create_task(self._work(log, run_ids), context=log.lost and log.lost.of_worker())
+
+    async def _work(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
         runs = [await log.run_service.summary(run_id) for run_id in run_ids]
         # ``log.run`` executes the joined runs. A worker beside it would make the records differ by round.
         known = (await followed(log.run_service, log.under_test)).values()
@@ -669,11 +760,11 @@ class _Surroundings:
         return True
 
 
-async def _run_approved(log: EffectLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
+async def _run_approved(log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
     """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
     while True:
         try:
-            return await log.run(task, *args, **kwargs)
+            return await log.run_watched(task, args, kwargs)
         except RunHeld as held:
             if not await _approve(log, held.run_id):
                 raise
