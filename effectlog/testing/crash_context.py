@@ -11,15 +11,17 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog._base.internals.context_reads import watching_reads
 from effectlog._core import context
+from effectlog._core.carried import declared
 from effectlog._core.worker.execute_attempt import RunningAttempts
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Mapping
 
     from effectlog._core.decorators.spec import TaskSpec
     from effectlog.store.rows import StoredRun
 
 _later: ContextVar[LostContext] = ContextVar("effectlog_later_attempt")
+_CARRIED = ""
 _UNWATCHED = ("effectlog", "decimal_context", "current_context")
 """Begins the names of our own variables, decimal's and OpenTelemetry's. They alone aren't worth a profiler."""
 
@@ -56,22 +58,29 @@ class LostContext:
             ):
                 self.read_in_effects.add(variable.name)
 
-    def pickled(self) -> list[tuple[str, str, bytes]]:
-        """Return the variables that a child process can set: by module, by name there, and with the value."""
+    def pickled(self) -> dict[tuple[str, str], bytes]:
+        """Return the values that a child process can set, by the module and the name that find each variable."""
+        places = {
+            one: (module_name, name)
+            for module_name, module in (list(sys.modules.items()) if self._values else ())
+            for name, one in list(getattr(module, "__dict__", {}).items())
+            if type(one) is ContextVar
+        } | {one: (_CARRIED, name) for name, known in declared.items() for one in known.variables}
         found = {}
-        for module_name, module in list(sys.modules.items()) if self._values else ():
-            for name, one in list(getattr(module, "__dict__", {}).items()):
-                if type(one) is ContextVar and one in self._values and one not in found:
-                    with contextlib.suppress(Exception):  # Pickling can raise anything.
-                        found[one] = module_name, name, pickle.dumps(self._values[one])
-        return list(found.values())
+        for variable, value in self._values.items():
+            with contextlib.suppress(Exception):  # No module has the variable, or its value can't be pickled.
+                found[places[variable]] = pickle.dumps(value)
+        return found
 
 
-def inherit(variables: Iterable[tuple[str, str, bytes]]) -> None:
-    """Set the variables of ``LostContext.pickled`` in a child process."""
-    for module, name, value in variables:
+def inherit(values: Mapping[tuple[str, str], bytes]) -> None:
+    """Set the values of ``LostContext.pickled`` in a child process."""
+    for (module, name), value in values.items():
         with contextlib.suppress(Exception):  # The child may be unable to import the module or the class.
-            getattr(import_module(module), name).set(pickle.loads(value))  # noqa: S301 - from its own parent
+            variable = (
+                declared[name].variables[-1] if module == _CARRIED else vars(import_module(module))[name]
+            )
+            variable.set(pickle.loads(value))  # noqa: S301 - from its own parent
 
 
 def _is_lost(variable: ContextVar[Any], value: object) -> bool:

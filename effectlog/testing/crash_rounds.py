@@ -93,7 +93,6 @@ _BLOCKED_AFTER = 0.1
 _CONTROLS = (True, False) * 3
 """Whether later attempts inherit the caller's context, in each repetition of a round that seems to need it.
 Several, so that a task's own randomness isn't taken for a difference."""
-_NOT_GIVEN: Any = ...
 
 
 def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
@@ -104,8 +103,8 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
     setup: Callable[[str], object] | None = None,
     store: str | None = None,
     signals: Mapping[str, Any] | None = None,
-    around: Any = _NOT_GIVEN,
-    codec: Any = _NOT_GIVEN,
+    around: Any = ...,
+    codec: Any = ...,
     **kwargs: Any,
 ) -> CrashReport:
     """Run a task once without a fault, then once per fault and fault location, and return a report.
@@ -174,8 +173,8 @@ async def run_matrix(
     setup: Callable[[str], object] | None = None,
     store: str | None = None,
     signals: Mapping[str, Any] | None = None,
-    around: Any = _NOT_GIVEN,
-    codec: Any = _NOT_GIVEN,
+    around: Any = ...,
+    codec: Any = ...,
     **kwargs: Any,
 ) -> CrashReport:
     """Run a crash matrix on the current event loop. This is the async version of ``crash_matrix``."""
@@ -184,9 +183,7 @@ async def run_matrix(
         raise ConfigurationError(
             f"crash_matrix(faults={faults!r}): give a tuple of some of these: {', '.join(map(repr, FAULTS))}"
         )
-    options = {
-        name: value for name, value in (("around", around), ("codec", codec)) if value is not _NOT_GIVEN
-    }
+    options = {name: value for name, value in (("around", around), ("codec", codec)) if value is not ...}
     kwargs |= {
         name: options.pop(name) for name in options.keys() & inspect.signature(spec.function).parameters
     }
@@ -460,7 +457,7 @@ def _execute_until_killed(
     task: Task[..., Any, Any],
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
-    variables: list[tuple[str, str, bytes]],
+    variables: Mapping[tuple[str, str], bytes],
 ) -> None:
     """Execute the task in a round's child process, which kills itself at the boundary."""
 

@@ -7,6 +7,7 @@ import contextlib
 import decimal
 import logging
 import random
+import subprocess
 import sys
 import threading
 from contextvars import ContextVar
@@ -21,6 +22,7 @@ from effectlog.testing import crash_matrix, run_matrix
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+    from pathlib import Path
 
 tenant = ContextVar("tenant", default="default")
 account: ContextVar[str] = ContextVar("account")
@@ -182,6 +184,40 @@ def test_a_process_that_is_killed_begins_with_the_context() -> None:
         assert "'account'" in context_problems(crash_matrix(needs_an_account, faults=CRASH, kill=True))[0]
 
 
+CARRIES = """
+from contextvars import ContextVar
+from effectlog import carry, durable_task, effect, operation_id
+from effectlog.testing import crash_matrix
+
+class Here:
+    tenant = carry(ContextVar("tenant", default="default"))
+
+@effect(key="pay")
+def pay():
+    operation_id()
+    print(Here.tenant.get(), flush=True)
+
+@durable_task(key="order:{order}")
+def buy(order):
+    pay()
+
+if __name__ == "__main__":
+    Here.tenant.set("acme")
+    crash_matrix(buy, "A-42").raise_if_unsafe()
+    crash_matrix(buy, "A-42", faults=("crash",), kill=True).raise_if_unsafe()
+"""
+
+
+@pytest.mark.slow
+def test_a_carried_variable_reaches_every_attempt(tmp_path: Path) -> None:
+    """In a process of its own, because ``carry`` holds for all later runs of a process."""
+    (tmp_path / "shop.py").write_text(CARRIES)
+    done = subprocess.run(
+        [sys.executable, "shop.py"], cwd=tmp_path, stdout=subprocess.PIPE, text=True, check=True
+    )
+    assert set(done.stdout.split()) == {"acme"}
+
+
 class AddsTenant(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         record.tenant = tenant.get()
@@ -236,14 +272,14 @@ def test_a_librarys_variable_is_reported_only_if_it_makes_a_difference() -> None
     local = pytest.importorskip("asgiref.local").Local()
 
     @effect(key="render")
-    def render(shown: bool) -> str:
+    async def render(shown: bool) -> str:
         operation_id()
         language = getattr(local, "language", "en")
         return language if shown else ""
 
     @durable_task(retry=AT_ONCE)
-    def renders(shown: bool) -> None:
-        render(shown)
+    async def renders(shown: bool) -> None:
+        await render(shown)
 
     async def in_german(shown: bool) -> Any:
         local.language = "de"
