@@ -83,7 +83,7 @@ async def test_nobody_is_told_to_retry_what_every_attempt_sees_again(terminal, c
                 await log.reject(run.id, "wire", by="ann", reason="too much")
             with pytest.raises(RunFailed) as failed:
                 await run.result(20)
-        assert ("effectlog retry" in str(failed.value)) is card
+        assert "effectlog retry" not in str(failed.value)
         shown = terminal("show", run.id).out
         await run.retry()
         async with log.worker():

@@ -90,6 +90,7 @@ def deploy(kind: str, returns: Any, value: Any, *, fails: bool = False) -> Any:
         got.append(await charged() if kind == "async" else charged())
         if fails:
             raise ConnectionError("after the charge")
+        bool(got[-1])  # A stand-in fails the run here.
         return "paid"
 
     return pays
@@ -172,7 +173,7 @@ async def test_a_declaration_that_never_was_true_stops_nobody(log: EffectLog, ki
 
 @pytest.mark.slow
 async def test_what_a_person_supplied_can_be_supplied_again(log: EffectLog) -> None:
-    run = await log.enqueue(deploy("sync", object, open))  # A function can't be stored.
+    run = await log.enqueue(deploy("sync", object, open, fails=True))  # A function can't be stored.
     async with log.worker():
         await _until(log, run, lambda record: record.state.ended)
         await log.resolve(run.id, "charge", Applied("ch_1"), by="ann")

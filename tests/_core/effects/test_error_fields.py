@@ -21,10 +21,10 @@ from effectlog import (
     Retry,
     RunFailed,
     RunHeld,
+    caused_by,
     durable_task,
     effect,
 )
-from effectlog._base.caused_by import caused_by
 from effectlog.codec import JsonCodec
 
 if TYPE_CHECKING:

@@ -62,7 +62,7 @@ def test_a_pydantic_model_is_not_advised_to_become_one() -> None:
     with pytest.raises(EncodingError, match=r"^result\.token .* a secret would be readable"):
         encode(Account())
     with pytest.raises(EncodingError, match=r"^result of type pydantic.* use its text"):
-        encode(pydantic.AnyUrl("http://example.com"))
+        encode(pydantic.NameEmail("a", "a@example.com"))
 
 
 @pytest.mark.filterwarnings("ignore::UserWarning")

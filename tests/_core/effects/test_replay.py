@@ -124,7 +124,10 @@ def says(text: str) -> str:
 
 @durable_task(retry=AGAIN)
 def says_it(text: str) -> str:
-    return says(text)
+    said = says(text)
+    if current_attempt().number == 1:
+        raise RuntimeError("once more")
+    return said
 
 
 @pytest.mark.parametrize("text", ["odd_when_encoded", "odd_when_decoded"])

@@ -7,10 +7,8 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from msgspec.structs import force_setattr
 
 from effectlog import Retry, RunFailed, durable_task, effect
-from effectlog._core.keys import KeyTemplate
 from effectlog._core.runs.run import as_own_error, failed_runs, is_caused_by
 
 if TYPE_CHECKING:
@@ -31,18 +29,12 @@ class Shop:
             return f"declined: {self.code}"
 
 
-def keyed(task: Any) -> Any:
-    force_setattr(task.spec, "key", KeyTemplate("one", task.spec.function, ()))
-    return task
-
-
 @effect(key="pay", final=Shop.Declined)
 def pay() -> None:
     raise raising.pop()
 
 
-@keyed
-@durable_task(retry=ONCE)
+@durable_task(key="one", retry=ONCE)
 def fails(in_effect: bool = False) -> None:
     if in_effect:
         pay()
@@ -56,8 +48,7 @@ def call_fails(in_effect: bool) -> None:
         raise as_own_error(failed) from None
 
 
-@keyed
-@durable_task(retry=ONCE)
+@durable_task(key="one", retry=ONCE)
 def lets_through(in_effect: bool) -> None:
     call_fails(in_effect)
 
@@ -70,7 +61,7 @@ def without_key() -> None:
 async def own_error(log: EffectLog, error: Exception, task: Any, *args: Any, replayed: bool = False) -> Any:
     raising[:] = [error]
     with pytest.raises(RunFailed) as failed:
-        await log.run(task, *args)
+        await log.run(task.with_options(idempotency_key=repr(error)), *args)
     assert type(failed.value) is RunFailed
     own = as_own_error(failed.value, replayed=replayed)
     assert isinstance(own, RunFailed)

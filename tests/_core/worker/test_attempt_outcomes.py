@@ -30,6 +30,7 @@ class Task:
     timeout: float = 5.0
     on_dead: str | None = None
     undoes: bool = False
+    key: None = None
 
 
 @dataclass
@@ -54,6 +55,8 @@ class State:
     not_before: float = 0.0
     unreadable_here: bool = False
     shut_out: StoreError | None = None
+    misused: None = None
+    stand_ins: tuple[()] = ()
     paused_for: float = 0.0
     fence: Fence = field(default_factory=lambda: Fence("run", 1))
     engine: Any = field(default_factory=Engine)

@@ -90,11 +90,11 @@ async def test_an_exception_takes_the_writes_back_and_leaves_no_doubt(effect_url
     assert (record.effects[0].state, record.effects[0].in_doubt) == (EffectState.FAILED, False)
 
 
-async def test_a_result_that_cannot_be_stored_takes_the_writes_back(effect_url: str) -> None:
+async def test_a_result_that_cannot_be_stored_keeps_the_writes(effect_url: str) -> None:
     async with EffectLog(effect_url, max_value_bytes=200) as log:
-        with pytest.raises(RunFailed, match="the result takes"):
+        with pytest.raises(RunFailed, match="the result of task"):
             await log.run(task_for(effect_url), "ΐ" * 20)  # Capitals take three times as much.
-    assert await orders(effect_url) == []
+    assert await orders(effect_url) == ["ΐ" * 20]
 
 
 async def test_an_attempt_that_was_fenced_out_writes_nothing(effect_url: str) -> None:
