@@ -10,8 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.internals.context_reads import watching_reads
-from effectlog._core import context
-from effectlog._core.carried import declared
+from effectlog._core import carried, context
 from effectlog._core.worker.execute_attempt import RunningAttempts
 
 if TYPE_CHECKING:
@@ -65,7 +64,7 @@ class LostContext:
             for module_name, module in (list(sys.modules.items()) if self._values else ())
             for name, one in list(getattr(module, "__dict__", {}).items())
             if type(one) is ContextVar
-        } | {one: (_CARRIED, name) for name, known in declared.items() for one in known.variables}
+        } | {one: (_CARRIED, name) for name, known in carried.declared.items() for one in known.variables}
         found = {}
         for variable, value in self._values.items():
             with contextlib.suppress(Exception):  # No module has the variable, or its value can't be pickled.
@@ -78,7 +77,9 @@ def inherit(values: Mapping[tuple[str, str], bytes]) -> None:
     for (module, name), value in values.items():
         with contextlib.suppress(Exception):  # The child may be unable to import the module or the class.
             variable = (
-                declared[name].variables[-1] if module == _CARRIED else vars(import_module(module))[name]
+                carried.declared[name].variables[-1]
+                if module == _CARRIED
+                else vars(import_module(module))[name]
             )
             variable.set(pickle.loads(value))  # noqa: S301 - from its own parent
 

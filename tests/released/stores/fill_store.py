@@ -147,6 +147,10 @@ def enqueue_all(log: SyncLog) -> None:
     runs.enqueue(log, app.books_all_or_nothing, "undone")
     runs.enqueue(log, app.shares, "shared", ["quick"])
     runs.enqueue(log, app.shares, "sharing", ["quick", "slow-1", "slow-2"])
+    runs.enqueue(log, app.later_values, "later-values", app.LATER_VALUES)
+    token = app.tenant.set("acme")
+    runs.enqueue(log, app.keeps_codes, "acme")
+    app.tenant.reset(token)
     for order in QUESTIONS:
         runs.enqueue(log, app.asks, order, 11)
     for task, orders in {
@@ -184,7 +188,8 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("failed", "undoable", "undone")
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
     runs.reach("succeeded", "shared")
-    runs.reach("waiting", "sharing")
+    runs.reach("waiting", "sharing", "later-values")
+    until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)
     until(lambda: "over" in {mark.kind for mark in runs["too-late"].record().marks})

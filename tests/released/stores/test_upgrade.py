@@ -16,7 +16,8 @@ from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
 
-from effectlog import ActionRefused, Applied, EffectLog, NotApplied, Task
+from effectlog import ActionRefused, Applied, EffectLog, IdempotencyConflict, NotApplied, Task
+from effectlog._core import carried
 from effectlog.testing.crash_rounds import File
 from effectlog.testing.crash_schemas import Schema
 
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
     from effectlog import RunSummary
     from effectlog.sync import SyncLog
 
+WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6eef58e", "9405030", "19ea5af")]
+"""The stores that have the columns for carried values and error fields."""
 YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
 FAR_OFF = {"delayed", "later"}
@@ -57,6 +60,17 @@ ENDS = {
     "trickle-3": "'trickled trickle-3'",
     "put-off": "'served put-off'",
     "sharing": "['credited quick', 'credited slow-1', 'credited slow-2']",
+    "later-values": str(
+        [
+            "Safe <b>ü</b>",
+            "Count 3",
+            "Options {'a': (1,)}",
+            "PosixPath /rechnungen/№ 7.pdf",
+            "Money Money(1999)",
+        ]
+    ),
+    "acme": "['code of acme', 'run of acme', 'acme']",
+    "acme/step": "'served acme'",
 }
 """What some runs return that had not succeeded when the store was left."""
 
@@ -83,6 +97,7 @@ def store(sample: Path, tmp_path: Path, request: pytest.FixtureRequest) -> Itera
 @pytest.fixture
 def app(own_schedules: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     """The application whose runs are stored. It declares schedules, so each test imports it anew."""
+    monkeypatch.setattr(carried, "declared", {})
     monkeypatch.syspath_prepend(FOLDER)
     monkeypatch.setenv("COMPAT_LEDGER", str(tmp_path / "ledger.jsonl"))
     yield importlib.import_module("compat_app")
@@ -103,12 +118,26 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
             key = run.idempotency_key
             if key is not None and not key.startswith(("event-", "dead:", "tick:")):
                 args = log.get_run(run.id).record().args
+                token = app.tenant.set("acme" if key.startswith("acme") else "default")
                 again = log.enqueue(tasks[run.task].with_options(idempotency_key=key), **args)
+                app.tenant.reset(token)
                 assert (again.id, again.created) == (run.id, False)
         for event in ("event-1", "event-2"):
             emitted = log.emit("order.placed", app.ORDER, idempotency_key=event)
             assert {run.id for run in emitted} == {run.id for run in runs if run.idempotency_key == event}
         assert log.enqueue(app.buy.with_options(idempotency_key="purged"), "purged").created
+
+
+@pytest.mark.parametrize("sample", WITH_CONTEXT, ids=name_of)
+def test_a_stored_failure_keeps_its_fields_and_its_tenant(store: str, app: Any) -> None:
+    with EffectLog(store, fingerprint_secret=app.SECRET):
+        with pytest.raises(IdempotencyConflict, match="tenant"):
+            app.is_refused("acme/step")
+        token = app.tenant.set("acme")
+        with pytest.raises(app.Refused) as raised:
+            app.is_refused("acme/step")
+        app.tenant.reset(token)
+    assert raised.value.code == "run of acme"
 
 
 @pytest.mark.slow
@@ -120,8 +149,7 @@ def test_a_known_key_makes_another_run(store: str, app: Any) -> None:
 )
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
-    is_current = sample.parent.name not in ("647e976", "6eef58e", "9405030", "19ea5af")
-    first = "was up to date" if is_current else "is brought up to date by 00"
+    first = "was up to date" if sample in WITH_CONTEXT else "is brought up to date by 00"
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
     assert {run["id"] for run in listed} == runs.keys()
