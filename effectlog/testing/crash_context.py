@@ -106,9 +106,8 @@ class LaterAttempts(RunningAttempts):
 def lost_context(names: Iterable[str], what: str) -> str:
     """Describe the problem that these variables cause."""
     listed = " and ".join(map(repr, sorted(names)))
-    locale = "; Django's language and time zone need the setting CARRY_LOCALE" if "asgiref" in listed else ""
     return (
         f"a later attempt lacks the caller's context variable {listed}, as it would in a worker, so {what}: "
         "declare the variable with effectlog.carry, or set it up with EffectLog(around=) and pass the same "
-        f"around= to crash_matrix{locale}"
+        "around= to crash_matrix"
     )

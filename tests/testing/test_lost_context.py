@@ -288,7 +288,6 @@ def test_a_librarys_variable_is_reported_only_if_it_makes_a_difference() -> None
     asyncio.run(in_german(False)).raise_if_unsafe()
     (problem,) = asyncio.run(in_german(True)).problems
     assert "difference in the outcome of effect 'render'" in problem
-    assert "CARRY_LOCALE" in problem
 
 
 class Counting(JsonCodec):
