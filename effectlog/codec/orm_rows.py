@@ -19,6 +19,7 @@ from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+from effectlog._base.user_warnings import warn
 from effectlog.codec.classes import Form, RefusalError, is_record, registered_form, state_of, type_name
 from effectlog.errors import EncodingError
 
@@ -313,7 +314,14 @@ def _problem(row: Any, fresh: Any, *, given: bool) -> str:
             f"differs from it in {', '.join(changed)}. Call save() to keep the instance's values, or "
             "refresh_from_db() to take the database's. After saving an F() expression, call both"
         )
-    if given and (lost := _lost_attributes(row, fresh)):
+    lost = _lost_attributes(row, fresh) if given else []
+    # Libraries keep their books in private attributes, also from signals that every model sends.
+    if private := [name for name in lost if name[0] == "_" and not _is_empty(vars(row)[name])]:
+        warn(
+            f"a task loads its {row._meta.label} anew, without the attribute {', '.join(private)}; if the "
+            "task depends on that value, pass it as an argument"
+        )
+    if lost := [name for name in lost if name[0] != "_"]:
         return (
             f"would lose {', '.join(lost)}, which the database doesn't hold. Pass what the task needs as "
             f"arguments of their own, and the row as {type(row).__name__}.objects.get(pk=...) returns it"
@@ -359,6 +367,10 @@ def _lost_attributes(row: Any, fresh: Any) -> list[str]:
         if related is not None and set(rows) != _query(partial(set, related.all())):
             lost.append(f"its prefetched {name}")
     return lost
+
+
+def _is_empty(value: object) -> bool:
+    return type(value) in (*_ATOMS, list, tuple, dict, set) and not value
 
 
 def _is_cache(row: Any, name: str) -> bool:

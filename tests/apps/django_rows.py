@@ -44,7 +44,7 @@ from django.template import Context, Engine  # noqa: E402
 from django.test.utils import CaptureQueriesContext  # noqa: E402
 from django.utils.functional import SimpleLazyObject  # noqa: E402
 
-from effectlog import EffectLog, EncodingError, Retry, RunFailed, durable_task, effect  # noqa: E402
+from effectlog import EffectLog, EffectLogWarning, EncodingError, Retry, RunFailed, durable_task, effect  # noqa: E402
 from effectlog.codec import JsonCodec, convert, fingerprint, register  # noqa: E402
 from effectlog.codec.orm_rows import check_saved, load, off_loop, refresh, rows_in  # noqa: E402
 
@@ -346,8 +346,12 @@ class Unsaved(unittest.TestCase):
         none = models.Prefetch("line_set", Line.objects.filter(pk=-1))
         self.refused(mine.prefetch_related(none).get(), "would lose its prefetched line_set")
         order = mine.get()
-        order.coupon, order._extra = "HALF", {}
-        self.refused(order, "would lose coupon, _extra")
+        order.coupon, order._new_files = "HALF", []
+        self.refused(order, "would lose coupon, which")
+        del order.coupon
+        order._silent = True
+        with self.assertWarnsRegex(EffectLogWarning, "without the attribute _silent;"):
+            check_saved("pay", {"order": order})
         check_saved("pay", {"order": Order.objects.get(pk=order.pk)})
 
 
