@@ -49,7 +49,12 @@ def parts_of(value: object) -> list[Any]:
     found, seen = [value], {id(value)}
     for part in found:
         kind = type(part)
-        is_plumbing = str(kind.__module__).startswith(("effectlog.", "asyncio.", "_asyncio", "logging"))
+        is_plumbing = str(kind.__module__).partition(".")[0] in (
+            "effectlog",
+            "asyncio",
+            "_asyncio",
+            "logging",
+        )
         if len(found) < _MOST_PARTS and not is_plumbing and not issubclass(kind, _NO_DATA):
             new = {id(one): one for one in gc.get_referents(part) if id(one) not in seen}
             seen.update(new)

@@ -372,7 +372,7 @@ async def test_endless_recursion_stops_at_a_depth_of_100(tmp_path: Path) -> None
 
 
 async def test_outside_attempts_it_needs_exactly_one_open_log(tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match=r"has none.*log\.run"):
+    with pytest.raises(ConfigurationError, match=r"has none.*EFFECTLOG_STORE"):
         refund.once("A", "A")
     async with EffectLog(tmp_path / "a.db"):
         async with EffectLog(tmp_path / "b.db") as second:
