@@ -48,6 +48,7 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base import environment_log as _environment_log
 from effectlog._base.model import (
     Answered,
     Applied,
@@ -239,6 +240,7 @@ for _name in __all__:
 del _name, _public
 
 sys.meta_path.insert(0, EarlierPaths)
+_environment_log.open_log = lambda store: import_module("effectlog.log").log_of_environment(store)
 
 
 def __getattr__(name: str) -> Any:

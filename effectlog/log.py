@@ -13,6 +13,7 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
+from effectlog._base import environment_log
 from effectlog._base.model import RunState
 from effectlog._base.user_warnings import warn_caller
 from effectlog._base.validation import check_name, decode_cursor, seconds, whole
@@ -939,6 +940,13 @@ def opened_for_good(log: EffectLog) -> EffectLog:
             thread.submit(log.sync.open).result()
         engine.forgotten = lambda: None  # The engine closes itself at exit, which here deserves no warning.
     return log
+
+
+def log_of_environment(store: str) -> EffectLog:
+    """Return the process's open log for the store in ``EFFECTLOG_STORE``."""
+    if store not in environment_log.logs:
+        environment_log.logs.setdefault(store, EffectLog(store))
+    return opened_for_good(environment_log.logs[store])
 
 
 class PreparedCall:

@@ -179,7 +179,10 @@ _LIMITS = ("time_limit", "soft_time_limit", "timeout_seconds", "execution_timeou
 _RETRY = "write retry=Retry(max_attempts=3), which includes the first attempt"
 _RETRY_PAUSES = "write retry=Retry(delay=1.0, backoff=2.0, max_delay=60.0)"
 _EVERY = "write every='30 2 * * *', or every=timedelta(minutes=5)"
-_CALL_KEY = "set it per call, as in log.enqueue(task.with_options(idempotency_key=...), ...)"
+_CALL_KEY = (
+    "write key='order:{order_id}', or set it per call, as in "
+    "log.enqueue(task.with_options(idempotency_key=...), ...)"
+)
 _CALL_DUE = "set it per call, as in log.enqueue(task.with_options(delay=60), ...)"
 
 OF_TASKS = {

@@ -16,11 +16,11 @@ import uuid
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from importlib import import_module
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
 from msgspec import Struct
 
+from effectlog._base import environment_log
 from effectlog._base.internals.forks import on_fork
 from effectlog._compat.class_names import shown_in
 from effectlog.clock import utc
@@ -345,8 +345,6 @@ class _OneThread(ThreadPoolExecutor):
 open_logs: weakref.WeakSet[Any] = weakref.WeakSet()
 """The logs that this process has opened. Typed as ``Any`` because a higher layer defines the class."""
 on_fork(after_in_child=open_logs.clear)
-logs_of_environment: dict[str, Any] = {}
-"""The log that was opened for ``EFFECTLOG_STORE``. A log that the program opens takes precedence."""
 
 
 def log_for_once(what: str) -> Any:
@@ -361,7 +359,7 @@ def log_for_once(what: str) -> Any:
         return log
     if hooks.default_log is not None:
         return hooks.default_log()
-    logs = [log for log in list(open_logs) if log not in logs_of_environment.values()]
+    logs = [log for log in list(open_logs) if log not in environment_log.logs.values()]
     if len(logs) == 1:
         return logs[0]
     if logs:
@@ -371,11 +369,7 @@ def log_for_once(what: str) -> Any:
             "log.run(task.with_options(idempotency_key=key), ...)"
         )
     if store := os.environ.get("EFFECTLOG_STORE"):
-        # By name: a program that only decorates functions has never imported the layer above.
-        above = import_module("effectlog.log")
-        if store not in logs_of_environment:
-            logs_of_environment.setdefault(store, above.EffectLog(store))
-        return above.opened_for_good(logs_of_environment[store])
+        return environment_log.open_log(store)
     raise ConfigurationError(
         f"{what} outside a task uses the one open log of this process, which has none; open one with 'with "
         "EffectLog(...)' or 'async with', or set EFFECTLOG_STORE to a path or URL. In a Django project, add "

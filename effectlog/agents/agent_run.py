@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, cast
 
-from effectlog._base.error_info import text_of, type_name
+from effectlog._base.error_info import as_run_failed, text_of, type_name
 from effectlog._base.model import MarkKind
 from effectlog._base.validation import is_storable
 from effectlog._core.context import attempt_or_none, in_task_body, watched_keys
@@ -217,13 +217,14 @@ def _refusal_text(attempt: Attempt, key: str, error: BaseException) -> str | Non
 
 def _refusal_of_run(attempt: Attempt, error: RunFailed) -> str:
     """Return the refusal that ended a tool's own run. Raise the error if the run ended for another reason."""
+    message = as_run_failed(error).message  # That of a plain call's error is the task's own.
     run = attempt.engine.call(attempt.engine.store.get(error.run_id)).result()
     if run is not None and not any(effect.unsettled for effect in run.effects):
         if error.type_name == type_name(EffectRejected):
             return "A call that needs approval was not approved, so it was not made."
         for effect in run.effects:
-            if effect.final and effect.error is not None and effect.error.message == error.message:
-                return error.message or error.type_name
+            if effect.final and effect.error is not None and effect.error.message == message:
+                return message or error.type_name
     raise error
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from msgspec import Struct
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog._base.printable import (
     ago,
@@ -207,13 +208,15 @@ def _permanent_failure(record: RunRecord) -> str | None:
             and (effect.error.type, effect.error.message) == ended_with
         ):
             return f"effect {shell_word(effect.key)} has failed permanently"
+    if is_final(record.error):
+        return "an effect has failed permanently"
     if ended_by_rejection(record):
         return "an effect of this run was not approved"
     return None
 
 
 def _supply(record: RunRecord, row: EffectRow, commands: Suggested) -> str:
-    """Return instructions for supplying an effect's unstorable result. Every attempt fails until then."""
+    """Return instructions for supplying an effect's unstorable result, which the task may need."""
     options = f"{commands.applied(row.name)} --by YOU{commands.store}"
     resolve = effect_command("resolve", record.id, row.key, options)
     return f"to supply the result of effect {shell_word(row.key)}, which could not be stored:\n    {resolve}"

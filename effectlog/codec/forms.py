@@ -28,6 +28,7 @@ _LIBRARIES: tuple[tuple[str, Callable[[type], Form | None]], ...] = (
 _FAMILIES = {
     "stripe._stripe_object.StripeObject": stripe_objects.OBJECT,
     "django.utils.functional.Promise": plain_like.LAZY_TEXT,
+    "rest_framework.exceptions.ErrorDetail": plain_like.TEXT_WITH_CODE,
     "pydantic.networks._BaseUrl": plain_like.TEXT,
     "pydantic.networks._BaseMultiHostUrl": plain_like.TEXT,
     "pydantic_core._pydantic_core.Url": plain_like.TEXT,

@@ -24,9 +24,8 @@ _CONTENT: dict[type, Callable[[Any], Any]] = {
     OrderedDict: lambda value: dict(OrderedDict.items(value)),
     dict: lambda value: dict(dict.items(value)),
 }
-_IMMUTABLE_TYPE = (
-    1 << 8
-)  # The flag of a class that is written in C, and so may have state that Python can't see.
+_IMMUTABLE_TYPE = 1 << 8
+"""The flag of a class that is written in C, and so may have state that Python can't see."""
 
 
 def subclass_form(cls: type) -> Form | None:
@@ -71,6 +70,8 @@ def _as_text(value: Any) -> str:
 
 TEXT = Form(_as_text, lambda cls, text: cls(msgspec.convert(text, str)), lossless=True)
 """For paths and URLs."""
+TEXT_WITH_CODE = Form(lambda text: [str.__str__(text), text.code], lambda cls, own: cls(*own), lossless=True)
+"""For the messages in the errors of Django REST framework, without which its views can't answer."""
 
 
 def _translated(value: Any) -> str:

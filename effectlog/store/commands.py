@@ -287,6 +287,8 @@ class SettleEffect(Struct, frozen=True):
     """Whether the command is in a caller's transaction, which must not lock the row of a running run."""
     trace: str | None = None
     """The decision's span as ``traceparent``."""
+    result_error: str | None = None
+    """Why the value that a look-up found can't be stored."""
 
 
 class LookAgain(Struct, frozen=True):

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING
 from starlette.responses import JSONResponse
 
 from effectlog import errors
+from effectlog._base.caused_by import CausedBy
+from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
 from effectlog._core.runs.patience import RunUnderWay
 from effectlog._core.runs.run import is_caused_by
@@ -45,7 +47,12 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     statuses = dict(final or {})
     for kind, status in statuses.items():
         named = isinstance(kind, type) and issubclass(kind, BaseException) and kind is not errors.EffectFailed
-        if not named or not isinstance(status, int) or status not in range(400, 600):
+        if (
+            not named
+            or isinstance(kind, CausedBy)
+            or not isinstance(status, int)
+            or status not in range(400, 600)
+        ):
             raise errors.ConfigurationError(
                 f"answer_errors(final={{{kind!r}: {status!r}}}): map the class that your task or effect "
                 "raises to a status from 400 to 599"
@@ -57,7 +64,11 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
         )
 
     async def answer(_: Request, error: Exception) -> JSONResponse:
-        return _failed(error, statuses) if isinstance(error, errors.RunFailed) else _not_done(error)
+        return (
+            _failed(as_run_failed(error), statuses)
+            if isinstance(error, errors.RunFailed)
+            else _not_done(error)
+        )
 
     of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed)
     for handled in (BadKeyError, errors.IdempotencyConflict, errors.StoreError, *of_runs):

@@ -33,12 +33,8 @@ LAYERS = (
     "cli django __main__",
 )
 """Every module and package at the root, from the ground up. An import goes down, or stays in its layer."""
-MAY_CLIMB = [
-    # A plain call opens the log of ``EFFECTLOG_STORE`` in a program that has imported only the decorators.
-    ("effectlog._core.context", "effectlog.log"),
-    # pytest loads one plugin, whose fixture for Django imports the app only when a test asks for it.
-    ("effectlog.testing.plugin", "effectlog.django.testing"),
-]
+MAY_CLIMB = [("effectlog.testing.plugin", "effectlog.django.testing")]
+"""pytest loads one plugin, whose fixture for Django imports the app only when a test asks for it."""
 
 FLOORS = {
     "store": (

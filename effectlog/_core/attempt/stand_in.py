@@ -23,8 +23,8 @@ class StandIn:
 
     __slots__ = ("report", "text")
 
-    def __init__(self, key: str, report: Callable[[], BaseException]) -> None:
-        object.__setattr__(self, "text", f"<unstored result of effect {key!r}>")
+    def __init__(self, of: str, report: Callable[[], BaseException]) -> None:
+        object.__setattr__(self, "text", f"<unstored result of {of}>")
         object.__setattr__(self, "report", report)
 
     def __repr__(self) -> str:

@@ -36,7 +36,7 @@ from effectlog._core.effects.sync_or_async import (
 from effectlog._core.effects.waits import store_now
 from effectlog._core.features.limits.slots import count_look_up, note_slow_down
 from effectlog.codec import convert
-from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, EncodingError, StoreError
+from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, StoreError
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.effects import BY_LOOK_UP, LOOK_AGAIN_PREFIX, is_answered
@@ -297,10 +297,12 @@ async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApp
 
 async def _settle_applied(state: CallState, effect: EffectRow, value: object) -> None:
     try:
-        data, *_ = state.stored_form(convert(value, state.spec.returns.value))
-    except (EncodingError, DecodingError) as error:
+        found = convert(value, state.spec.returns.value)
+    except DecodingError as error:
         state.hold(f"its look-up found the operation, but the value can't be the result: {error}")
-    await _settle(state, effect, applied=True, result=data)
+    record, _ = state.completed(found)
+    problem = record.result_error if record.result is None else None
+    await _settle(state, effect, applied=True, result=record.result, result_error=problem)
 
 
 async def _settle_not_applied(
@@ -323,6 +325,7 @@ async def _settle(
     *,
     applied: bool,
     result: bytes | None = None,
+    result_error: str | None = None,
     new_operation: bool = False,
 ) -> None:
     outcome = await ShieldedCommit(
@@ -333,6 +336,7 @@ async def _settle(
             applied,
             by=BY_LOOK_UP,
             result=result,
+            result_error=result_error,
             evidence=f"look-up in attempt {state.attempt.fence.attempt}",
             new_operation=new_operation,
             fence=state.attempt.fence,

@@ -155,7 +155,7 @@ def _unstored(attempt: Attempt, effect: EffectRow) -> Any:
         )
         return attempt.misuse(EncodingError(message, path="result", type_name="", effect_key=key))
 
-    return attempt.stand_ins.setdefault(key, StandIn(key, report))
+    return attempt.stand_ins.setdefault(key, StandIn(f"effect {key!r}", report))
 
 
 def release_if_unknown(attempt: Attempt, error: DecodingError, what: str) -> None:

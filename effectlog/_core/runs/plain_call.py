@@ -12,12 +12,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import attempt_or_none, hooks
 from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
 from effectlog._core.runs.run import as_own_error
 from effectlog._core.worker.first_caller import expect
+from effectlog._core.worker.outcome import UNSTORED
 from effectlog.codec import orm_rows
-from effectlog.errors import ConfigurationError, EncodingError, RunFailed
+from effectlog.errors import ConfigurationError, DecodingError, EncodingError, RunFailed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -57,6 +59,8 @@ class PlainCall:
         try:
             with self._beside_django():
                 value = self._result(self._once())
+        except DecodingError as error:
+            value = self._result(_stand_in(error))
         except RunFailed as failed:
             self._update_rows(None)
             raise self._own_error(failed) from None
@@ -69,6 +73,8 @@ class PlainCall:
         try:
             with await _off_loop(self._beside_django):
                 value = self._result(await self._once())
+        except DecodingError as error:
+            value = self._result(_stand_in(error))
         except RunFailed as failed:
             await _off_loop(self._update_rows, None)
             raise self._own_error(failed) from None
@@ -121,6 +127,19 @@ class PlainCall:
                     "of its arguments, so its caller doesn't see the change; return the changed value"
                 )
         return returned.value
+
+
+def _stand_in(error: DecodingError) -> StandIn:
+    """Return a stand-in for a result that could not be stored. Raise any other error."""
+    if error.type_name != UNSTORED:
+        raise error
+    run_id, attempt = vars(error)["run_id"], cast("Attempt | None", attempt_or_none())
+    used = partial(
+        EncodingError, f"{error}. Only its first caller got that value", path="result", type_name=""
+    )
+    if attempt is None:
+        return StandIn(f"run {run_id}", used)
+    return attempt.stand_ins.setdefault(run_id, StandIn(f"run {run_id}", lambda: attempt.misuse(used())))
 
 
 async def _off_loop(function: Callable[..., T], *args: object) -> T:

@@ -37,6 +37,7 @@ from effectlog._core.features.undo.request import (
 from effectlog._core.runs.find import RUN_ID
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.maintenance import SILENT_AFTER
+from effectlog._core.worker.outcome import UNSTORED
 from effectlog.codec import declared, misfit
 from effectlog.errors import (
     ConfigurationError,
@@ -151,6 +152,9 @@ class Run(Generic[R_co]):
             if (attempt := attempt_or_none()) is not None:
                 release_if_unknown(cast("Attempt", attempt), error, f"the result of run {self.id}")
             raise
+        if type(value) is dict and UNSTORED in value:
+            problem = f"run {self.id} has succeeded, but its result could not be stored: {value[UNSTORED]}"
+            raise DecodingError(problem, path="", type_name=UNSTORED, run_id=self.id)
         if (found := misfit(value, returns)) is not None:
             raise DecodingError(
                 f"the result of run {self.id} is {found}, and its task is declared to return "

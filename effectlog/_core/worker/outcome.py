@@ -69,6 +69,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger("effectlog")
 
 
+UNSTORED = "effectlog: the result was not stored"
+"""The only key of the dict that is stored in place of such a result. Its value is the reason."""
 MAX_DEPTH = 100
 """The maximum length of a chain of runs in which each run creates the next."""
 _MOST_NAMED = 5
@@ -180,9 +182,7 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     end = _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
-    if (
-        end.state is RunState.FAILED and attempt.task.key is not None
-    ):  # Its plain call raises the error again.
+    if end.state is RunState.FAILED and attempt.task.key is not None:  # Its plain call raises the error.
         fields = stored_fields(error, attempt.runtime.codec, attempt.runtime.max_value_bytes)
         return structs.replace(end, error_fields=fields)
     return end
@@ -240,9 +240,24 @@ def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
         what = f"the result of task {attempt.task.name} takes"
         data = attempt.runtime.stored(value, what, path="result")
     except EncodingError as error:
-        # Running again would replay every effect and fail here again.
-        return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+        if attempt.task.key is None or error is attempt.misused or error.effect_key is not None:
+            # Running again would replay every effect and fail here again.
+            return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+        data = _note_unstored(attempt, str(error))
     return _end(attempt, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=data)
+
+
+def _note_unstored(attempt: Attempt, problem: str) -> bytes:
+    """Return what to store for a result that only the task's plain call can get."""
+    if attempt.runtime.is_first("unstored result", attempt.task.name):
+        warn(
+            f"run {attempt.run_id} of task {attempt.task.name} has succeeded, but its result could not be "
+            f"stored: {problem}. Only the call that executed the run gets the value. A repeated call gets a "
+            "stand-in, and any use of that raises; effectlog.codec.register lets you choose what to store",
+            attempt.task.function,
+            **attempt.extra,
+        )
+    return attempt.runtime.codec.encode({UNSTORED: storable(problem[:MESSAGE_LIMIT])})
 
 
 def _after_error(

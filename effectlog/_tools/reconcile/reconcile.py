@@ -18,7 +18,7 @@ from effectlog._core.runs.doubts import contract_of, doubts, earlier_results
 from effectlog._tools.reconcile.columns import Columns, Payment
 from effectlog._tools.reconcile.export import Export
 from effectlog._tools.reconcile.plan import Case, Known, Plan, Window, plan
-from effectlog.codec import fingerprint
+from effectlog.codec import decode_to_show, fingerprint
 from effectlog.errors import ConfigurationError, DecodingError
 from effectlog.store import commands as c
 
@@ -275,7 +275,7 @@ def _payment(log: RunService, effect: EffectRow) -> Payment:
 
 def _good(log: RunService, effect: EffectRow, window: Window) -> Payment:
     try:
-        result = log.codec.decode(effect.result or b"")
+        result = decode_to_show(log.codec, effect.result or b"")
     except DecodingError:
         result = object()  # This process can't load the result's class, so no cell can match the result.
     try:

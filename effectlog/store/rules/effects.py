@@ -240,7 +240,7 @@ def settle(working_set: WorkingSet, command: c.SettleEffect) -> c.Outcome:
     if effect.value_missing:
         add_evidence(effect, _VALUE_WAS_MISSING + " ".join((effect.result_error or "").split()))
     if command.applied:
-        succeed(working_set, effect, command.result, None)
+        succeed(working_set, effect, command.result, command.result_error)
     else:
         effect.state = EffectState.FAILED
         effect.open_requests = 0

@@ -214,6 +214,22 @@ async def test_a_transactional_effect_is_committed_once(log: EffectLog) -> None:
     assert await log.run(order) == 0
 
 
+async def test_a_look_up_may_find_such_a_result(log: EffectLog) -> None:
+    @effect(key="lost", in_doubt=lambda: Applied(Receipt()), retry=AGAIN)
+    def lost() -> Receipt:
+        raise TimeoutError
+
+    @durable_task(retry=AGAIN)
+    def order() -> None:
+        result = lost()
+        if current_attempt().number == 1:
+            sent.append(result.id)
+        first_attempt_fails()
+
+    await log.run(order)
+    assert sent == ["re_1"]
+
+
 async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
     run = await log.enqueue(looks)
     async with log.worker():

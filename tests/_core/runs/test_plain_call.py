@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 
 from effectlog import (
     ConfigurationError,
+    DecodingError,
     EffectLog,
     EffectLogWarning,
     EncodingError,
@@ -294,6 +296,30 @@ def test_the_first_caller_gets_the_value_itself_and_no_caller_a_check_of_its_typ
     assert wrongly_declared() is made
     assert wrongly_declared() == made
     assert wrongly_declared() is not made
+
+
+def test_a_result_that_cannot_be_stored_reaches_the_first_caller_only(opened: EffectLog) -> None:
+    @durable_task(key="{order}")
+    def locks(order: str) -> Any:
+        charge(order)
+        return threading.Lock()
+
+    @durable_task(retry=QUICK)
+    def uses() -> None:
+        with contextlib.suppress(BaseException):
+            locks("A").locked()
+        charge("never")
+
+    with pytest.warns(EffectLogWarning, match="has succeeded, but its result could not be stored.*register"):
+        assert not locks("A").locked()
+    repeated = locks("A")
+    with pytest.raises(EncodingError, match="Only its first caller"):
+        repeated.locked()
+    with pytest.raises(DecodingError, match="could not be stored"):
+        opened.sync.run(locks, "A")
+    with pytest.raises(RunFailed, match="Only its first caller"):
+        opened.sync.run(uses)
+    assert SENT == ["A"]
 
 
 def test_a_change_to_an_argument_that_the_caller_would_miss_is_reported(opened: EffectLog) -> None:

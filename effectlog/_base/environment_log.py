@@ -1,0 +1,13 @@
+"""The log that a call without an open log opens for ``EFFECTLOG_STORE``."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+logs: dict[str, Any] = {}
+"""By store. A log that the program opens itself takes precedence."""
+open_log: Callable[[str], Any]
+"""Returns the open log of a store. The package sets it, because the core can't import the layer above."""
