@@ -78,7 +78,7 @@ SECTIONS = {
         "effectlog.store.sqlite": "SqliteStore",
         "effectlog.store.postgres": "PostgresStore",
         "effectlog": "Codec JsonCodec",
-        "effectlog.codec": "register",
+        "effectlog.codec": "register StoredValue",
         "effectlog.telemetry": "configure",
         "effectlog.ui": "*",
     },

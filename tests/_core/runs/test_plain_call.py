@@ -127,7 +127,7 @@ def keys(log: EffectLog) -> list[str]:
     return sorted(run.idempotency_key for run in log.sync.list_runs())
 
 
-# --- The key -------------------------------------------------------------------------------------------------
+# --- The key ------------------------------------------------------------------------------------------------
 
 
 def test_a_repeated_call_sends_nothing(opened: EffectLog) -> None:
@@ -241,7 +241,7 @@ def test_a_default_that_cannot_be_stored_does_not_break_a_repeat(opened: EffectL
     assert guarded("A") == guarded("A")
 
 
-# --- The log -------------------------------------------------------------------------------------------------
+# --- The log ------------------------------------------------------------------------------------------------
 
 SCRIPT = """
 import os, sys
@@ -283,7 +283,7 @@ def test_the_store_of_the_environment_serves_until_the_program_opens_a_log(tmp_p
     assert started() == ("A\ncharged\n1\n", "")
 
 
-# --- Results and errors ---------------------------------------------------------------------------------------
+# --- Results and errors -------------------------------------------------------------------------------------
 
 
 def test_the_first_caller_gets_the_value_itself_and_no_caller_a_check_of_its_type(opened: EffectLog) -> None:
@@ -372,7 +372,7 @@ async def test_built_in_and_nested_errors_pass_through_nested_calls(log: EffectL
     assert (str(caught.value), caught.value.args) == (str(error), error.args)
 
 
-# --- Tasks without a key --------------------------------------------------------------------------------------
+# --- Tasks without a key ------------------------------------------------------------------------------------
 
 
 @durable_task

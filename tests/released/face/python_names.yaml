@@ -38,7 +38,7 @@ effectlog.CurrentAttempt:
 effectlog.DecodingError:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
-  values: [damaged, path, type_name]
+  values: [damaged, path, type_name, unknown_tag]
 effectlog.Destination:
   is: [dataclass]
   made: (name, *, key_field=None, max_key_length=None, key_pattern=None, retention=None, margin=datetime.timedelta(days=-1),
@@ -73,7 +73,8 @@ effectlog.EffectHeld:
   made: (message, /, **fields)
   values: [effect_key]
 effectlog.EffectLog:
-  made: (store, *, lease=30.0, heartbeat=None, codec=None, check_store=True, max_value_bytes=1048576, fingerprint_secret=None)
+  made: (store, *, lease=30.0, heartbeat=None, codec=None, check_store=True, max_value_bytes=1048576, fingerprint_secret=None,
+    around=None)
   methods:
     __aenter__: async ()
     __enter__: ()
@@ -365,7 +366,7 @@ effectlog.clients.stripe.request_options: (**options)
 effectlog.clock.Clock:
   is: [Protocol]
   programs write: boot(); identity; monotonic(); wall()
-effectlog.codec.register: (cls, *aliases)
+effectlog.codec.register: (cls, *aliases, encode=None, decode=None, subclasses=False)
 effectlog.current_attempt: ()
 effectlog.current_log: ()
 effectlog.current_transaction: ()
@@ -421,8 +422,9 @@ effectlog.django.enqueue: (task, /, *args, **kwargs)
 effectlog.django.get_log: ()
 effectlog.django.testing.run_tasks: (timeout=60)
 effectlog.django.testing.temporary_log: (store=None)
-effectlog.durable_task: (function=None, /, *, name=None, aliases=(), on=None, retry=None, timeout=None, concurrency=None,
-  concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None, overlap=None)
+effectlog.durable_task: (function=None, /, *, key=None, name=None, aliases=(), on=None, retry=None, timeout=None,
+  concurrency=None, concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None,
+  overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
   not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None,
   undo=None, own_key=False, after_doubt=False)
@@ -501,6 +503,9 @@ effectlog.store.protocol.CountsDeadLetters:
 effectlog.store.protocol.JoinsTransactions:
   is: [Protocol]
   programs write: apply_within_sync(transaction, commands); async apply_within(transaction, commands)
+effectlog.store.protocol.KeepsContext:
+  is: [Protocol]
+  programs write: keeps_context
 effectlog.store.protocol.ListsDoubts:
   is: [Protocol]
   programs write: async unsettled(limit, *, after=None, operation_id=None)
@@ -631,7 +636,7 @@ effectlog.testing.conformance.StoreNotConformant:
   is: [AssertionError]
   made: (*args)
 effectlog.testing.crash_matrix: (task, *args, faults=('crash', 'stale owner', 'lost answer', 'destination down'),
-  kill=False, setup=None, store=None, signals=None, **kwargs)
+  kill=False, setup=None, store=None, signals=None, around=..., codec=..., **kwargs)
 effectlog.testing.destinations.AnswerError:
   is: [Exception]
   made: (status_code, body)
@@ -663,7 +668,7 @@ effectlog.testing.destinations.RequestSeen:
   values: [at, body, id, key, operation, outcome]
 effectlog.testing.destinations.send: (url, payload, *, key=None, timeout=10.0)
 effectlog.testing.run_matrix: async (task, *args, faults=('crash', 'stale owner', 'lost answer', 'destination down'),
-  kill=False, setup=None, store=None, signals=None, **kwargs)
+  kill=False, setup=None, store=None, signals=None, around=..., codec=..., **kwargs)
 effectlog.ui.asgi: (log, authorize)
 effectlog.web.IdempotencyKey:
   is: [Depends, dataclass]
