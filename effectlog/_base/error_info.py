@@ -169,6 +169,8 @@ def _declared_type(
     name: str, declared: tuple[type[BaseException], ...], original: Original | None
 ) -> type[BaseException]:
     own = by_class(declared)
+    if original and name.endswith(f".{original.kind.__name__}") and issubclass(original.kind, own):
+        return original.kind  # It has every class of that name. botocore makes one for each session.
     for base in own:
         for kind in (base, *subclasses(base)):
             if name in (kind.__qualname__, f"{kind.__module__}.{kind.__qualname__}"):
@@ -236,11 +238,12 @@ def with_original(ours: E, kind: type[BaseException], original: Original | None,
     def missing(error: BaseException, name: str) -> Any:
         lost = original is not None and name in original.lost
         if inherited is not None and not lost:
-            return inherited(error, name)
+            with contextlib.suppress(KeyError):  # urllib's HTTPError looks for its lost file.
+                return inherited(error, name)
         problem = f"{kind.__name__!r} object has no attribute {name!r}"
         if original is None:
             problem += ": effectlog has kept no attributes of this error"
-        elif lost or (original.lost and hasattr(kind, name)):  # A property may read a lost attribute.
+        elif lost or (original.lost and (inherited or hasattr(kind, name))):  # These may read a lost one.
             problem += (
                 f": effectlog has not kept {name if lost else ', '.join(sorted(original.lost))} of this "
                 "error. It keeps no credentials, and only what its codec can store and this process can "

@@ -11,7 +11,9 @@ from urllib.parse import urlsplit
 
 from effectlog.codec.classes import Form, RefusalError, type_name
 
-_CREDENTIALS = ("set-cookie", "set-cookie2", "cookie", "authorization", "proxy-authorization")
+
+def is_credential(header: object) -> bool:
+    return str(header).lower().endswith(("cookie", "cookie2", "authorization", "api-key"))
 
 
 def _encode(response: Any) -> dict[str, Any]:
@@ -34,7 +36,7 @@ def _encode(response: Any) -> dict[str, Any]:
         "reason": response.reason_phrase if is_httpx else response.reason,
         "method": request.method if request else "GET",
         "url": url._replace(netloc=url.netloc.rpartition("@")[2], query="", fragment="").geturl(),
-        "headers": [[name, text] for name, text in headers if name.lower() not in _CREDENTIALS],
+        "headers": [[name, text] for name, text in headers if not is_credential(name)],
         "encoding": response.encoding,
         "seconds": seconds,
         "body": body,

@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import json
 import threading
+import urllib.error
+import urllib.request
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
+import botocore.exceptions
+import botocore.session
 import httpx
+import pydantic
 import pytest
 import requests
 import stripe
 from django.core.exceptions import ValidationError
 from support.final_errors import caught_twice
 
-from effectlog import EffectLog
+from effectlog import EffectLog, EffectLogWarning
 from effectlog.clients.failures import CARD_DECLINED_STRIPE
 
 if TYPE_CHECKING:
@@ -66,6 +71,7 @@ async def test_a_card_error(tmp_path: Path, url: str, final: Any, monkeypatch: p
     for caught in await kept(tmp_path, raised.value, final):
         assert isinstance(caught, stripe.CardError)
         assert (caught.code, caught.user_message, caught.http_status) == ("card_declined", "No.", 402)
+        assert caught.headers["request-id"] == caught.headers.get("Request-Id") == "req_1"
         assert (caught.json_body, caught.error.decline_code, caught.request_id) == (
             BODY,
             "lost_card",
@@ -80,8 +86,35 @@ async def test_an_http_error(tmp_path: Path, url: str, client: Any, kind: type[E
         response.raise_for_status()
     for caught in await kept(tmp_path, raised.value, kind):
         assert (caught.response.status_code, caught.response.json()) == (402, BODY)
-        with pytest.raises(AttributeError, match=r"has not kept _?request of"):
-            _ = caught.request
+        assert (caught.request.method, str(caught.request.url)) == ("POST", f"{url}/pay")
+        assert "Authorization" not in caught.request.headers
+
+
+async def test_an_error_of_urllib(tmp_path: Path, url: str) -> None:
+    with pytest.raises(urllib.error.HTTPError) as raised:
+        urllib.request.urlopen(url, b"", timeout=10)
+    with raised.value:
+        for caught in await kept(tmp_path, raised.value, urllib.error.HTTPError):
+            assert (caught.code, caught.headers["request-id"]) == (402, "req_1")
+            with pytest.raises(AttributeError, match=r"'read': effectlog has not kept"):
+                caught.read()
+
+
+async def test_an_error_of_botocore_is_caught_by_the_class_of_its_session(tmp_path: Path, url: str) -> None:
+    options = {"endpoint_url": url, "aws_access_key_id": "id", "aws_secret_access_key": KEY}
+    clients = [botocore.session.get_session().create_client("sqs", "eu-west-1", **options) for _ in range(2)]
+    kinds = [client.exceptions.QueueDoesNotExist for client in clients]
+    response = {"ResponseMetadata": {"HTTPHeaders": {"set-cookie": KEY, "date": "today"}}}
+    for caught in await kept(tmp_path, kinds[1](response, "SendMessage"), botocore.exceptions.ClientError):
+        assert isinstance(caught, kinds[1])
+        assert caught.response == {"ResponseMetadata": {"HTTPHeaders": {"date": "today"}}}
+
+
+async def test_a_class_that_a_handler_would_miss_is_reported(tmp_path: Path) -> None:
+    with pytest.raises(pydantic.ValidationError) as raised:
+        pydantic.TypeAdapter(int).validate_python("x")
+    with pytest.warns(EffectLogWarning, match="ValidationError, but an except clause for that class won't"):
+        await kept(tmp_path, raised.value, pydantic.ValidationError)
 
 
 async def test_a_validation_error(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from abc import ABCMeta
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -64,7 +65,7 @@ def is_being_decorated(function: object, code: CodeType) -> bool:
 
 _LOGS = ("logging", "structlog", "loguru")
 _ONLOOKERS = (
-    *("asyncio", "concurrent", "inspect", "reprlib", "traceback", "pdb", "_pydevd_bundle", "debugpy"),
+    *("asyncio", "inspect", "reprlib", "traceback", "pdb", "_pydevd_bundle", "debugpy"),
     *("sentry_sdk", "rollbar", "bugsnag", "ddtrace", "opentelemetry", "rich", "_pytest"),
 )
 
@@ -80,8 +81,24 @@ def is_onlooker() -> bool:
     while frame is not None:
         packages.append(str(frame.f_globals.get("__name__")).partition(".")[0])
         frame = frame.f_back
-    nearest = next((package for package in packages if package not in ("abc", "typing")), "")
+    nearest = next((one for one in packages if one not in ("abc", "typing", "concurrent", "pprint")), "")
     return nearest in _ONLOOKERS or any(package in _LOGS for package in packages)
+
+
+class _MatchesSequence(metaclass=ABCMeta):  # noqa: B024
+    __slots__ = ()
+    __abc_tpflags__ = 1 << 5
+
+
+class MatchesAnyShape(_MatchesSequence):
+    """Makes ``case [...]`` and ``case {...}`` call an object's methods, where they would skip it unasked.
+
+    ``register`` of the ABCs sets only one of the two flags. If Python no longer reads them here, such a
+    pattern doesn't count as a use of an unstored result. Tested in ``test_unstorable_results.py``.
+    """
+
+    __slots__ = ()
+    __abc_tpflags__ = 1 << 6
 
 
 def stop_of_users(error: RuntimeError) -> BaseException:

@@ -386,7 +386,7 @@ class Attempt:
 
     def refuse_stand_ins(self, value: object) -> None:
         """Count it as a use if a value that is about to leave the body contains a stand-in."""
-        refuse_stand_ins(value, list(self.stand_ins.values()))
+        refuse_stand_ins(value)
 
     @property
     def lost(self) -> bool:

@@ -9,16 +9,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from effectlog._base.internals.callers import is_onlooker
+from effectlog._base.internals.callers import MatchesAnyShape, is_onlooker
 from effectlog._base.internals.references import parts_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable
 
 _own = object.__getattribute__
 
 
-class StandIn:
+class StandIn(MatchesAnyShape):
     """``report`` tells the attempt of a use, and returns the exception to raise."""
 
     __slots__ = ("report", "text")
@@ -26,10 +26,6 @@ class StandIn:
     def __init__(self, of: str, report: Callable[[], BaseException]) -> None:
         object.__setattr__(self, "text", f"<unstored result of {of}>")
         object.__setattr__(self, "report", report)
-
-    def __repr__(self) -> str:
-        text: str = _own(self, "text")
-        return text
 
 
 def _used(stand_in: StandIn, *_: Any, **__: Any) -> NoReturn:
@@ -49,8 +45,7 @@ _OTHERS = """
 """
 _SHOWN: dict[str, Callable[..., Any]] = {
     "getattribute": _own,  # ``isinstance`` reads ``__class__``.
-    "str": repr,
-    "format": lambda stand_in, _: repr(stand_in),
+    **dict.fromkeys(("repr", "str", "format"), lambda stand_in, *_: _own(stand_in, "text")),
     "bool": lambda _: True,
     "eq": object.__eq__,
     "hash": object.__hash__,
@@ -61,12 +56,8 @@ for _name, _plain in _SHOWN.items():
     setattr(StandIn, f"__{_name}__", _used_unless_shown(_plain))
 
 
-def refuse_stand_ins(value: object, given: Collection[StandIn]) -> None:
-    """Report a use if the value contains a stand-in, or text that was made of one's ``repr``."""
-    texts = {repr(one): one for one in given}
+def refuse_stand_ins(value: object) -> None:
+    """Count it as a use if a value that is about to leave the body contains a stand-in."""
     for part in parts_of(value):
         if type(part) is StandIn:
             _used(part)
-        if issubclass(type(part), str) and "<unstored result" in part:
-            for text in filter(part.__contains__, texts):
-                _used(texts[text])

@@ -63,9 +63,11 @@ async def after_error(
         state.hold(_misused(state, error))
     if _is_final(state.spec, error):
         runtime, info = state.attempt.runtime, describe(error)
-        fields = stored_fields(error, runtime.codec, runtime.max_value_bytes)
+        wraps = not isinstance(error, by_class(state.spec.final))
+        fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)
         state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
-        raise await state.failure(info, fields) from error
+        failed = await state.failure(info, fields)
+        raise failed from (error if failed.__cause__ is None else failed.__cause__)
     if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)

@@ -16,6 +16,7 @@ from msgspec import Struct, msgpack
 from effectlog._base.error_info import Original, attributes_of, bare_copy, is_joined, subclasses, text_of
 from effectlog._core.decorators.functions import all_names
 from effectlog.codec import encode_as
+from effectlog.codec.http_responses import is_credential
 from effectlog.errors import EffectFailed, EffectLogError, RunFailed
 
 if TYPE_CHECKING:
@@ -23,8 +24,18 @@ if TYPE_CHECKING:
 
     from effectlog.codec import Codec
 
-_TEXT = "__str__"
-_CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict}
+
+class _Headers(dict[str, Any]):
+    """Replaces a library's class for headers, and ignores case as that does."""
+
+    get, __contains__ = Mapping.get, Mapping.__contains__
+
+    def __missing__(self, name: str) -> Any:
+        return {key.lower(): text for key, text in self.items()}[name.lower()]
+
+
+_TEXT, CAUSE = "__str__", "__cause__"
+_CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "_Headers": _Headers}
 _FRAMING = 12
 """The most bytes that msgpack adds to one name or value."""
 _CREDENTIALS = {"api_key", "auth", "authorization", "cookie", "cookies", "credentials", "password", "secret"}
@@ -39,9 +50,9 @@ class _Stored(Struct):
     """Each is the codec's bytes, an index into the list, ``[container, parts]``, or None if it isn't kept."""
 
 
-def stored_fields(error: BaseException, codec: Codec, most: int) -> bytes | None:
+def stored_fields(error: BaseException, codec: Codec, most: int, *, with_cause: bool = False) -> bytes | None:
     """Encode what can be kept of the error in ``most`` bytes. Never raises."""
-    writer = _Writer(codec, most)
+    writer = _Writer(codec, most, with_cause=with_cause)
     with suppress(Exception):
         writer.part(error)
         return msgpack.encode(writer.errors)
@@ -49,30 +60,34 @@ def stored_fields(error: BaseException, codec: Codec, most: int) -> bytes | None
 
 
 class _Writer:
-    def __init__(self, codec: Codec, most: int) -> None:
+    def __init__(self, codec: Codec, most: int, *, with_cause: bool) -> None:
         self.errors: list[_Stored] = []
         self._seen: list[BaseException] = []
-        self._codec, self._room = codec, most - 3 * _FRAMING
+        self._codec, self._room, self._with_cause = codec, most - 3 * _FRAMING, with_cause
 
     def part(self, value: Any) -> Any:
         self._spend(_FRAMING)
         if isinstance(value, BaseException):
-            return next((i for i, seen in enumerate(self._seen) if seen is value), None) or self._error(value)
-        if _holds_errors(value):
-            parts = value.items() if type(value) is dict else value
+            index = next((i for i, seen in enumerate(self._seen) if seen is value), None)
+            return self._error(value) if index is None else index
+        if _needs_parts(value):
+            parts = value.items() if isinstance(value, dict) else value
             return [type(value).__name__, [self.part(one) for one in parts]]
         data = encode_as(self._codec, value, "value", self._room)
         self._spend(len(data))
         return data
 
     def _error(self, error: BaseException) -> int:
-        if self._seen and self._seen[0] is error:
-            return 0
         kinds = [kind for kind in type(error).__mro__ if issubclass(kind, Exception) and not is_joined(kind)]
         names = [
             all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed, EffectLogError)
         ]
         attributes = {_TEXT: text_of(error), **attributes_of(error)}
+        if self._with_cause and not self._seen:
+            attributes[CAUSE] = error.__cause__
+        if isinstance(error, AttributeError):  # Its ``obj`` is whatever was touched, such as the settings.
+            attributes["obj"] = NotImplemented
+        named = {id(value): name for name, value in attributes.items()}
         self._spend(2 * _FRAMING + sum(len(name.encode()) + _FRAMING for name in (*names, *attributes)))
         index, stored = len(self.errors), _Stored(names, dict.fromkeys(attributes))
         self.errors.append(stored)
@@ -81,7 +96,7 @@ class _Writer:
         for name in sorted(attributes, key=lambda name: _length(attributes[name])):
             room, count = self._room, len(self.errors)
             try:
-                stored.attributes[name] = self.part(_without_credentials(error, name, attributes[name]))
+                stored.attributes[name] = self.part(_without_credentials(name, attributes[name], named))
             except Exception:
                 self._room = room
                 del self.errors[count:], self._seen[count:]
@@ -97,31 +112,35 @@ def _length(value: object) -> int:
     return len(value) if type(value) is str else 0 if value is None or type(value) is int else 1024
 
 
-def _holds_errors(value: Any, depth: int = 3) -> bool:
+def _needs_parts(value: Any, depth: int = 3) -> bool:
+    """Whether the value holds what the codec doesn't take whole."""
     if depth and type(value) in (list, tuple, dict):
-        return any(
-            _holds_errors(one, depth - 1) for one in (value.values() if type(value) is dict else value)
-        )
-    return isinstance(value, BaseException)
+        return any(_needs_parts(one, depth - 1) for one in (value.values() if type(value) is dict else value))
+    return isinstance(value, BaseException | _Headers)
 
 
-def _without_credentials(error: BaseException, name: str, value: Any) -> Any:
-    """Return the value to store. Raise ValueError for a credential, or for what usually contains one."""
-    if value is NotImplemented:  # An earlier record has already lost it.
-        raise ValueError(name)
+def _without_credentials(name: str, value: Any, named: dict[int, str], depth: int = 4) -> Any:
+    """Return the value to store. Raise ValueError for a credential, or for what usually contains one.
+
+    ``named`` has the name of each attribute by its value's id, because ``args`` often repeats them.
+    """
     word = name.strip("_").lower()
-    if isinstance(value, Mapping) and "headers" in word:
-        secret = [key for key in value if str(key).lower().endswith(("authorization", "cookie", "api-key"))]
-        rebuild: Any = type(value)
-        return rebuild({key: value[key] for key in value if key not in secret}) if secret else value
     has_headers = "request" in word and (
         "headers" in value if isinstance(value, Mapping) else hasattr(value, "headers")
     )
-    # AttributeError.obj is whatever object the code has touched, such as the settings.
-    if value is not None and (
-        word in _CREDENTIALS or has_headers or (type(error), name) == (AttributeError, "obj")
-    ):
+    # An earlier record has already lost what is NotImplemented.
+    if value is NotImplemented or has_headers or (value is not None and word in _CREDENTIALS):
         raise ValueError(name)
+    if ("headers" in word or word == "hdrs") and hasattr(type(value), "items"):
+        kept = {key: text for key, text in value.items() if not is_credential(key)}
+        return kept if type(value) is dict else _Headers(kept)
+    if depth and type(value) is dict:  # botocore has the headers deep in its ``response``.
+        return {
+            key: _without_credentials("headers" if "headers" in str(key).lower() else "", part, {}, depth - 1)
+            for key, part in value.items()
+        }
+    if name == "args":
+        return tuple(_without_credentials(named.get(id(part), ""), part, {}) for part in value)
     return value
 
 
@@ -164,6 +183,10 @@ class _Reader:
                 original.text = value
             else:
                 original.restore(name, value)
+        for name in original.lost & {"request", "_request"}:
+            with suppress(Exception):  # A stored response has its request's method and URL.
+                original.restore(name, vars(original.error)["response"].request)
+                original.lost.remove(name)
         if "args" in original.lost:
             original.restore("args", (original.text,))
         return original

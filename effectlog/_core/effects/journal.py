@@ -21,7 +21,7 @@ from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import Request
 from effectlog._core.effects.doubt_policy import contract_of
-from effectlog._core.effects.error_fields import read_fields
+from effectlog._core.effects.error_fields import CAUSE, read_fields
 from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.keys import Seals, differing, is_same_function
 from effectlog.codec import convert, declared, for_first_caller, misfit
@@ -324,9 +324,21 @@ class CallState:
     async def failure(self, error: ErrorInfo, fields: bytes | None) -> EffectFailed:
         """Return what the caller gets for a ``final=`` error. It is built from the record, as in a replay."""
         original = read_fields(fields, self.attempt.runtime.codec)
-        if original is not None:
-            await Loaded(self.attempt, vars(original.error))
-        return declared_failure(error, self.spec.final, self.attempt.run_id, self.call.key, original)
+        attempt, spec, kept = self.attempt, self.spec, vars(original.error) if original else {}
+        cause = kept.pop(CAUSE, None)
+        await Loaded(attempt, kept)
+        failed = declared_failure(error, spec.final, attempt.run_id, self.call.key, original)
+        failed.__cause__ = cause
+        names = ("", *(kind.__name__ for kind in type(failed).__mro__[1:]))
+        if error.type.rpartition(".")[2] not in names and attempt.runtime.is_first("other class", spec.name):
+            warn(
+                f"effect {spec.name} of run {attempt.run_id} has failed with {error.type}, but an except clause "
+                "for that class won't catch it: this process hasn't loaded the class, or can't create it. "
+                "Name the class itself in final=, or raise an error of your own from it and use caused_by",
+                self.call.function,
+                **self.extra,
+            )
+        return failed
 
     def _record_for_good(self, command: c.FinishEffect) -> None:
         receipt = Receipt(f"effect {self.spec.name}", self.call.function)

@@ -35,6 +35,7 @@ from effectlog._base.model import (
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stand_in import refuse_stand_ins
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
@@ -94,6 +95,11 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
     stop_reason = attempt.stop_reason
     if stop_reason is StopReason.LOST:
         return None
+    if attempt.stand_ins and stop_reason is StopReason.OVER and body.error is not None:
+        try:
+            refuse_stand_ins(body.error.args)
+        except EncodingError as error:
+            attempt.misused = error
     if attempt.misused is not None:
         used_at = "" if body.error is None else describe(body.error).traceback
         info = replace(describe(attempt.misused), traceback=used_at)
@@ -236,7 +242,7 @@ def _how_to_wait(name: str, task: TaskSpec) -> str:
 def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
     try:
         if attempt.stand_ins:
-            attempt.refuse_stand_ins(value)
+            refuse_stand_ins(value)
         what = f"the result of task {attempt.task.name} takes"
         data = attempt.runtime.stored(value, what, path="result")
     except EncodingError as error:

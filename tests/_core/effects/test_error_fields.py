@@ -152,6 +152,24 @@ async def test_a_wrapped_refusal_is_final_and_keeps_the_outer_class(log: EffectL
         assert caught.order == "A-42"
 
 
+async def test_the_cause_that_made_an_error_final_is_kept(log: EffectLog) -> None:
+    for caught in await caught_twice(log, wrapped(Declined(code="stolen")), caused_by(Declined)):
+        assert (type(caught.__cause__), caught.__cause__.code) == (Declined, "stolen")
+
+
+async def test_args_dont_repeat_a_credential(log: EffectLog) -> None:
+    class Refused(Exception):
+        def __init__(self, text: str, api_key: str) -> None:
+            self.text, self.api_key = text, api_key
+
+        def __str__(self) -> str:
+            return self.text
+
+    for caught in await caught_twice(log, Refused("no", "hush"), Refused):
+        (row,) = (await log.run_service.stored(caught.run_id)).effects
+        assert (caught.args, b"hush" in row.error_fields) == (("no",), False)
+
+
 async def test_a_local_outer_class_is_found_again(log: EffectLog) -> None:
     def make() -> type[Exception]:
         class Local(Exception):

@@ -10,6 +10,7 @@ import io
 import json
 import logging
 import re
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -128,7 +129,28 @@ async def test_a_repeated_call_in_that_attempt_gets_it_too(log: EffectLog) -> No
     assert await log.run(order)
 
 
+def matches_a_dict(result: Any) -> None:
+    match result:
+        case {"paid": True}:
+            pass
+
+
+def matches_a_pair(result: Any) -> None:
+    match result:
+        case (True, _):
+            pass
+
+
+def in_a_pool(result: Any) -> None:
+    with ThreadPoolExecutor() as pool:
+        pool.submit(bool, result)
+
+
 USES: dict[str, Any] = {
+    "mapping pattern": matches_a_dict,
+    "sequence pattern": matches_a_pair,
+    "builtin in a pool": in_a_pool,
+    "repr": repr,
     "attribute": lambda x: x.id,
     "hasattr": lambda x: hasattr(x, "id"),
     "truth": bool,
@@ -177,12 +199,23 @@ async def test_returning_it_is_a_use(log: EffectLog, bare: bool) -> None:
 
 
 @pytest.mark.parametrize(
-    "use", [id, repr, lambda x: x is None, lambda x: logging.getLogger("shop").warning("got %s", x)]
+    "use", [id, lambda x: x is None, lambda x: logging.getLogger("shop").warning("got %s", x)]
 )
 async def test_a_caller_that_ignores_or_logs_it_goes_on(log: EffectLog, use: Any) -> None:
     given["use"] = use
     assert await log.run(replays) == "done"
     assert sent == ["odd", "mail"]
+
+
+async def test_raising_an_error_with_it_is_a_use(log: EffectLog) -> None:
+    @durable_task(retry=AGAIN)
+    def order() -> None:
+        result = odd()
+        first_attempt_fails()
+        raise ValueError(result)
+
+    with pytest.raises(RunFailed, match="the task uses its result"):
+        await log.run(order)
 
 
 async def test_asyncio_passes_it_on(log: EffectLog) -> None:
