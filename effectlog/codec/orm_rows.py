@@ -223,7 +223,7 @@ def _with_fresh(rows: Iterable[Any]) -> list[tuple[Any, Any]]:
     repeats: Counter[Any] = Counter()
     for row in rows:
         if not row._state.adding and (key := _key(row)) is not None:
-            repeats[place := (type(row), _database(row), key)] += 1
+            repeats[place := _place(row)] += 1
             groups[type(row), _database(row), repeats[place]][key] = row
     pairs = []
     for (model, alias, _), group in groups.items():
@@ -264,12 +264,37 @@ def _load_and_call(row: Any, name: str, /, *args: Any, **kwargs: Any) -> Any:
     return None if for_missing else getattr(type(row), name)(row, *args, **kwargs)
 
 
-def refresh(rows: Iterable[Any]) -> None:
-    """Reload the caller's rows, and the related rows that they hold. A deleted row is left alone."""
+def refresh(rows: Iterable[Any], copies: Iterable[Any] = ()) -> list[str]:
+    """Reload the caller's rows, and the related rows that they hold. A deleted row is left alone.
+
+    A row also takes the changes that a task has left unsaved in its ``copies``. Returns those fields' names.
+    """
+    copy_of, names = {_place(copy): copy for copy in _with_related(copies)}, set()
     for row, fresh in _with_fresh(_with_related(rows)):
         if fresh is not None:
+            unsaved = _unsaved(copy_of.get(_place(row), row), row, fresh)
+            names |= {f"{row._meta.label}.{name}" for name in unsaved}
             gone = {name for name in vars(row) if name in vars(fresh) or _is_cache(row, name)}
-            _adopt(row, fresh, {name: part for name, part in vars(row).items() if name not in gone})
+            _adopt(row, fresh, {name: part for name, part in vars(row).items() if name not in gone} | unsaved)
+    return sorted(names)
+
+
+def _unsaved(copy: Any, before: Any, fresh: Any) -> dict[str, Any]:
+    """Return the values that a task has assigned to its copy of a row, and that the database lacks."""
+    if copy is before or copy.pk != fresh.pk:  # The task may have cleared the key to save a new row.
+        return {}
+    changed = {field.attname: vars(copy)[field.attname] for field in _differing(copy, fresh, before)}
+    return {name: value for name, value in changed.items() if not hasattr(value, "resolve_expression")}
+
+
+def _differing(row: Any, *others: Any) -> list[Any]:
+    """Return the row's loaded fields that differ from those of each other instance."""
+    held = [field for field in row._meta.concrete_fields if field.attname in vars(row)]
+    return [field for field in held if not any(_is_saved(field, row, other) for other in others)]
+
+
+def _place(row: Any) -> tuple[Any, ...]:
+    return type(row), _database(row), _key(row)
 
 
 def _with_related(rows: Iterable[Any]) -> list[Any]:
@@ -308,8 +333,7 @@ def check_saved(task_name: str, arguments: Mapping[str, Any]) -> None:
 def _problem(row: Any, fresh: Any, *, given: bool) -> str:
     if fresh is None:
         return "is not there any more. Pass the values that the task needs instead" if given else ""
-    held = [field for field in row._meta.concrete_fields if field.attname in vars(row)]
-    if changed := [field.name for field in held if not _is_saved(field, row, fresh)]:
+    if changed := [field.name for field in _differing(row, fresh)]:
         return (
             f"differs from it in {', '.join(changed)}. Call save() to keep the instance's values, or "
             "refresh_from_db() to take the database's. After saving an F() expression, call both"

@@ -40,20 +40,23 @@ def configured_log() -> EffectLog:
     return test_logs[-1] if test_logs else _logs[testing]
 
 
+def empty_test_store() -> None:
+    """Drop the tests' log, because the next test's rows reuse the ids of which keys are made."""
+    # A project without ``key=`` may rely on one log for all its tests.
+    if any(task.key for task in registered().values()) and (log := _logs.pop(True, None)):
+        log.sync.close()
+
+
 @cache
 def _empty_before_each_test() -> None:
-    """Drop the tests' log when a test begins, because its rows reuse the ids of which keys are made.
-
-    Django has no signal for that. Its runner and pytest-django's database fixtures both call this method.
-    """
+    """Django has no signal for that. Its runner and pytest-django's database fixtures call these methods."""
 
     def begin(wrapped: Any, _case: object, args: Any, kwargs: Any) -> Any:
-        # A project without ``key=`` may rely on one log for all its tests.
-        if any(task.key for task in registered().values()) and (log := _logs.pop(True, None)):
-            log.sync.close()
+        empty_test_store()
         return wrapped(*args, **kwargs)
 
-    wrapt.wrap_function_wrapper("django.test", "SimpleTestCase._pre_setup", begin)
+    for method in ("setUpClass", "_pre_setup"):  # The first precedes ``setUpTestData``.
+        wrapt.wrap_function_wrapper("django.test", f"SimpleTestCase.{method}", begin)
 
 
 def _default_database(given: dict[str, Any]) -> Any:

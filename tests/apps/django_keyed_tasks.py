@@ -40,6 +40,15 @@ async def pay_async(order):
     await order.asave()
 
 
+@durable_task(key="mark:{order.pk}", retry=Retry(give_up_on=Declined))
+def mark(order, seen):
+    order.charge_id = "marked"
+    Order.objects.update(cents=70)
+    if order.pk > 1:
+        raise Declined
+    seen.append(order.pk)
+
+
 @durable_task(key="remove:{number}")
 def remove(number, order):
     order.delete()

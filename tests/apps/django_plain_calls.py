@@ -41,6 +41,17 @@ class Calls:
             keyed.pay(dear)
         assert dear.charge_id == "declined"
 
+    def test_the_caller_can_save_what_the_task_has_only_assigned(self):
+        with warnings.catch_warnings(record=True, action="always") as caught:
+            keyed.mark(self.order, [])
+        unsaved, argument = (str(one.message) for one in caught)
+        assert "changed shop.Order.charge_id without saving" in unsaved
+        assert "changed its argument seen." in argument
+        other = Order.objects.create(pk=2, email="ann@example.com", cents=80)
+        with self.assertRaises(keyed.Declined):
+            keyed.mark(other, [])
+        assert [(one.charge_id, one.cents) for one in (self.order, other)] == [("marked", 70)] * 2
+
     def test_no_way_makes_a_run_for_unsaved_changes(self):
         self.order.cents = 60
         log = get_log()
@@ -85,6 +96,21 @@ class InTestCase(Calls, TestCase):
 
 
 class InTransactionTestCase(Calls, TransactionTestCase):
+    pass
+
+
+class WithTestData(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        cls.order = Order.objects.create(pk=1, email="ann@example.com", cents=80)
+        keyed.pay(cls.order)
+
+    def test_the_data_are_made_with_an_empty_store(self):
+        assert self.order.charge_id == "ch_1"
+        keyed.pay(self.order)
+
+
+class WithTheSameTestData(WithTestData):
     pass
 
 

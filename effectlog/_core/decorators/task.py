@@ -538,7 +538,8 @@ def _call_durably(
     kwargs: dict[str, Any],
 ) -> Any:
     if spec.function is plain(function):
-        args = args if instance is None else (instance, *args)
+        # A method that was bound before it was decorated has its instance already.
+        args = args if instance is None or hasattr(function, "__self__") else (instance, *args)
     elif not hasattr(wrapped, "__self__"):
         # Python 3.13's classmethod passes the class as an ordinary first argument.
         wrapped, args = MethodType(wrapped, args[0]), args[1:]

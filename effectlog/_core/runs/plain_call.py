@@ -11,12 +11,13 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from effectlog._base.error_info import attributes_of
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import attempt_or_none, hooks
 from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of
 from effectlog._core.runs.run import as_own_error
-from effectlog._core.worker.first_caller import expect
+from effectlog._core.worker.first_caller import Returned, expect
 from effectlog._core.worker.outcome import UNSTORED
 from effectlog.codec import orm_rows
 from effectlog.errors import ConfigurationError, DecodingError, EncodingError, RunFailed
@@ -58,36 +59,58 @@ class PlainCall:
             return coroutine
         try:
             with self._beside_django():
-                value = self._result(self._once())
-        except DecodingError as error:
-            value = self._result(_stand_in(error))
-        except RunFailed as failed:
-            self._update_rows(None)
-            raise self._own_error(failed) from None
-        self._update_rows(value)
-        return value
+                stored = self._once()
+        except (DecodingError, RunFailed) as error:
+            return self._outcome(self._catch_up(None), None, error)
+        return self._outcome(self._catch_up(stored), stored, None)
 
     async def _make_async(self) -> Any:
         if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
             attempt.unawaited.pop(id(self), None)
         try:
             with await _off_loop(self._beside_django):
-                value = self._result(await self._once())
-        except DecodingError as error:
-            value = self._result(_stand_in(error))
-        except RunFailed as failed:
-            await _off_loop(self._update_rows, None)
-            raise self._own_error(failed) from None
-        await _off_loop(self._update_rows, value)
-        return value
+                stored = await self._once()
+        except (DecodingError, RunFailed) as error:
+            return self._outcome(await _off_loop(self._catch_up, None), None, error)
+        return self._outcome(await _off_loop(self._catch_up, stored), stored, None)
 
-    def _update_rows(self, result: object) -> None:
-        """Show the caller what the task has saved through its own instances."""
-        orm_rows.refresh(self._rows)
-        orm_rows.load(orm_rows.rows_in(result))
+    def _catch_up(self, stored: object) -> Returned | None:
+        """Show the caller what the task has done to its arguments. Return what a body has left here."""
+        returned = self._executed.take()
+        left = self._arguments if returned is None else bound(self._spec, *returned.call)
+        name, is_first = self._spec.name, self._runtime.is_first
+        if (unsaved := orm_rows.refresh(self._rows, orm_rows.rows_in(left))) and is_first("unsaved", name):
+            warn(
+                f"task {name} changed {', '.join(unsaved)} without saving. Only the call that executed the "
+                "run sees that change, and a crash loses it; call save() inside the task"
+            )
+        orm_rows.load(orm_rows.rows_in([stored, returned and returned.value]))
+        if returned is not None:
+            with contextlib.suppress(EncodingError):
+                before, after = (argument_fingerprints(self._spec, one) for one in (self._arguments, left))
+                changed = [one for one in before if before[one] != after[one]]
+                if changed and is_first("changed argument", name):
+                    warn(
+                        f"task {name} changed its argument {', '.join(changed)}. A task gets a copy of its "
+                        "arguments, so its caller doesn't see the change; return the changed value"
+                    )
+        return returned
 
-    def _own_error(self, failed: RunFailed) -> RunFailed:
-        return as_own_error(failed, replayed=self._executed.attempts == self._attempts_before)
+    def _outcome(self, returned: Returned | None, stored: Any, error: Exception | None) -> Any:
+        """Return or raise what the function would have."""
+        if isinstance(error, DecodingError):
+            stored = _stand_in(error)
+        if not isinstance(error, RunFailed):
+            return stored if returned is None or returned.error is not None else returned.value
+        own = as_own_error(error, replayed=self._executed.attempts == self._attempts_before)
+        raised = None if returned is None else returned.error
+        if raised is None or type(own).__name__ != type(raised).__name__:
+            raise own from None
+        # The caller's handler may need what the store can't hold, such as the response of Flask's abort().
+        for name in vars(raised).keys() & attributes_of(raised).keys():
+            vars(own).setdefault(name, vars(raised)[name])
+        # A calling task must be recorded with the same error in each of its attempts.
+        raise own from raised.__cause__ if attempt_or_none() is None else None
 
     def _beside_django(self) -> contextlib.AbstractContextManager[object]:
         """Refuse a call inside a transaction. Return what the Django app keeps entered during the call."""
@@ -113,20 +136,6 @@ class PlainCall:
                 "the commit with effectlog.django.enqueue(task, ...). Under ATOMIC_REQUESTS, decorate the "
                 "view with django.db.transaction.non_atomic_requests"
             )
-
-    def _result(self, stored: Any) -> Any:
-        if (returned := self._executed.take()) is None:
-            return stored
-        with contextlib.suppress(EncodingError):
-            prints = partial(argument_fingerprints, self._spec)
-            given, left = prints(self._arguments), prints(bound(self._spec, *returned.call))
-            changed = [name for name in given if given[name] != left[name]]
-            if changed and not self._rows and self._runtime.is_first("changed argument", self._spec.name):
-                warn(
-                    f"task {self._spec.name} changed its argument {', '.join(changed)}. A task gets a copy "
-                    "of its arguments, so its caller doesn't see the change; return the changed value"
-                )
-        return returned.value
 
 
 def _stand_in(error: DecodingError) -> StandIn:

@@ -86,7 +86,7 @@ class AttemptExecutor:
         self._error: BaseException | None = None
         """The exception raised by the body or by the executor, kept for logging."""
         self._hand_over: Callable[[], None] | None = None
-        """Gives the body's value to a plain call, once the run's success is recorded."""
+        """Gives the body's value or error to a plain call, once the run's end is recorded."""
         attempt.interrupt = self._interrupt_soon
 
     async def run(self) -> c.Outcome | None:
@@ -150,10 +150,9 @@ class AttemptExecutor:
             waiting.attempts += 1
         body = await self._execute(args, kwargs, values)
         self._error = body.error
-        if waiting is not None and body.error is None:
-            self._hand_over = partial(
-                waiting.returned.append, first_caller.Returned(body.value, (args, kwargs))
-            )
+        if waiting is not None:
+            returned = first_caller.Returned(body.value, body.error, (args, kwargs))
+            self._hand_over = partial(waiting.returned.append, returned)
         await self._report_overrun(time.monotonic() - began)
         if body.error is None and attempt.resting.others_bind(None):
             attempt.leave_resting("its body ended while a call was still waiting for a decision")
@@ -359,7 +358,7 @@ class AttemptExecutor:
         self.attempt.observer.ended(command, outcome)
         if isinstance(outcome, c.RunMoved):
             report_end(self.attempt, command, outcome, self._error)
-            if self._hand_over is not None and outcome.changed and outcome.state is RunState.SUCCEEDED:
+            if self._hand_over is not None and outcome.changed and outcome.state.ended:
                 self._hand_over()
             if outcome.state is RunState.WAITING and command.wait is not None and command.wait.runs:
                 with contextlib.suppress(StoreError):  # 'effectlog doctor' reports a remaining cycle.

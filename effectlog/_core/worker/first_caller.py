@@ -1,4 +1,4 @@
-"""Hands a body's own return value to the plain call that executes it. Other callers get the stored result."""
+"""Hands a body's own result or error to the plain call that executes it. Other callers get the stored one."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ if TYPE_CHECKING:
 
 
 class Returned(NamedTuple):
-    """A body's return value, and its arguments as it has left them."""
+    """A body's return value or error, and its arguments as it has left them."""
 
     value: Any
+    error: BaseException | None
     call: Arguments
 
 
@@ -27,7 +28,7 @@ class Executed:
         self.returned: list[Returned] = []
 
     def take(self) -> Returned | None:
-        """Return the value of the attempt that succeeded here, to one caller only."""
+        """Return what the attempt that ended the run here has left, to one caller only."""
         try:
             return self.returned.pop()
         except IndexError:

@@ -190,6 +190,16 @@ def test_an_instance_is_stored_like_an_argument_or_refused(opened: EffectLog) ->
     assert keys(opened) == ["refund:A:5"]
 
 
+def test_a_method_may_be_bound_before_it_is_decorated(opened: EffectLog) -> None:
+    class Gateway:
+        def pay(self, order: str) -> str:
+            return charge(order)
+
+    pay_by_gateway = durable_task(key="{order}")(Gateway().pay)
+    assert pay_by_gateway("A") == pay_by_gateway("A")
+    assert SENT == ["A"]
+
+
 def test_a_call_inside_a_task_is_a_run_of_its_own(opened: EffectLog) -> None:
     @durable_task(retry=QUICK)
     def basket(attempts: list[int]) -> list[str]:
@@ -350,6 +360,25 @@ def test_the_tasks_own_error_is_caught_as_before_and_a_repeat_says_that_it_is_on
         with pytest.raises(RunFailed) as plain:
             as_today()
         assert type(plain.value) is RunFailed
+
+
+def test_the_first_caller_gets_the_errors_cause_and_what_cannot_be_stored(opened: EffectLog) -> None:
+    response, cause = threading.Lock(), KeyError("card")
+
+    @durable_task(key="one", retry=Retry(max_attempts=1))
+    def aborts() -> None:
+        error: Any = Declined("no_funds", amount=5)
+        error.response = response
+        raise error from cause
+
+    with pytest.raises(Declined) as first:
+        aborts()
+    assert first.value.response is response
+    assert first.value.__cause__ is cause
+    with pytest.raises(Declined) as repeated:
+        aborts()
+    with pytest.raises(AttributeError, match="has not kept response"):
+        _ = repeated.value.response
 
 
 @durable_task(key="one", retry=Retry(max_attempts=1))
