@@ -10,7 +10,7 @@ import click
 from effectlog._base.model import RunState
 from effectlog._base.printable import awaited, one_line, shown
 from effectlog._core.decorators.functions import plain
-from effectlog._core.decorators.task import bound, spec_of
+from effectlog._core.decorators.task import bound, options_of, spec_of, with_key
 from effectlog._core.runs.find import check_key, check_signal_key, run_id_of
 from effectlog._core.runs.records import dumps, run_summary
 from effectlog.cli.command import Invocation, command, find_task
@@ -45,14 +45,14 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
 
     async def make(log: EffectLog) -> None:
         await check_key(log.run_service, key, [f"task:{name}" for name in (spec.name, *spec.aliases)])
-        keyed = found.with_options(idempotency_key=key)
+        keyed = with_key(found.with_options(idempotency_key=key), args, kwargs)
         try:
             made = await log.enqueue(keyed, *args, **kwargs)
         except IdempotencyConflict:
             # Older builds parsed 19.90 as Decimal("19.9"). The same command must still match their runs.
             rounded, named = _call_arguments(found, as_floats(given))
             made = await log.enqueue(keyed, *rounded, **named)
-        await _print_made([made], key, as_json=cli.as_json)
+        await _print_made([made], options_of(keyed).idempotency_key, as_json=cli.as_json)
 
     cli.write(make, create=True)
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import copy_context
 from typing import Any
 
 from django.conf import settings
@@ -26,6 +27,10 @@ def _active() -> list[Any]:
 @contextmanager
 def entered(stored: list[Any]) -> Iterator[None]:
     """Activate the stored locale. The thread or the context ends with the body, so nothing is restored."""
+    for variable, values in copy_context().items():
+        # asgiref 3.8 changes these in place, which would reach the caller and other attempts.
+        if variable.name == "asgiref.local" and type(values) is dict:
+            variable.set(values.copy())
     if not stored:
         translation.deactivate()
         timezone.deactivate()

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import inspect
 import logging
 import math
 import sys
 from http.client import responses
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
+from starlette.concurrency import run_in_threadpool
 from starlette.responses import JSONResponse
 
 from effectlog import errors
@@ -34,7 +36,8 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     """Make the application answer the errors of ``IdempotencyKey`` and ``once`` with problem+json.
 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
-    403 (rejected), 410 (cancelled), 500 (failed) and 503 (store unavailable).
+    403 (rejected), 410 (cancelled), 500 (failed) and 503 (store unavailable). If the application has a handler
+    for the error that a task with ``key=`` has raised, that handler answers in place of the 500.
 
     Args:
         app: a FastAPI or Starlette application that has not started. A mounted one needs its own call.
@@ -63,12 +66,18 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
             "call answer_errors(app) before the application and its lifespan start"
         )
 
-    async def answer(_: Request, error: Exception) -> JSONResponse:
-        return (
-            _failed(as_run_failed(error), statuses)
-            if isinstance(error, errors.RunFailed)
-            else _not_done(error)
-        )
+    async def answer(request: Request, error: Exception) -> Any:
+        if not isinstance(error, errors.RunFailed):
+            return _not_done(error)
+        failed: Any = as_run_failed(error)
+        if not any(is_caused_by(failed, kind) for kind in statuses):
+            # The error of a plain call also has its task's class, which the application may handle.
+            handlers = request.scope.get("starlette.exception_handlers", [app.exception_handlers])[0]
+            for kind in type(error).__mro__:
+                if not isinstance(failed, kind) and (own := handlers.get(kind, answer)) is not answer:
+                    response = await run_in_threadpool(own, request, error)
+                    return await response if inspect.isawaitable(response) else response
+        return _failed(failed, statuses)
 
     of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed)
     for handled in (BadKeyError, errors.IdempotencyConflict, errors.StoreError, *of_runs):

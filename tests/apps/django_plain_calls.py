@@ -2,6 +2,7 @@
 # ruff: noqa: PT027 - Django runs these, without pytest
 
 import warnings
+from contextvars import ContextVar
 
 from asgiref.sync import async_to_sync
 from django.db import transaction
@@ -10,7 +11,7 @@ from django.utils import timezone, translation
 from shop import keyed
 from shop.models import Order
 
-from effectlog import ConfigurationError, EffectLogWarning, EncodingError, RunFailed
+from effectlog import ConfigurationError, EffectLogWarning, EncodingError, RunFailed, durable_task
 from effectlog.django import enqueue, get_log
 from effectlog.django.testing import run_tasks, temporary_log
 
@@ -129,6 +130,14 @@ class Locale(SimpleTestCase):
         with self.assertRaises(RunFailed):
             keyed.trip()
         assert keyed.SENT == [["Ja", "Asia/Tokyo"]]
+
+    @override_settings(EFFECTLOG={"CARRY_LOCALE": False})
+    def test_an_attempt_never_changes_its_callers_locale(self):
+        as_in_asgiref_3_8 = ContextVar("asgiref.local")
+        as_in_asgiref_3_8.set({"value": "de"})
+        durable_task(key="one", name="clears")(lambda: as_in_asgiref_3_8.get().clear())()
+        assert as_in_asgiref_3_8.get() == {"value": "de"}
+        assert keyed.locale() == ["Ja", "Asia/Tokyo"]
 
     def test_lazy_text_is_no_key(self):
         with self.assertRaisesMessage(ConfigurationError, "changes with the active language"):
