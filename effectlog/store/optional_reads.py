@@ -96,8 +96,8 @@ def check_carries(store: Store, names: Iterable[str]) -> None:
     """Raise ConfigurationError if the store would drop the values of these context variables."""
     if not getattr(store, "keeps_context", False):
         raise ConfigurationError(
-            f"{store.name} can't keep the carried value of {', '.join(names)}, so no run was created. Pass the "
-            "value as an argument instead of using effectlog.carry, or give the store the capability "
+            f"{store.name} can't keep the carried value of {', '.join(names)}, so no run was created. Pass "
+            "the value as an argument instead of using effectlog.carry, or give the store the capability "
             "KeepsContext (see 'Write a store')"
         )
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _later: ContextVar[LostContext] = ContextVar("effectlog_later_attempt")
 _CARRIED = ""
 _UNWATCHED = ("effectlog", "decimal_context", "current_context")
-"""Begins the names of our own variables, decimal's and OpenTelemetry's. They alone aren't worth a profiler."""
+"""Begins the names of our own variables, decimal's and OpenTelemetry's. Reads of them don't count."""
 
 
 class LostContext:
@@ -58,7 +58,7 @@ class LostContext:
                 self.read_in_effects.add(variable.name)
 
     def pickled(self) -> dict[tuple[str, str], bytes]:
-        """Return the values that a child process can set, by the module and the name that find each variable."""
+        """Return the values that a child process can set, by the module and name of each variable."""
         places = {
             one: (module_name, name)
             for module_name, module in (list(sys.modules.items()) if self._values else ())
@@ -92,7 +92,7 @@ def _is_lost(variable: ContextVar[Any], value: object) -> bool:
 
 
 class LaterAttempts(RunningAttempts):
-    """Executes attempts for ``log.run``. Only the first, and what it calls by ``once``, inherit the context."""
+    """Executes attempts for ``log.run``. Only the first and its calls of ``once`` inherit the context."""
 
     lost: LostContext
 

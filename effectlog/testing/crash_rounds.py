@@ -324,7 +324,7 @@ class _Rounds:
             return await self._ended(log)
 
     async def _ended(self, log: EffectLog) -> Ended:
-        """Return the followed runs, their child runs by task name and idempotency key, and their behaviour."""
+        """Return the followed runs, their child runs by task name and key, and their behaviour."""
         runs, made, behaviour = await self._runs(log), Counter[str](), dict[str, object]()
         for run_name, record in runs.items():
             children = await log.list_runs(parent_id=record.id, limit=1000, values=False)
@@ -737,7 +737,8 @@ class _Surroundings:
             await log.send(run_id, key, self.signals[key], by=_SENDER)
 
     async def _execute_awaited(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
-        return await asyncio.create_task(self._work(log, run_ids), context=log.lost and log.lost.of_worker())
+        of_worker = None if log.lost is None else log.lost.of_worker()
+        return await asyncio.create_task(self._work(log, run_ids), context=of_worker)
 
     async def _work(self, log: _WatchedLog, run_ids: Sequence[str]) -> bool:
         runs = [await log.run_service.summary(run_id) for run_id in run_ids]

@@ -1,4 +1,4 @@
-"""Danger: a task passes its crash matrix with the test's context, and a worker pays for the default tenant."""
+"""Danger: a task passes its matrix with the test's context, and a worker pays for the default tenant."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
-"""Danger: the columns for context and error fields stall a deploy, keep an earlier build out, or give an error
-the fields of another."""
+"""Danger: the columns for context and error fields stall a deploy, keep an earlier build out, or give an
+error the fields of another."""
 
 from __future__ import annotations
 
@@ -13,15 +13,17 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import pytest
+from msgspec import json
 from support.postgres_commands import psql
 from support.released_builds import SECOND, THIRD, environment_of, laid_out
 
 from effectlog import ConfigurationError, RunState, StoreRefused
-from effectlog._base.model import ErrorInfo
+from effectlog._base.model import ErrorInfo, MarkKind
 from effectlog.store import commands as c
 from effectlog.store.from_url import resolve_store
 from effectlog.store.optional_reads import check_carries
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import MarkRow, RunEnd
 from effectlog.store.sql import statements
 from effectlog.store.sqlite import database_file
 from effectlog.testing import MovableClock
@@ -190,7 +192,8 @@ async def main(address, retried, failed):
     await store.open()
     await store.apply([c.RetryRun(retried), c.RetryRun(failed)])
     bench = Bench(store, None)
-    await bench.end(await bench.take(failed), RunState.FAILED, error=ErrorInfo("Declined", "no", "the same traceback"))
+    error = ErrorInfo("Declined", "no", "the same traceback")
+    await bench.end(await bench.take(failed), RunState.FAILED, error=error)
     await store.close()
 
 asyncio.run(main(*sys.argv[1:]))
@@ -219,6 +222,14 @@ async def test_an_earlier_build_retries_a_run_and_no_error_inherits_its_fields(
         ends = await bench.store.ends(run_ids)
         assert [ends[run_id].error_fields for run_id in run_ids[1:]] == [None, b"of the run"]
         assert {(run.carried, run.effects[0].error_fields) for run in runs} == {(b"tenant", b"of the effect")}
+
+
+def test_a_mark_of_a_failure_without_fields_has_the_bytes_that_it_had() -> None:
+    assert json.encode(RunEnd(RunState.CANCELLED)) == b'{"state":"cancelled","result":null,"error":null}'
+    end = RunEnd(RunState.FAILED, None, DECLINED, b"\xff")
+    assert (
+        MarkRow("parent", MarkKind.RESULT, "child", None, 0.0, None, json.encode(end).decode()).run_end == end
+    )
 
 
 async def test_a_list_counts_each_new_column_in_the_size_of_a_run(not_yet_made: str) -> None:

@@ -38,7 +38,9 @@ def applied(path: Path) -> list[int]:
     with closing(sqlite3.connect(path)) as connection:
         return [
             number
-            for (number,) in connection.execute("SELECT number FROM effectlog_migrations ORDER BY number")
+            for (number,) in connection.execute(
+                "SELECT number FROM effectlog_migrations ORDER BY abs(number)"
+            )
         ]
 
 
@@ -50,7 +52,7 @@ def test_migrations_are_in_order_and_none_is_overlooked(dialect: str) -> None:
     assert [name for _, name, _ in known] == files, (
         "a file name that is not NNNN_verb_noun.sql is never applied"
     )
-    numbers = [number for number, _, _ in known]
+    numbers = [abs(number) for number, _, _ in known]
     assert numbers == sorted(set(numbers)), "two of one number: a store can't hold both"
 
 
@@ -81,7 +83,7 @@ async def test_a_new_migration_keeps_old_data_and_asks_for_a_new_check(
     assert await store.get("old") is not None
     assert await store.mark() is None
     await store.close()
-    assert applied(path)[0] == -199
+    assert applied(path)[-1] == -199
 
 
 async def test_a_failing_migration_leaves_everything_as_it_was(

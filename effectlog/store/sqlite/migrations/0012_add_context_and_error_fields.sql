@@ -1,4 +1,4 @@
--- The context values of a run, and the attributes of a run's or an effect's error. Earlier builds ignore them.
+-- The context values of a run, and the attributes of errors. Earlier builds ignore them.
 
 ALTER TABLE effectlog_runs ADD COLUMN carried BLOB;
 ALTER TABLE effectlog_runs ADD COLUMN error_fields BLOB;
