@@ -104,7 +104,7 @@ def test_help_begins_with_an_example() -> None:
 def test_the_names_that_help_lists_exist() -> None:
     _, names, modules = blocks(effectlog)
     listed = {name for row in names.strip().splitlines() for name in row.partition(";")[0].split()[1:]}
-    assert {name.rstrip(",") for name in listed} <= {*effectlog.__all__}
+    assert {name.rstrip(",") for name in listed} <= {*effectlog.__all__, "carry", "caused_by"}
     public = {path.split(".")[1] for path in FOR_PROGRAMS if "." in path}
     assert {*re.findall(r"(?m)^\w+", modules)} == public - {"log", "runs", "sync"}  # Only return types.
 

@@ -27,7 +27,7 @@ FOR_PROGRAMS: dict[str, tuple[str, ...]] = {
     "effectlog.clients.requests": ALL,
     "effectlog.clients.smtp": ALL,
     "effectlog.clients.stripe": ALL,
-    "effectlog.codec": ("Codec", "JsonCodec", "register"),
+    "effectlog.codec": ("Codec", "JsonCodec", "StoredValue", "register"),
     "effectlog.destinations": ALL,
     "effectlog.django": ALL,
     "effectlog.django.testing": ("run_tasks", "temporary_log"),
@@ -81,7 +81,7 @@ def offered(modules: Mapping[str, tuple[str, ...]]) -> dict[str, dict[str, Any]]
 
 def public(module: ModuleType) -> list[str]:
     """Names that the module exports, and those that are written in it."""
-    return sorted({*getattr(module, "__all__", ()), *written(module)})
+    return sorted({*getattr(module, "__all__", ()), *vars(module).get("_LATER", ()), *written(module)})
 
 
 def written(module: ModuleType) -> set[str]:

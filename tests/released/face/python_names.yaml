@@ -308,6 +308,8 @@ effectlog.agents.tool_call_key: (*_args, **_kwargs)
 effectlog.blocking.join: (runs)
 effectlog.blocking.sleep: (key, duration)
 effectlog.blocking.sleep_until: (key, when)
+effectlog.carry: (variable, *, compare=True)
+effectlog.caused_by: (*causes)
 effectlog.clients.failures.CARD_DECLINED_STRIPE: errors to catch
 effectlog.clients.failures.NOT_SENT: errors to catch
 effectlog.clients.failures.NOT_SENT_AIOHTTP: errors to catch
@@ -366,6 +368,9 @@ effectlog.clients.stripe.request_options: (**options)
 effectlog.clock.Clock:
   is: [Protocol]
   programs write: boot(); identity; monotonic(); wall()
+effectlog.codec.StoredValue:
+  is: [dataclass]
+  made: (type_name, value)
 effectlog.codec.register: (cls, *aliases, encode=None, decode=None, subclasses=False)
 effectlog.current_attempt: ()
 effectlog.current_log: ()
