@@ -208,8 +208,11 @@ def _query(function: Callable[[], T]) -> T:
 
 async def off_loop(function: Callable[..., T], *args: Any) -> T:
     """Call a blocking function of this module on the thread that Django's async queries use."""
-    from asgiref.sync import sync_to_async
+    from asgiref.sync import SyncToAsync, sync_to_async
 
+    outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
+    if outer not in (None, asyncio.get_running_loop()) and outer.is_running():
+        return function(*args)  # A sync view has called ``asyncio.run``, so that thread is this one.
     return await sync_to_async(function)(*args)
 
 

@@ -1,17 +1,19 @@
 """Imports each app's ``tasks`` module, and gives each attempt its database connections and its locale."""
 
+import asyncio
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-from asgiref.sync import SyncToAsync, ThreadSensitiveContext
+from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.apps import AppConfig
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
 from effectlog._core.context import hooked_thread, hooks
+from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
 from effectlog.django.project import get_log, open_before_locking, test_logs, under_test
 from effectlog.django.testing import lending
@@ -50,6 +52,10 @@ def _close_new_connections() -> Iterator[None]:
 @contextmanager
 def _own_orm_thread() -> Iterator[None]:
     """Give ``sync_to_async`` one thread per attempt, as Django does per request."""
+    loop = asyncio.get_running_loop()
+    if any(task and task.get_loop() is loop for task in list(blocked)):
+        locale.unshare_locals()
+        AsyncToSync.executors.current = None  # asgiref would choose the thread that waits in ``log.sync``.
     with hooked_thread() as thread:
         SyncToAsync.context_to_thread_executor[context := ThreadSensitiveContext()] = thread
         SyncToAsync.thread_sensitive_context.set(context)  # Even if the attempt inherits a request's.

@@ -24,13 +24,17 @@ def _active() -> list[Any]:
     return [translation.get_language(), getattr(zone, "key", None) or getattr(zone, "zone", zone)]
 
 
+def unshare_locals() -> None:
+    """Copy the values of asgiref's ``Local``. Version 3.8 shares them with the caller and other attempts."""
+    for variable, values in copy_context().items():
+        if variable.name == "asgiref.local" and type(values) is dict:
+            variable.set(values.copy())
+
+
 @contextmanager
 def entered(stored: list[Any]) -> Iterator[None]:
     """Activate the stored locale. The thread or the context ends with the body, so nothing is restored."""
-    for variable, values in copy_context().items():
-        # asgiref 3.8 changes these in place, which would reach the caller and other attempts.
-        if variable.name == "asgiref.local" and type(values) is dict:
-            variable.set(values.copy())
+    unshare_locals()
     if not stored:
         translation.deactivate()
         timezone.deactivate()

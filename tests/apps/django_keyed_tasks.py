@@ -77,6 +77,11 @@ async def speak_async(name, text=""):
     return [*await sync_to_async(locale)(), str(text)]
 
 
+@durable_task(key="{text}")
+async def echo(text):
+    return text
+
+
 @effect(key="cancel")
 def cancel():
     SENT.append(locale())

@@ -1,10 +1,11 @@
 """Tests of plain calls that ``manage.py test shop.plain`` runs. They prepare nothing for effectlog."""
 # ruff: noqa: PT027 - Django runs these, without pytest
 
+import asyncio
 import warnings
 from contextvars import ContextVar
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db import transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase, override_settings
 from django.utils import timezone, translation
@@ -154,6 +155,16 @@ class Locale(SimpleTestCase):
                 keyed.speak("c")
         assert caught == []
         assert keyed.locale() == ["Ja", "Asia/Tokyo"]
+
+
+@override_settings(EFFECTLOG={"CARRY_LOCALE": False})
+class InASyncViewUnderAsgi(SimpleTestCase):
+    async def test_an_undo_does_not_wait_for_the_views_thread(self):
+        with self.assertRaises(keyed.Declined):
+            await sync_to_async(keyed.trip)()
+
+    async def test_the_view_may_run_a_loop_of_its_own(self):
+        assert await sync_to_async(asyncio.run)(keyed.echo("a")) == "a"
 
 
 class AfterTheCommit(TestCase):

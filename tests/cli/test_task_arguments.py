@@ -41,6 +41,15 @@ async def test_a_repeated_key_gives_the_first_run_and_other_arguments_are_refuse
     assert first.out.strip() in other.err
 
 
+def test_a_repeat_names_the_key_that_the_task_declares(terminal):
+    (terminal.folder / "keyed_app.py").write_text(
+        "import effectlog\n@effectlog.durable_task(key='order:{number}')\ndef pay(number): ...\n"
+    )
+    first, again = (terminal("enqueue", "keyed_app:pay", "[7]") for _ in range(2))
+    assert again.out == first.out
+    assert "key 'order:7' already has a run" in again.err
+
+
 async def test_an_event_reaches_its_subscriber_from_a_process_that_knows_no_task(terminal):
     with terminal.worker():
         emitted = terminal("emit", "order.placed", json.dumps({"name": "Ada"}), "--key", "o-1", "--json")
