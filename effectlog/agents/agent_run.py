@@ -217,7 +217,7 @@ def _refusal_text(attempt: Attempt, key: str, error: BaseException) -> str | Non
 
 def _refusal_of_run(attempt: Attempt, error: RunFailed) -> str:
     """Return the refusal that ended a tool's own run. Raise the error if the run ended for another reason."""
-    message = as_run_failed(error).message  # That of a plain call's error is the task's own.
+    message = cast("RunFailed", as_run_failed(error)).message  # A plain call's error has the task's own.
     run = attempt.engine.call(attempt.engine.store.get(error.run_id)).result()
     if run is not None and not any(effect.unsettled for effect in run.effects):
         if error.type_name == type_name(EffectRejected):
