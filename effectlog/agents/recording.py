@@ -6,7 +6,7 @@ import functools
 import inspect
 import keyword
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Literal, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, TypeAlias, cast
 
 from effectlog._base.model import Policy
 from effectlog._core.context import current_attempt, watched_keys
@@ -156,6 +156,8 @@ def _wrapped(function: object) -> object:
 
 
 def by_once(task: Any) -> Callable[..., Any]:
-    """Return a function that runs the task by ``once``, under a key that no other tool call has."""
+    """Return a function that runs the task by ``once``, under its own key or else one of this tool call."""
+    if task.spec.key is not None:
+        return cast("Callable[..., Any]", task)
     key = f"{current_attempt().run_id}/{tool_call_key()}"
     return lambda *args, **kwargs: task.once(key, *args, **kwargs)

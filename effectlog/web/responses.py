@@ -36,8 +36,8 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     """Make the application answer the errors of ``IdempotencyKey`` and ``once`` with problem+json.
 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
-    403 (rejected), 410 (cancelled), 500 (failed) and 503 (store unavailable). If the application has a handler
-    for the error that a task with ``key=`` has raised, that handler answers in place of the 500.
+    403 (rejected), 410 (cancelled), 500 (failed) and 503 (store unavailable). If the application has a
+    handler for the error that a task with ``key=`` has raised, that handler answers in place of the 500.
 
     Args:
         app: a FastAPI or Starlette application that has not started. A mounted one needs its own call.
