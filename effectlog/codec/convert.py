@@ -20,6 +20,7 @@ import msgspec
 
 from effectlog._base.written_numbers import Written
 from effectlog.codec.classes import (
+    REGISTER,
     RefusalError,
     classes_in,
     field_names,
@@ -228,7 +229,8 @@ def _instance(cls: type, value: object) -> object:
         return build(cls, convert(value, _taken_by(build)))
     if is_pydantic(cls):
         return getattr(cls, "model_validate")(value)  # noqa: B009 - untyped without pydantic
-    raise ValueError(f"expected {type_name(cls)}, got {type_name(type(value))}")
+    cure = "" if is_storable(cls) or cls.__module__ == "builtins" else f"; to build it from JSON, {REGISTER}"
+    raise ValueError(f"expected {type_name(cls)}, got {type_name(type(value))}{cure}")
 
 
 def _taken_by(decode: Callable[..., Any]) -> Any:

@@ -87,6 +87,12 @@ def find_class(name: str) -> Any:
     module, _, qualified = name.partition(":")
     found: Any = sys.modules["stripe"]
     for part in (*module.split(".")[1:], *qualified.split(".")):
-        found = found if part.startswith("_") else getattr(found, part, None)
+        home = (
+            getattr(found, "__module__", None) if isinstance(found, type) else getattr(found, "__name__", "")
+        )
+        if str(home).partition(".")[0] != "stripe":  # Another module's attribute may import anything.
+            found = None
+        elif not part.startswith("_"):
+            found = getattr(found, part, None)
     # Releases add and drop the classes of nested fields, which have no behaviour.
     return sys.modules["stripe"].StripeObject if found is None and "." in qualified else found

@@ -9,6 +9,7 @@ import json
 import subprocess
 import sys
 import threading
+import types
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import TYPE_CHECKING, Any
 
@@ -322,3 +323,13 @@ def test_a_command_resolves_and_shows_an_effect_that_returns_a_stripe_object(
     assert len(server.seen) == 1
     assert json.loads(run(command, "show", run_id, "--json", "--store", store))["result"] == INTENT
     assert '"id": "pi_1"' in run(command, "show", run_id, "--store", store)
+
+
+def test_a_stored_name_doesnt_lead_out_of_stripe(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked: list[str] = []
+    other = types.ModuleType("other")
+    other.__getattr__ = asked.append  # type: ignore[method-assign]
+    monkeypatch.setattr(stripe, "other", other, raising=False)
+    with pytest.raises(DecodingError):
+        JsonCodec().decode(b'{"!":"custom","c":"stripe.other:Lazy","v":[{},{}]}')
+    assert asked == []

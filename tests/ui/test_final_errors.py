@@ -1,12 +1,16 @@
-"""Danger: the page offers a retry that would only replay a ``final=`` error."""
+"""Danger: the page offers a retry that would only replay a ``final=`` error, or trusts safe text."""
 
 from __future__ import annotations
 
+import contextlib
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from markupsafe import Markup
 
-from effectlog import Retry, RunFailed, durable_task, effect
+from effectlog import Retry, RunFailed, RunHeld, durable_task, effect, fact
+from effectlog._tools.doctor.examination import examine
 
 if TYPE_CHECKING:
     from effectlog import EffectLog
@@ -31,3 +35,27 @@ async def test_a_retry_is_offered_only_if_it_could_help(log: EffectLog, desk: An
     for path in ("/", f"/runs/{failed.value.run_id}"):
         text = (await desk().get(path)).text
         assert ("/retry" in text, "a new run" in text) == (not final, final)
+    health = await examine(log.run_service, timedelta(days=1))
+    assert ("A retry won't help 1 of" in " ".join(health.problems)) == final
+
+
+@effect(key="render", approval="Send {text}?", approval_if=lambda text: "ask" in text)
+def render(text: Any) -> Any:
+    return [text] if "list" in text else text
+
+
+@durable_task
+def shows(text: Any) -> Any:
+    fact("f", lambda: text)
+    return render(text)
+
+
+@pytest.mark.parametrize("kind", ["plain", "list", "ask"])
+async def test_safe_text_is_escaped_on_the_page(log: EffectLog, desk: Any, kind: str) -> None:
+    run = await log.enqueue(shows, Markup("<blink>{}").format(kind))
+    async with log.worker():
+        with contextlib.suppress(RunHeld):
+            await run.result(10)
+    pages = [(await desk().get(path)).text for path in ("/", f"/runs/{run.id}")]
+    assert "&lt;blink" in pages[1]
+    assert "<blink" not in "".join(pages)

@@ -151,7 +151,8 @@ def _unstored(attempt: Attempt, effect: EffectRow) -> Any:
         command = effect_command("resolve", run_id, key, "--applied JSON --by YOU")
         message = (
             f"effect {key!r} of run {run_id} was completed, and the task uses its result, which could not be "
-            f"stored: {effect.result_error}. It is not sent again; supply the value with '{command}'"
+            f"stored: {effect.result_error}. It is not sent again. If the effect is declared to return a "
+            f"class that can't be stored, register that first; then supply the value with '{command}'"
         )
         return attempt.misuse(EncodingError(message, path="result", type_name="", effect_key=key))
 

@@ -35,7 +35,6 @@ from effectlog._base.model import (
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason
-from effectlog._core.attempt.stand_in import refuse_stand_ins
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
@@ -97,7 +96,7 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
         return None
     if attempt.stand_ins and stop_reason is StopReason.OVER and body.error is not None:
         try:
-            refuse_stand_ins(body.error.args)
+            attempt.refuse_stand_ins(body.error.args)
         except EncodingError as error:
             attempt.misused = error
     if attempt.misused is not None:
@@ -242,7 +241,7 @@ def _how_to_wait(name: str, task: TaskSpec) -> str:
 def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
     try:
         if attempt.stand_ins:
-            refuse_stand_ins(value)
+            attempt.refuse_stand_ins(value)
         what = f"the result of task {attempt.task.name} takes"
         data = attempt.runtime.stored(value, what, path="result")
     except EncodingError as error:

@@ -6,8 +6,9 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import UNREADABLE_HERE, RunState
-from effectlog._base.printable import counted, moment, sent_by_retry, shell_word, size, span
+from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_retry, shell_word, size, span
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog._core.features.children.tree import aftermath_among
 from effectlog._core.features.children.wait import any_ring
@@ -193,13 +194,19 @@ async def examine(log: RunService, since: timedelta) -> Health:
         paused=tuple(row.task for row in all_schedules if row.paused),
         schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
     )
-    found.problems.extend(problems(found, now, _since_option(since)))
+    final = await _count_final(log, failed_after) if dead_letters else 0
+    found.problems.extend(problems(found, now, _since_option(since), final))
     return found
 
 
 async def _count_undone(log: RunService, failed_after: float) -> int:
     newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
     return len(await undos_of(log, (run for run in newest if (run.finished_at or 0.0) >= failed_after)))
+
+
+async def _count_final(log: RunService, failed_after: float) -> int:
+    newest = [run.row for run in await log.find(RunFilter(RunState.FAILED, limit=_DEAD))]
+    return sum(is_final(run.error) for run in newest if (run.finished_at or 0.0) >= failed_after)
 
 
 def _since_option(span: timedelta) -> str:
@@ -364,7 +371,7 @@ _STEPPED = 60.0
 """
 
 
-def problems(found: Health, now: float, since: str = "7d") -> list[str]:
+def problems(found: Health, now: float, since: str = "7d", final: int = 0) -> list[str]:
     """Return the problems that need an operator, most urgent first.
 
     ``now`` is the store's wall-clock time. ``since`` is the maximum age of dead letters, such as ``7d``.
@@ -373,7 +380,7 @@ def problems(found: Health, now: float, since: str = "7d") -> list[str]:
         _held(found),
         _stuck(found),
         about_unreadable(found.unreadable),
-        _dead_letters(found, since),
+        _dead_letters(found, since, final),
         _ring(found),
     ]
     noted += (
@@ -403,7 +410,7 @@ def _held(found: Health) -> str:
     return f"{text}; after an outage, 'effectlog ask' and 'effectlog reconcile' resolve many doubts at once"
 
 
-def _dead_letters(found: Health, since: str) -> str:
+def _dead_letters(found: Health, since: str, final: int) -> str:
     count = sum(found.dead_letters.values())
     if not count:
         return ""
@@ -413,6 +420,8 @@ def _dead_letters(found: Health, since: str) -> str:
         f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
         f"{sent_by_retry(found.dead_in_doubt)}"
     )
+    if final:
+        text += f". A retry won't help {final:,} of the newest, where {ONLY_REPLAYED}"
     if found.dead_undone:
         text += f". Undo has begun for {found.dead_undone:,} of the newest; those are over, and a retry skips them"
     return text if found.aftermath is None else f"{text}. But look first: {found.aftermath}"

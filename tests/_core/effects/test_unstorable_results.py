@@ -18,6 +18,7 @@ from click.testing import CliRunner
 
 from effectlog import (
     Applied,
+    DecodingError,
     EffectLog,
     EffectLogWarning,
     Retry,
@@ -30,7 +31,7 @@ from effectlog import (
     signal,
 )
 from effectlog.cli.main import command_line
-from effectlog.codec import JsonCodec
+from effectlog.codec import JsonCodec, convert, register
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -289,6 +290,35 @@ async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
         await run.retry()
         assert await run.result(10) == "by hand"
     assert sent == ["odd"]
+
+
+async def test_a_declared_class_is_registered_before_its_value_is_supplied(log: EffectLog) -> None:
+    class Ticket:
+        def __init__(self, number: int) -> None:
+            self.number = number
+
+    def book() -> Any:
+        return Ticket(7)
+
+    book.__annotations__["return"] = Ticket
+    booking = effect(key="book")(book)
+
+    @durable_task(retry=AGAIN)
+    def order() -> Any:
+        ticket = booking()
+        first_attempt_fails()
+        return ticket.number
+
+    run = await log.enqueue(order)
+    async with log.worker():
+        with pytest.raises(RunFailed, match="register that first; then supply the value"):
+            await run.result(10)
+        with pytest.raises(DecodingError, match=r"to build it from JSON, call effectlog\.codec\.register"):
+            convert(7, Ticket)
+        register(Ticket, encode=lambda ticket: ticket.number, decode=Ticket)
+        await log.resolve(run.id, "book", Applied(7), by="ann")
+        await run.retry()
+        assert await run.result(10) == 7
 
 
 async def test_an_argument_without_a_fingerprint_fails_the_run_at_once(log: EffectLog) -> None:
