@@ -225,7 +225,7 @@ def _halves(error: BaseException) -> tuple[BaseException | None, Original | None
     return vars(type(error)).get(_JOINED) or (None, None)
 
 
-def as_run_failed(error: BaseException) -> BaseException:
+def as_run_failed(error: X) -> X | RunFailed:
     """Return the plain RunFailed behind an error that also has its task's class, or else the error."""
     ours, _ = _halves(error)
     return ours if isinstance(ours, RunFailed) else error

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 class _Headers(dict[str, Any]):
     """Replaces a library's class for headers, and ignores case as that does."""
 
-    get, __contains__ = Mapping.get, Mapping.__contains__
+    get, __contains__ = Mapping.get, Mapping.__contains__  # type: ignore[assignment]  # These use __missing__.
 
     def __missing__(self, name: str) -> Any:
         return {key.lower(): text for key, text in self.items()}[name.lower()]

@@ -147,7 +147,7 @@ class Run(Generic[R_co]):
     def _value(self, end: RunEnd) -> R_co:
         returns = Any if self._returns is None else self._returns.value
         try:
-            value: R_co = self._log.codec.decode(end.result or b"null", returns)
+            value = self._log.codec.decode(end.result or b"null", returns)
         except DecodingError as error:
             if (attempt := attempt_or_none()) is not None:
                 release_if_unknown(cast("Attempt", attempt), error, f"the result of run {self.id}")
@@ -164,7 +164,7 @@ class Run(Generic[R_co]):
                 path="",
                 type_name=found,
             )
-        return value
+        return cast("R_co", value)
 
     def _outcome(self, end: RunEnd) -> R_co:
         if end.state is RunState.SUCCEEDED:

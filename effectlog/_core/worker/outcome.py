@@ -97,8 +97,8 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
     if attempt.stand_ins and stop_reason is StopReason.OVER and body.error is not None:
         try:
             attempt.refuse_stand_ins(body.error.args)
-        except EncodingError as error:
-            attempt.misused = error
+        except EncodingError as used:
+            attempt.misused = used
     if attempt.misused is not None:
         used_at = "" if body.error is None else describe(body.error).traceback
         info = replace(describe(attempt.misused), traceback=used_at)
