@@ -29,6 +29,8 @@ _FAMILIES = {
     "stripe._stripe_object.StripeObject": stripe_objects.OBJECT,
     "django.utils.functional.Promise": plain_like.LAZY_TEXT,
     "rest_framework.exceptions.ErrorDetail": plain_like.TEXT_WITH_CODE,
+    "rest_framework.utils.serializer_helpers.ReturnDict": classes.Form(dict),  # As the library pickles them.
+    "rest_framework.utils.serializer_helpers.ReturnList": classes.Form(list),
     "pydantic.networks._BaseUrl": plain_like.TEXT,
     "pydantic.networks._BaseMultiHostUrl": plain_like.TEXT,
     "pydantic_core._pydantic_core.Url": plain_like.TEXT,
@@ -36,16 +38,8 @@ _FAMILIES = {
 }
 _RESPONSES = ("requests.models.Response", "httpx.Response", "httpx2.Response")
 
-_IMPORTED_TO_REPLAY = {
-    "stripe",
-    "requests.models",
-    "httpx",
-    "httpx2",
-    "markupsafe",
-    "django.utils.safestring",
-}
-_IMPORTED_TO_REPLAY |= {"pydantic.networks", "pydantic_core._pydantic_core"}
-"""The only modules that decoding imports. A program may import one inside an effect that a replay skips."""
+_LOADED_LATE = ("django.utils.safestring", "pydantic.networks")
+"""Modules that their libraries load at first use. Decoding loads one if the program has its library."""
 
 stored_classes: set[type] = set()
 """The classes whose instances this process has stored in a form that may leave something out."""
@@ -67,14 +61,13 @@ def _own_form(cls: type) -> Form | None:
     return next(filter(None, found), None) or plain_like.subclass_form(cls)
 
 
-def stored_class(name: str, annotation: Any, *, may_import: bool) -> type | None:
+def stored_class(name: str, annotation: Any) -> type | None:
     """Return the class that is stored under ``name``, or None if this process lacks it."""
     if (cls := classes.known(name, annotation)) is not None:
         return cls
     module = "stripe" if name.startswith("stripe.") else name.partition(":")[0]
-    if may_import and module in _IMPORTED_TO_REPLAY:
-        with suppress(ImportError):
-            import_module(module)
+    if module in _LOADED_LATE and sys.modules.get(module.partition(".")[0]) is not None:
+        import_module(module)
     is_stripe = module == "stripe" and sys.modules.get(module) is not None
     found = stripe_objects.find_class(name) if is_stripe else classes.known(name, annotation)
     return found if isinstance(found, type) else None

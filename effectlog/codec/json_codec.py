@@ -546,15 +546,15 @@ class _Untagger:
         """Decode an instance of a class that has a form."""
         before = self._left_stored
         name, stored, showing = node["c"], self.untag(node["v"]), _showing.get()
-        cls = forms.stored_class(name, self._annotation, may_import=not showing)
+        cls = forms.stored_class(name, self._annotation)
         form = None if cls is None else forms.form_of(cls)
         if showing and (form is None or form.queries or self._left_stored > before):
             self._left_stored += 1
             return StoredValue(name, forms.readable(name, stored))
         if form is None or form.decode is None:
             raise RefusalError(
-                "this process lacks the class or its decode=: import the module that defines the class, and "
-                "the one that passes it to effectlog.codec.register",
+                "this process lacks the class or its decode=: import its library at the top of a module, not "
+                "inside a function, and any module that passes the class to effectlog.codec.register",
                 name,
                 unknown_tag=True,
             )

@@ -7,6 +7,7 @@ the test advances. ``crash_matrix`` provides the function of the same name.
 
 from __future__ import annotations
 
+import sys
 from contextlib import ExitStack
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -19,6 +20,12 @@ if TYPE_CHECKING:
 
     from effectlog import EffectLog
     from effectlog.testing import CountingDestination, MovableClock
+
+
+def pytest_runtest_setup() -> None:
+    """Give each test of a Django project an empty store, also a test without a database fixture."""
+    if project := sys.modules.get("effectlog.django.project"):
+        project.empty_test_store()
 
 
 @pytest.fixture

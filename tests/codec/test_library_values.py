@@ -265,7 +265,7 @@ async def test_the_page_shows_such_values_and_escapes_safe_text(tmp_path: Path) 
 # --- Other processes ----------------------------------------------------------------------------------------
 
 
-def test_only_a_replay_imports_the_library_and_a_display_needs_none(server: Any) -> None:
+def test_decoding_imports_no_library_and_a_display_needs_none(server: Any) -> None:
     values = [
         stripe.PaymentIntent.create(amount=1),
         stripe.checkout.Session.construct_from({"id": "cs_1"}, None),
@@ -277,15 +277,51 @@ def test_only_a_replay_imports_the_library_and_a_display_needs_none(server: Any)
     ]
     program = """
 import json, sys
+from effectlog import DecodingError
 from effectlog._core.runs.records import jsonable
 from effectlog.codec import JsonCodec, decode_to_show
 stored = sys.argv[1].encode()
 shown = jsonable(decode_to_show(JsonCodec(), stored))
+try:
+    JsonCodec().decode(stored)
+    sys.exit("decoded without the libraries")
+except DecodingError as error:
+    assert error.unknown_tag and "import its library at the top of a module" in str(error)
 assert not {"stripe", "httpx", "requests", "django", "markupsafe", "pydantic"} & sys.modules.keys()
+import stripe, httpx, requests, django, markupsafe, pydantic
 print(json.dumps([shown, [type(value).__name__ for value in JsonCodec().decode(stored)]]))
 """
     shown, names = json.loads(run(program, codec.encode(values).decode()))
     assert (shown, names) == (jsonable(values), [type(value).__name__ for value in values])
+
+
+def test_a_repeated_validation_error_of_rest_framework_is_answered_like_the_first() -> None:
+    program = """
+import django
+from django.conf import settings
+settings.configure()
+django.setup()
+from rest_framework import exceptions, serializers, views
+from effectlog import EffectLog, Retry, durable_task
+
+class Order(serializers.Serializer):
+    cents = serializers.IntegerField()
+
+@durable_task(key="{many}", retry=Retry(max_attempts=1))
+def check(many):
+    Order(data=[{}] if many else {}, many=many).is_valid(raise_exception=True)
+
+with EffectLog(":memory:"):
+    for many in (False, True):
+        for call in (check.__wrapped__, check, check):
+            try:
+                call(many)
+            except exceptions.ValidationError as error:
+                print(views.exception_handler(error, {}).status_code, error.get_full_details())
+"""
+    lines = run(program).splitlines()
+    assert lines == [lines[0]] * 3 + [lines[3]] * 3
+    assert all(line.startswith("400") and "'code': 'required'" in line for line in lines)
 
 
 SHOP = """

@@ -657,6 +657,10 @@ def bound(task: TaskSpec, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> d
     except TypeError as error:
         name = short_name(task.function)
         hint = hint_for_call(name, kwargs, task.signature.parameters, CALL_OPTIONS)
+        if task.key is not None and hasattr(task.function, "__wrapped__") and "missing" in str(error):
+            hint += (
+                "; if a decorator supplies that argument, put @durable_task on a function that calls this one"
+            )
         raise TypeError(f"{name}() {error}{hint}") from None
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import subprocess
 import sys
@@ -236,6 +237,16 @@ def test_a_bad_key_or_call_records_nothing(opened: EffectLog) -> None:
     with pytest.raises(TypeError, match="missing a required argument: 'order'"):
         pay()
     assert keys(opened) == []
+
+
+def test_a_decorator_that_supplies_an_argument_is_refused_with_a_cure(opened: EffectLog) -> None:
+    @functools.wraps(charge)
+    def supplied() -> str:
+        return charge("A")
+
+    with pytest.raises(TypeError, match="put @durable_task on a function that calls this one"):
+        durable_task(key="one", name="supplied")(supplied)()
+    assert durable_task(key="one")(lambda: supplied())() == "ch_A"  # noqa: PLW0108
 
 
 def test_the_wrapped_function_stays_plain(opened: EffectLog) -> None:
