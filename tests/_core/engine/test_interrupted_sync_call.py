@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from effectlog._core.runs.callers_thread import BlockedCaller
 from effectlog._core.sync import Portal
 
 if TYPE_CHECKING:
@@ -37,7 +38,7 @@ def is_interrupted_before_the_wait(portal: Portal, line: int, *, begun_first: bo
     def trace(frame: FrameType, event: str, _: object) -> Any:
         nonlocal left, submitting, waits
         submitting |= frame.f_code is asyncio.run_coroutine_threadsafe.__code__
-        waits |= frame.f_code is Future.result.__code__
+        waits |= frame.f_code is BlockedCaller.result_of.__code__
         # An exception from a trace function can skip the release of a lock, as that of a signal can't.
         if frame.f_code.co_filename in (threading.__file__, Future.result.__code__.co_filename) and not waits:
             return None
