@@ -207,7 +207,9 @@ def _query(function: Callable[[], T]) -> T:
 
 
 async def off_loop(function: Callable[..., T], *args: Any) -> T:
-    """Call a blocking function of this module on the thread that Django's async queries use."""
+    """Call a function that may query on the thread that Django's async queries use, if Django is set up."""
+    if not getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False):
+        return function(*args)
     from asgiref.sync import SyncToAsync, sync_to_async
 
     outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)

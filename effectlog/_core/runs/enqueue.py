@@ -10,6 +10,8 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
+from msgspec.structs import replace
+
 from effectlog._base.printable import shown
 from effectlog._base.validation import encoded_within
 from effectlog._core import carried, telemetry
@@ -99,9 +101,11 @@ class Enqueuer:
         """
         spec, attempt = spec_of(task), attempt_or_none()
         with telemetry.producing("enqueue", spec.name, self._runtime.store.name, attempt) as producer:
-            if (command := prepared) is None:
+            if prepared is None:
                 (command,) = await self.commands([(task, args, kwargs)], attempt, producer.trace)
-            command.runs[0].trace = producer.trace
+            else:  # A test's transaction commits after the attempt that has prepared the call.
+                command = replace(prepared, fence=_fence_of(attempt))
+                command.runs[0].trace = producer.trace
             await self.check_moved(spec, command, into)
             (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
             run = self.handle(spec, command, outcome, attempt)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from effectlog._base.error_info import attributes_of
 from effectlog._base.user_warnings import warn
@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.engine.engine import Runtime
-
-T = TypeVar("T")
 
 
 class PlainCall:
@@ -68,11 +66,11 @@ class PlainCall:
         if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
             attempt.unawaited.pop(id(self), None)
         try:
-            with await _off_loop(self._beside_django):
+            with await orm_rows.off_loop(self._beside_django):
                 stored = await self._once()
         except (DecodingError, RunFailed) as error:
-            return self._outcome(await _off_loop(self._catch_up, None), None, error)
-        return self._outcome(await _off_loop(self._catch_up, stored), stored, None)
+            return self._outcome(await orm_rows.off_loop(self._catch_up, None), None, error)
+        return self._outcome(await orm_rows.off_loop(self._catch_up, stored), stored, None)
 
     def _catch_up(self, stored: object) -> Returned | None:
         """Show the caller what the task has done to its arguments. Return what a body has left here."""
@@ -149,8 +147,3 @@ def _stand_in(error: DecodingError) -> StandIn:
     if attempt is None:
         return StandIn(f"run {run_id}", used)
     return attempt.stand_ins.setdefault(run_id, StandIn(f"run {run_id}", lambda: attempt.misuse(used())))
-
-
-async def _off_loop(function: Callable[..., T], *args: object) -> T:
-    """Call the function on the thread that has the caller's Django connections, if there can be any."""
-    return await orm_rows.off_loop(function, *args) if "django.db" in sys.modules else function(*args)

@@ -55,10 +55,7 @@ def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
         return c.Refused(c.Refusal.CANCELLING, run.state)
     effect = working_set.effects.get((run.id, command.key))
     stands, asked = standing(working_set, run.id, command.key, effect)
-    in_force = stands in (ApprovalStatus.OPEN, ApprovalStatus.APPROVED, ApprovalStatus.FREE)
-    if in_force and asked is not None and differing(question_of(asked), command.question) == [SHOWN]:
-        working_set.add_mark(MarkRow(run.id, MarkKind.VOID, asked.key, None, working_set.now))
-        stands = ApprovalStatus.VOID
+    stands = _void_if_outdated(working_set, stands, asked, command.question)
     match stands:
         case ApprovalStatus.FREE:
             return c.Done()
@@ -75,6 +72,17 @@ def ask(working_set: WorkingSet, command: c.Ask) -> c.Outcome:
             return c.Done() if approved else c.MarkStored(asked, run.state, working_set.now)
         case _:
             return c.MarkStored(_put(working_set, run, command, asked), run.state, working_set.now)
+
+
+def _void_if_outdated(
+    working_set: WorkingSet, stands: ApprovalStatus, asked: MarkRow | None, now: Question
+) -> ApprovalStatus:
+    """Void a question or an approval that differs only in what it showed. Return the resulting status."""
+    in_force = stands in (ApprovalStatus.OPEN, ApprovalStatus.APPROVED, ApprovalStatus.FREE)
+    if not in_force or asked is None or differing(question_of(asked), now) != [SHOWN]:
+        return stands
+    working_set.add_mark(MarkRow(asked.run_id, MarkKind.VOID, asked.key, None, working_set.now))
+    return ApprovalStatus.VOID
 
 
 def _put(working_set: WorkingSet, run: RunRow, command: c.Ask, before: MarkRow | None) -> MarkRow:

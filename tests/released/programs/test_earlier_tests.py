@@ -39,7 +39,11 @@ SINCE_SECOND = {
     "test_the_store_is_asked_once_in_a_while_however_many_ask": "it sets a constant of the inside",
     "test_who_lacks_the_extra_is_told_how_to_install_it": "no index has the package",
 }
-DIFFERENT = {SECOND: SINCE_SECOND, THIRD: {}}
+SINCE_BOTH = {"test_an_error_of_the_codec_itself_does_not_send_it_again": "the first attempt gets the value"}
+SINCE_THIRD = {
+    "test_nobody_is_told_to_retry_what_every_attempt_sees_again": "RunFailed advises no retry either"
+}
+DIFFERENT = {SECOND: SINCE_SECOND | SINCE_BOTH, THIRD: SINCE_THIRD | SINCE_BOTH}
 """For each released build, the tests of what differs on purpose today, and why."""
 STEADIED = {
     "test_the_help_answers_at_once",
@@ -85,6 +89,8 @@ REWORDED = {
     "is no EffectLog": "is not an EffectLog",
     "its answer, as JSON": "its result, as JSON",
     "its key is no text": "its key must be a string",
+    "it has name=, aliases=": "it has key=, name=, aliases=",
+    r"has none.*log\.run": "has none.*EFFECTLOG_STORE",
     "itself and its arguments apart": "itself, followed by its arguments",
     "kept locked by somebody else": "locked by another session",
     "kept, and not asked for yet": "stored, but not awaited yet",

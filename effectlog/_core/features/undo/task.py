@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-import sys
 import threading
 from concurrent.futures import Future
 from functools import cache, lru_cache, partial
@@ -138,7 +137,7 @@ async def _undo_all() -> dict[str, list[str]]:
         for effect in left:
             find = partial(_call_for, attempt, effect, stored.get(effect.key), unspent, earlier)
             # The undo's key may read a field of a Django row, which takes a query.
-            call, by_body = await orm_rows.off_loop(find) if "django.db.models" in sys.modules else find()
+            call, by_body = await orm_rows.off_loop(find)
             if by_body is not None:
                 del unspent[by_body.key]
                 fates |= {effect.key: "undone", by_body.key: _SPENT}

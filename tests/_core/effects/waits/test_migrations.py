@@ -143,7 +143,7 @@ async def _holds_what_was_there(log: EffectLog) -> None:
 
 
 def _before(dialect: str) -> tuple[Any, ...]:
-    return tuple(migration for migration in migrations(dialect) if migration[0] <= BEFORE)
+    return tuple(migration for migration in migrations(dialect) if abs(migration[0]) <= BEFORE)
 
 
 def _before_children(dialect: str) -> tuple[Any, ...]:
