@@ -33,7 +33,7 @@ from effectlog._core.effects.doubt import (
 )
 from effectlog._core.effects.fallbacks import caller, check_fallback
 from effectlog._core.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
-from effectlog._core.effects.loaded_rows import Loaded
+from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.recorded import Recorded, confirm
 from effectlog._core.effects.sync_or_async import (
     Commit,
@@ -48,7 +48,6 @@ from effectlog._core.effects.transactional import InvokeWithin, after_rollback, 
 from effectlog._core.features.approvals.ask import ask_first, check_unchanged
 from effectlog._core.features.limits.slots import is_stale, limit_of, wait_for_slot
 from effectlog._core.keys import OtherSecretError, operation_id
-from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import EncodingError, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.rows import RequestClock
@@ -207,7 +206,7 @@ class Call(CallState):
         self.attempt.warn_repeated(self.call)
         self.attempt.observer.replayed(effect)
         value = recorded_result(self.attempt, self.spec, effect)
-        return await Loaded(self.attempt, value) if effect.result is not None and rows_in(value) else value
+        return await loaded(self.attempt, value) if effect.result is not None else value
 
     def _next_step(self, effect: EffectRow | None) -> NextStep:
         try:

@@ -22,10 +22,9 @@ from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import Request
 from effectlog._core.effects.doubt_policy import contract_of
 from effectlog._core.effects.error_fields import CAUSE, read_fields
-from effectlog._core.effects.loaded_rows import Loaded
+from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.keys import Seals, differing, is_same_function
 from effectlog.codec import convert, declared, for_first_caller, misfit
-from effectlog.codec.orm_rows import rows_in
 from effectlog.errors import (
     ConfigurationError,
     DecodingError,
@@ -328,8 +327,7 @@ class CallState:
         original = read_fields(fields, self.attempt.runtime.codec)
         attempt, spec, kept = self.attempt, self.spec, vars(original.error) if original else {}
         cause = kept.pop(CAUSE, None)
-        if rows_in(kept):
-            await Loaded(attempt, kept)
+        await loaded(attempt, kept)
         failed = declared_failure(error, spec.final, attempt.run_id, self.call.key, original)
         failed.__cause__ = cause
         names = ("", *(kind.__name__ for kind in type(failed).__mro__[1:]))

@@ -16,6 +16,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+async def loaded(attempt: Attempt, value: T) -> T:
+    """Return the value, as one of a call's steps. Only a value with rows takes an operation."""
+    return await Loaded(attempt, value) if rows_in(value) else value
+
+
 class Loaded(Operation[T]):
     """Return the value once its rows are loaded.
 

@@ -19,7 +19,7 @@ from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
 from effectlog._core.effects.journal import release_if_unknown
-from effectlog._core.effects.loaded_rows import Loaded
+from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
 from effectlog._core.effects.recorded import Recorded, confirm
 from effectlog._core.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
@@ -70,7 +70,7 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             return await _sleep(attempt, call)
         case SignalCall():
             refuse_beside(attempt, call.what, call.length)
-            return await Loaded(attempt, await _SignalWait(attempt, call).run())
+            return await loaded(attempt, await _SignalWait(attempt, call).run())
         case EndsCall():
             return await wait_for_ends(attempt, call)
 
@@ -99,7 +99,7 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
             attempt.waits.unconfirmed = receipt  # Waiting here would block the worker's loop.
         return for_first_caller(value, attempt.runtime.codec.decode(data))
     try:
-        return await Loaded(attempt, attempt.runtime.codec.decode(mark.value or b""))
+        return await loaded(attempt, attempt.runtime.codec.decode(mark.value or b""))
     except DecodingError as error:
         release_if_unknown(attempt, error, f"the fact {call.key!r}")
         raise

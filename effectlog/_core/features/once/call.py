@@ -9,7 +9,7 @@ from effectlog._base.model import MarkKind, RunState
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.decorators.task import options_of, spec_of
-from effectlog._core.effects.loaded_rows import Loaded
+from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
 from effectlog._core.features.children.wait import RunWait, refuse_ancestors
 from effectlog._core.features.once.guest import Take
@@ -125,7 +125,7 @@ class OnceCall(_ExecutingWait):
         self.attempt.check_open()
         (end,) = await self.ends()
         await self._await_undo()
-        return await Loaded(self.attempt, results_of([self._run], [end])[0])
+        return await loaded(self.attempt, results_of([self._run], [end])[0])
 
     async def _await_undo(self) -> None:
         """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
