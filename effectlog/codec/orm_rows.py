@@ -208,7 +208,8 @@ def _query(function: Callable[[], T]) -> T:
 
 async def off_loop(function: Callable[..., T], *args: Any) -> T:
     """Call a function that may query on the thread that Django's async queries use, if Django is set up."""
-    if not getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False):
+    is_set_up = getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False)
+    if not is_set_up or asyncio._get_running_loop() is None:
         return function(*args)
     from asgiref.sync import SyncToAsync, sync_to_async
 

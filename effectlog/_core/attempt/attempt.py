@@ -384,9 +384,11 @@ class Attempt:
         self.refuse(str(error))
         return AttemptOver(str(error), run_id=self.run_id)
 
-    def refuse_stand_ins(self, value: object) -> None:
-        """Count it as a use if a value that is about to leave the body contains a stand-in."""
-        refuse_stand_ins(value)
+    def refuse_stand_ins(self, value: object) -> object:
+        """Return a value that is about to leave the body. If it contains a stand-in, that counts as a use."""
+        if self.stand_ins:
+            refuse_stand_ins(value)
+        return value
 
     @property
     def lost(self) -> bool:

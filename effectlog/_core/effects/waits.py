@@ -86,9 +86,7 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
                 f"{call.what}: its function returned an awaitable; code that has to be awaited uses an "
                 "outside system, so make it an effect"
             )
-        if attempt.stand_ins:
-            attempt.refuse_stand_ins(value)
-        data = attempt.runtime.stored(value, "the fact takes", path="fact")
+        data = attempt.runtime.stored(attempt.refuse_stand_ins(value), "the fact takes", path="fact")
         new = c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence)
         file, number = line = users_line()
         receipt = Receipt(f"the fact at {file}:{number}", line)
