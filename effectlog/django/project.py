@@ -3,7 +3,6 @@
 import sys
 from functools import cache
 from typing import Any
-from urllib.parse import quote, urlencode
 
 import wrapt
 from django.conf import settings
@@ -12,6 +11,7 @@ from django.db import connection, transaction
 from effectlog import ConfigurationError, EffectLog, Task, current_log
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import registered
+from effectlog.django.address import default_database
 from effectlog.log import P, PreparedCall, opened_for_good
 
 _KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT", "CARRY_LOCALE")
@@ -33,7 +33,7 @@ def under_test() -> bool:
 
 def configured_log() -> EffectLog:
     if (testing := under_test()) not in _logs:
-        store = ":memory:" if testing else setting("STORE") or _default_database(connection.settings_dict)
+        store = ":memory:" if testing else setting("STORE") or default_database(connection.settings_dict)
         _logs.setdefault(testing, EffectLog(store, **setting("OPTIONS", {})))
         if testing:
             _empty_before_each_test()
@@ -57,18 +57,6 @@ def _empty_before_each_test() -> None:
 
     for method in ("setUpClass", "_pre_setup"):  # The first precedes ``setUpTestData``.
         wrapt.wrap_function_wrapper("django.test", f"SimpleTestCase.{method}", begin)
-
-
-def _default_database(given: dict[str, Any]) -> Any:
-    if connection.vendor == "sqlite":
-        return given["NAME"]
-    if connection.vendor != "postgresql":
-        raise ConfigurationError(f"effectlog can't store runs in {connection.vendor}; set EFFECTLOG['STORE']")
-    user, host, name = (quote(given[key] or "", safe="") for key in ("USER", "HOST", "NAME"))
-    query = {k: v for k, v in given["OPTIONS"].items() if k.startswith(("ssl", "service", "passfile"))}
-    query |= {key.lower(): given[key] for key in ("PASSWORD", "PORT") if given[key]}
-    address = host and f"{host}:{given['PORT']}".rstrip(":")
-    return f"postgresql://{user}@{address}/{name}?{urlencode(query, quote_via=quote)}"
 
 
 def get_log() -> EffectLog:

@@ -1,0 +1,20 @@
+"""The store's address, from the settings of Django's default database."""
+
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from django.db import connection
+
+from effectlog import ConfigurationError
+
+
+def default_database(given: dict[str, Any]) -> Any:
+    if connection.vendor == "sqlite":
+        return given["NAME"]
+    if connection.vendor != "postgresql":
+        raise ConfigurationError(f"effectlog can't store runs in {connection.vendor}; set EFFECTLOG['STORE']")
+    user, host, name = (quote(given[key] or "", safe="") for key in ("USER", "HOST", "NAME"))
+    query = {k: v for k, v in given["OPTIONS"].items() if k.startswith(("ssl", "service", "passfile"))}
+    query |= {key.lower(): given[key] for key in ("PASSWORD", "PORT") if given[key]}
+    address = host and f"{host}:{given['PORT']}".rstrip(":")
+    return f"postgresql://{user}@{address}/{name}?{urlencode(query, quote_via=quote)}"
