@@ -285,6 +285,23 @@ def derived_keys() -> set[str]:
         return owner.derived
 
 
+class CallersTransaction(Protocol):
+    """A framework's database transaction that is open while its thread waits in ``once``."""
+
+    warning: str
+    """Empty unless the transaction has written."""
+    attempts: list[Any]
+    """The attempts that this process executes for the caller."""
+    connections: list[tuple[Any, Callable[[], Any]]]
+    """Those attempts' database connections. Each function returns one, or None once it is given up."""
+
+    def note_error(self, error: BaseException) -> None:
+        """Release the attempts if the transaction has caused this error of a body."""
+
+    def check(self, run_id: str) -> None:
+        """Raise ConfigurationError if the run can't end before the commit. Queries on the caller's thread."""
+
+
 @dataclass(slots=True)
 class Hooks:
     """What a framework's integration adds to every attempt of this process."""
@@ -299,8 +316,12 @@ class Hooks:
     """Returns the caller's locale, to store with a new run, or an empty list."""
     enter_locale: Callable[[list[Any]], AbstractContextManager[object]] = contextlib.nullcontext
     """Entered with the run's locale, or an empty list, in the thread and context of a body or undo."""
-    around_plain_call: Callable[[Any], AbstractContextManager[object]] = contextlib.nullcontext
+    before_plain_call: Callable[[Any], None] = lambda _: None
     """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
+    around_once: Callable[[str, str], AbstractContextManager[CallersTransaction | None]] | None = None
+    """Called on that thread with the names of the store and the task. The result is entered on any thread."""
+    task_of_run: Callable[[Any, StoredRun, Any], Any] = lambda task, _run, _codec: task
+    """Returns the ``TaskSpec`` with the options that were chosen for this run."""
 
 
 hooks = Hooks()

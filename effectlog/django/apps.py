@@ -4,18 +4,20 @@ import asyncio
 import threading
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any
 
+import wrapt
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.apps import AppConfig
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
-from effectlog._core.context import hooked_thread, hooks
+from effectlog._core.context import CallersTransaction, hooked_thread, hooks
 from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
+from effectlog.django.open_transaction import open_transaction, prepare_connection
 from effectlog.django.project import get_log, open_before_locking, test_logs, under_test
+from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
 
 
@@ -28,15 +30,19 @@ class EffectlogConfig(AppConfig):
             hooks.around_thread.append(_close_new_connections)
             hooks.around_async_attempt.append(_own_orm_thread)
             hooks.read_locale, hooks.enter_locale = locale.read, locale.entered
-            hooks.around_plain_call = _around_plain_call
+            hooks.before_plain_call, hooks.around_once = locale.warn_if_lost, _around_once
+            wrapt.register_post_import_hook(follow_test_runner, "django.test.testcases")
+        connection_created.connect(prepare_connection)
         connection_created.connect(open_before_locking)
         autodiscover_modules("tasks")
 
 
-def _around_plain_call(function: Any) -> AbstractContextManager[object]:
-    locale.warn_if_lost(function)
-    in_test = under_test() and threading.current_thread() is threading.main_thread()
-    return lending(connections.all()) if in_test and not test_logs else nullcontext()
+def _around_once(store: str, task: str) -> AbstractContextManager[CallersTransaction | None]:
+    if under_test() and threading.current_thread() is threading.main_thread():
+        return nullcontext() if test_logs else lending(connections.all())
+    if (transaction := open_transaction(store, task)) is not None and under_test():
+        transaction.warning = ""
+    return nullcontext(transaction)
 
 
 @contextmanager

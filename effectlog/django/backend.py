@@ -1,17 +1,33 @@
 """The backend for ``django.tasks``, and for its backport ``django_tasks``."""
 
+import sys
+from contextlib import suppress
+from functools import cache
 from importlib import import_module
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 import django
+from django.apps import apps
 from django.conf import settings
 from django.utils.timezone import now
+from msgspec import structs
 
-from effectlog import current_attempt, durable_task
+from effectlog import durable_task
 from effectlog._base.error_info import describe
 from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
+from effectlog._base.user_warnings import logger, warn
 from effectlog._base.validation import is_storable
+from effectlog._core.context import attempt_or_none, hooks
+from effectlog._core.decorators.spec import TaskSpec
+from effectlog._core.decorators.task import variant
+from effectlog._core.effects.journal import released
+from effectlog._core.features.undo.declared import undos
+from effectlog.codec import Codec
 from effectlog.django.project import enqueue, get_log
+from effectlog.store.rows import StoredRun
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
 
 _BACKPORT = django.VERSION < (6,) or "django_tasks" in settings.INSTALLED_APPS
 _base, _backends, _signals, _errors = (
@@ -19,6 +35,8 @@ _base, _backends, _signals, _errors = (
     for name in ("base", "backends.base", "signals", "exceptions")
 )
 _STATUS = {"running": "RUNNING", "succeeded": "SUCCESSFUL", "failed": "FAILED", "cancelled": "FAILED"}
+_LABEL = "effectlog:backend:"
+"""Precedes the alias that ``using(backend=…)`` has chosen for a run."""
 _declared: dict[str, tuple[Any, Any]] = {}
 
 
@@ -31,35 +49,110 @@ class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
         super().validate_task(task)  # Django calls this for each declaration, so a worker learns of the task.
         if (path := task.module_path) not in _declared:
             _declared[path] = task, durable_task(name=path, **self.options)(_execute)
+            original: Any = getattr(sys.modules.get(task.func.__module__), task.name, None)
+            if apps.ready and getattr(original, "backend", self.alias) != self.alias:
+                warn(
+                    f"task {path} is declared with backend {original.backend!r}, so effectlog's workers don't "
+                    f"find it, and its runs stay pending; declare it with @task(backend={self.alias!r})",
+                    task.func,
+                )
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
         at = task.run_after and task.run_after.astimezone()  # Without USE_TZ, it is in local time.
         call = _base.normalize_json({"args": args, "kwargs": kwargs})
-        key = enqueue(_declared[task.module_path][1].with_options(at=at), **call)
+        key = enqueue(self._durable(task.module_path).with_options(at=at), **call)
         _signals.task_enqueued.send(TaskBackend, task_result=(result := _result(task, key, call)))
         return result
 
+    def _durable(self, path: str) -> Any:
+        declared, durable = _declared[path]
+        if self.alias == declared.backend:
+            return durable
+        has_labels = getattr(get_log().run_service.engine.store, "keeps_context", False)
+        # A claim knows only the task's name, so limits can't differ between its runs.
+        fixed = {"concurrency", "concurrency_key"} if has_labels else self.options.keys()
+        own = declared.get_backend().options
+        if ignored := [name for name in fixed & self.options.keys() if own.get(name) != self.options[name]]:
+            warn(
+                f"task {path} keeps the {min(ignored)}= of backend {declared.backend!r}, with which it is "
+                f"declared; declare a task with backend={self.alias!r} to use that one's",
+                declared.func,
+            )
+        return _variant(path, self.alias) if has_labels else durable
+
     def get_result(self, result_id: str) -> Any:
-        for run in get_log().sync.list_runs(idempotency_key=result_id) if is_storable(result_id) else ():
+        service = (log := get_log()).run_service
+        for run in log.sync.list_runs(idempotency_key=result_id) if is_storable(result_id) else ():
             if run.task in _declared:
-                return _result(_declared[run.task][0], result_id, run.args, run)
+                task = _declared[run.task][0]
+                if len(settings.TASKS) > 1:
+                    with suppress(Exception):  # The alias or the run may be gone.
+                        task = _as_enqueued(
+                            service.engine.call(service.stored(run.id)).result(), service.codec
+                        )
+                return _result(task, result_id, run.args, run)
         raise _errors.TaskResultDoesNotExist(result_id)
 
 
+@cache
+def _variant(path: str, alias: str) -> Any:
+    declared, durable = _declared[path]
+    options = declared.using(backend=alias).get_backend().options
+    key = declared.get_backend().options.get("concurrency_key")
+    return variant(durable, _LABEL + alias, **{**options, "concurrency_key": key})
+
+
+def _as_enqueued(run: StoredRun, codec: Codec) -> Any:
+    """Return Django's task with the run's alias. Raises if the settings lack that alias."""
+    task = _declared[run.row.task][0]
+    labels = [name for name in codec.decode(run.carried) if name.startswith(_LABEL)] if run.carried else []
+    return task.using(backend=labels[0].removeprefix(_LABEL)) if labels else task
+
+
+def _task_of_run(task: TaskSpec, run: StoredRun, codec: Codec) -> TaskSpec:
+    if run.carried is None or run.row.task not in _declared:
+        return task
+    try:
+        if (chosen := _as_enqueued(run, codec)) is _declared[run.row.task][0]:
+            return task
+        spec: TaskSpec = _variant(task.name, chosen.backend).spec
+    except Exception as error:
+        problem = f"this process can't use the run's backend alias; correct settings.TASKS: {error}"
+
+        def release(*_: Any, **__: Any) -> None:
+            raise released(cast("Attempt", attempt_or_none()), problem)
+
+        return structs.replace(task, function=release)
+    # Without any undo=, no worker would take the undo's run.
+    return structs.replace(spec, undoes=spec.undoes and bool(task.undoes or undos))
+
+
+hooks.task_of_run = _task_of_run
+
+
 def _execute(args: list[Any], kwargs: dict[str, Any]) -> Any:
-    run = get_log().sync.get_run(current_attempt().run_id).record()
-    result = _result(_declared[run.task][0], run.idempotency_key, run.args, run)
+    attempt = cast("Attempt", attempt_or_none())
+    run = get_log().sync.get_run(attempt.run_id).record()
+    result = _result(_as_enqueued(attempt.run, attempt.runtime.codec), run.idempotency_key, run.args, run)
     _signals.task_started.send(TaskBackend, task_result=result)
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:
         value = _base.normalize_json(result.task.call(*context, *args, **kwargs))
     except Exception as error:
         result.errors.append(_error(describe(error)))
-        _signals.task_finished.send(TaskBackend, task_result=_set(result, "FAILED", None, now()))
+        _report(_set(result, "FAILED", None, now()))
         raise
-    _signals.task_finished.send(TaskBackend, task_result=_set(result, "SUCCESSFUL", value, now()))
+    _report(_set(result, "SUCCESSFUL", value, now()))
     return value
+
+
+def _report(result: Any) -> None:
+    """Send ``task_finished``. A receiver's error is logged, and the task's own outcome stays."""
+    try:
+        _signals.task_finished.send_robust(TaskBackend, task_result=result)
+    except Exception:  # Django logs that error, and so may try the mail to ADMINS again.
+        logger.exception("effectlog: a receiver of task_finished failed for %s", result.task.module_path)
 
 
 def _result(task: Any, key: str | None, call: Any, run: RunRecord | None = None) -> Any:

@@ -1,21 +1,19 @@
 """The project's settings, its log, and enqueueing with its transactions."""
 
 import sys
-from functools import cache
 from typing import Any
 
-import wrapt
 from django.conf import settings
 from django.db import connection, transaction
 
 from effectlog import ConfigurationError, EffectLog, Task, current_log
 from effectlog._core.context import attempt_or_none
-from effectlog._core.decorators.registry import registered
 from effectlog.django.address import default_database
 from effectlog.log import P, PreparedCall, opened_for_good
 
 _KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT", "CARRY_LOCALE")
-_logs: dict[bool, EffectLog] = {}
+logs: dict[bool, EffectLog] = {}
+"""The project's log, and under True the log of its tests."""
 test_logs: list[EffectLog] = []
 
 
@@ -32,31 +30,12 @@ def under_test() -> bool:
 
 
 def configured_log() -> EffectLog:
-    if (testing := under_test()) not in _logs:
+    if test_logs:
+        return test_logs[-1]
+    if (testing := under_test()) not in logs:
         store = ":memory:" if testing else setting("STORE") or default_database(connection.settings_dict)
-        _logs.setdefault(testing, EffectLog(store, **setting("OPTIONS", {})))
-        if testing:
-            _empty_before_each_test()
-    return test_logs[-1] if test_logs else _logs[testing]
-
-
-def empty_test_store() -> None:
-    """Drop the tests' log, because the next test's rows reuse the ids of which keys are made."""
-    # A project without ``key=`` may rely on one log for all its tests.
-    if any(task.key for task in registered().values()) and (log := _logs.pop(True, None)):
-        log.sync.close()
-
-
-@cache
-def _empty_before_each_test() -> None:
-    """Django has no signal for that. Its runner and pytest-django's database fixtures call these methods."""
-
-    def begin(wrapped: Any, _case: object, args: Any, kwargs: Any) -> Any:
-        empty_test_store()
-        return wrapped(*args, **kwargs)
-
-    for method in ("setUpClass", "_pre_setup"):  # The first precedes ``setUpTestData``.
-        wrapt.wrap_function_wrapper("django.test", f"SimpleTestCase.{method}", begin)
+        logs.setdefault(testing, EffectLog(store, **setting("OPTIONS", {})))
+    return logs[testing]
 
 
 def get_log() -> EffectLog:
@@ -66,7 +45,9 @@ def get_log() -> EffectLog:
 
 def open_before_locking(connection: Any, **_: Any) -> None:
     """Open a log that shares SQLite's file now, because ``atomic()`` may hold the write lock at first use."""
-    if (connection.alias, connection.vendor) == ("default", "sqlite") and not setting("STORE"):
+    if (connection.alias, connection.vendor) == ("default", "sqlite") and not (
+        setting("STORE") or under_test()
+    ):
         get_log()
 
 

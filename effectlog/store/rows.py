@@ -205,6 +205,8 @@ class NewRun(Struct):
     correlation_id: str | None = None
     parent_id: str | None = None
     depth: int = 0
+    """Counts the ancestors back to a delay. 0 with a parent marks a *successor*, the delayed next round of
+    its parent's task, which is no part of its parent's work."""
     concurrency_key: str | None = None
     trace: str | None = None
     carried: bytes | None = None

@@ -96,11 +96,11 @@ class LaterAttempts(RunningAttempts):
 
     lost: LostContext
 
-    def start(self, run: StoredRun, task: TaskSpec, sent: float) -> Any:
+    def start(self, run: StoredRun, task: TaskSpec, sent: float, *callers: Any) -> Any:
         running = [run, *(attempt.run for attempt in self.attempts)]
         if run.row.attempt == 1 and any(one.parent_id is None and one.row.attempt == 1 for one in running):
-            return super().start(run, task, sent)
-        return self.lost.of_worker().run(super().start, run, task, sent)
+            return super().start(run, task, sent, *callers)
+        return self.lost.of_worker().run(super().start, run, task, sent, *callers)
 
 
 def lost_context(names: Iterable[str], what: str) -> str:

@@ -22,10 +22,27 @@ if TYPE_CHECKING:
     from effectlog.testing import CountingDestination, MovableClock
 
 
-def pytest_runtest_setup() -> None:
-    """Give each test of a Django project an empty store, also a test without a database fixture."""
-    if project := sys.modules.get("effectlog.django.project"):
-        project.empty_test_store()
+_DJANGO = "effectlog.django.store_per_test"
+"""Loaded only in a Django project, whose tests each get an empty store."""
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol() -> Iterator[None]:
+    if stores := sys.modules.get(_DJANGO):
+        stores.keep()
+    yield
+    if stores := sys.modules.get(_DJANGO):
+        stores.clear()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Iterator[None]:
+    stores = sys.modules.get(_DJANGO) if fixturedef.scope != "function" else None
+    if stores:  # Added first, so that it runs after the fixture's own teardown.
+        request.addfinalizer(lambda: stores.clear(fixturedef))
+    yield
+    if stores:
+        stores.keep(fixturedef)
 
 
 @pytest.fixture

@@ -53,7 +53,8 @@ def build(folder: Path) -> Path:
     with (folder / "site_" / "settings.py").open("a") as file:
         file.write(f"import django\n{OVERRIDES}")
     files = {"more_tasks": "more", "checks": "test_more", "keyed_tasks": "keyed", "plain_calls": "plain"}
-    for source, name in (*files.items(), ("scenarios", "scenarios")):
+    files |= {name: name for name in ("scenarios", "once_in_atomic", "own_tests", "backend_checks")}
+    for source, name in files.items():
         shutil.copy(HERE / f"django_{source}.py", folder / "shop" / f"{name}.py")
     return folder
 

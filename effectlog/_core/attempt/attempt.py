@@ -41,6 +41,7 @@ from effectlog.store.working_set import WorkingSet
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
+    from effectlog._core.context import CallersTransaction
     from effectlog._core.decorators.spec import EffectCall, TaskSpec, WaitCall
     from effectlog._core.engine.batches import Resolve
     from effectlog._core.engine.engine import Engine, Runtime
@@ -200,6 +201,8 @@ class Attempt:
     """The asyncio tasks that finish effect calls whose callers were cancelled."""
     guests: tuple[Attempt, ...] = ()
     """The attempts of other runs that this attempt executes for ``once``. Only the host's loop sets this."""
+    callers: tuple[CallersTransaction, ...] = ()
+    """The open transactions of the callers that wait for this attempt, directly or through its hosts."""
     _quiet: tuple[Callable[[], None], ...] = ()
     _returned_at: dict[str, float] = field(default_factory=dict)
     _answered: set[str] = field(default_factory=set)
@@ -253,6 +256,11 @@ class Attempt:
     def call_effect(self, call: EffectCall | WaitCall) -> Any:
         """Run an effect call or a wait with ``make`` of ``effects/call.py``, which the worker passes in."""
         return self.make_call(self, call)
+
+    def note_connection(self, current: Callable[[], Any]) -> None:
+        """Let waiting callers check whether their locks block the connection that ``current`` returns."""
+        for caller in self.callers:
+            caller.connections.append((self, current))
 
     # --- stopping ------------------------------------------------------------------------------
 

@@ -189,6 +189,8 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     """Whether the task has no ``name=``, so that its stored name changes if it is moved."""
     key: KeyTemplate | None = None
     """Builds a call's idempotency key. Calling a task that has one is durable."""
+    labels: tuple[str, ...] = ()
+    """Names to store with each run as carried variables that are unset, which every build ignores."""
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -155,7 +155,21 @@ class _Decorator(typing.Protocol):
     def __call__(self, function: Callable[P, R], /) -> Task[P, R, R]: ...
 
 
-def _declare(
+def _declare(function: Any, **options: Any) -> Task[Any, Any, Any]:
+    spec, definition = _checked_spec(function, **options), Definition(function)
+    register(spec, definition)
+    publish_task_status()  # This must happen before the program starts any child process.
+    return Task(function, spec, definition)
+
+
+def variant(task: Task[Any, Any, Any], label: str, **options: Any) -> Task[Any, Any, Any]:
+    """Return the task with other options, unregistered. ``hooks.task_of_run`` finds it by its runs' label."""
+    refuse_options(f"task {task.spec.name} ({label})", options, _OPTIONS, OF_TASKS)
+    spec = _checked_spec(function := task.__wrapped__, name=task.spec.name, **options)
+    return Task(function, replace(spec, labels=(label,)), Definition(function))
+
+
+def _checked_spec(
     function: Any,
     *,
     key: str | Callable[..., str] | None = None,
@@ -169,7 +183,7 @@ def _declare(
     on_dead: Any = None,
     on_failure: str | None = None,
     **schedule: Any,
-) -> Task[Any, Any, Any]:
+) -> TaskSpec:
     refuse_uncallable(function, "@durable_task")
     refuse_generator(function, "@durable_task")
     inner = plain(function)
@@ -223,14 +237,11 @@ def _declare(
     for text in spec.events:
         check_name(f"task {stored}: an event", text)
     _check_subscriber(spec)
-    definition = Definition(function)
-    register(spec, definition)
-    publish_task_status()  # This must happen before the program starts any child process.
-    return Task(function, spec, definition)
+    return spec
 
 
 _SCHEDULE = ("every", "timezone", "missed", "overlap")
-_OPTIONS = (*tuple(inspect.signature(_declare).parameters)[1:-1], *_SCHEDULE)
+_OPTIONS = (*tuple(inspect.signature(_checked_spec).parameters)[1:-1], *_SCHEDULE)
 
 
 def _task_name(task: Any, of: str) -> str | None:

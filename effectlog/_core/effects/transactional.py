@@ -62,6 +62,7 @@ class InvokeWithin(UserCode):
         store = cast("BlockingTransactions", self.state.attempt.runtime.store)  # See ``check_fits``.
         with store.transaction_sync() as opened:
             self.invoke.request.transaction = opened.connection
+            self.state.attempt.note_connection(lambda: self.invoke.request.transaction)
             try:
                 with self._interrupted_at_timeout(opened):
                     value = self.invoke.block()
@@ -95,6 +96,7 @@ class InvokeWithin(UserCode):
         store = cast("AwaitedTransactions", self.state.attempt.runtime.store)  # See ``check_fits``.
         async with store.transaction() as opened:
             self.invoke.request.transaction = opened.connection
+            self.state.attempt.note_connection(lambda: self.invoke.request.transaction)
             try:
                 value = await self.invoke.call()  # Cancelling the caller rolls everything back.
             finally:

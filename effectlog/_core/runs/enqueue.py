@@ -243,7 +243,8 @@ class Enqueuer:
         trace: str | None,
         values: Carried,
     ) -> c.CreateRuns:
-        run = _inherit(self._new_run(spec, arguments, options, trace), attempt, self._stored(values))
+        stored = self._stored(values | {label: [] for label in spec.labels})
+        run = _inherit(self._new_run(spec, arguments, options, trace), attempt, stored)
         prints = {}
         if options.idempotency_key is not None:
             prints = argument_fingerprints(spec, arguments | carried.compared(values))
@@ -447,8 +448,8 @@ def before_children(attempt: RunningAttempt | None) -> None:
 def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
     """Check that the current attempt may create a child run. ``what`` names the call in error messages.
 
-    Raises ConfigurationError if the idempotency key is missing or the runs are nested too deeply. Raises the
-    attempt's control signal if the attempt is ending.
+    Raises ConfigurationError if the idempotency key is missing. Raises the attempt's control signal if the
+    attempt is ending.
     """
     if attempt is None:
         return
@@ -459,20 +460,28 @@ def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> 
             f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each re-execution "
             "would make another run. Use task.with_options(idempotency_key=…) or emit(…, idempotency_key=…)"
         )
-    if attempt.run.depth + 1 > MAX_DEPTH:
-        raise ConfigurationError(
-            f"{what}: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, each created by "
-            "the previous run; this depth limit stops endless recursion"
-        )
 
 
 def _inherit(run: NewRun, attempt: RunningAttempt | None, values: bytes | None) -> NewRun:
-    """Give the run its carried values, make it a child of the attempt's run, if any, and return it."""
+    """Give the run its carried values, make it a child of the attempt's run, if any, and return it.
+
+    Raises ConfigurationError if the runs are nested too deeply.
+    """
     run.carried = values
-    if attempt is not None:
-        run.parent_id = attempt.run_id
+    if attempt is None:
+        return run
+    run.parent_id = attempt.run_id
+    run.correlation_id = run.correlation_id or attempt.run.correlation_id
+    if run.delay or run.due_at is not None:  # Also a past time, because a chain may have to catch up.
+        run.depth = 0 if run.task == attempt.view.task else 1
+    elif attempt.run.depth < MAX_DEPTH:
         run.depth = attempt.run.depth + 1
-        run.correlation_id = run.correlation_id or attempt.run.correlation_id
+    else:
+        raise ConfigurationError(
+            f"no run of {run.task} was made: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, "
+            "each created by the previous run; this depth limit stops endless recursion. A next round with "
+            "delay= or at= doesn't count"
+        )
     return run
 
 

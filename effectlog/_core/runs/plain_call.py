@@ -55,9 +55,9 @@ class PlainCall:
             if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
                 attempt.unawaited[id(self)] = (self._what, coroutine)
             return coroutine
+        self._check_caller()
         try:
-            with self._beside_django():
-                stored = self._once()
+            stored = self._once()
         except (DecodingError, RunFailed) as error:
             return self._outcome(self._catch_up(None), None, error)
         return self._outcome(self._catch_up(stored), stored, None)
@@ -65,9 +65,9 @@ class PlainCall:
     async def _make_async(self) -> Any:
         if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
             attempt.unawaited.pop(id(self), None)
+        await orm_rows.off_loop(self._check_caller)
         try:
-            with await orm_rows.off_loop(self._beside_django):
-                stored = await self._once()
+            stored = await self._once()
         except (DecodingError, RunFailed) as error:
             return self._outcome(await orm_rows.off_loop(self._catch_up, None), None, error)
         return self._outcome(await orm_rows.off_loop(self._catch_up, stored), stored, None)
@@ -110,13 +110,13 @@ class PlainCall:
         # A calling task must be recorded with the same error in each of its attempts.
         raise own from raised.__cause__ if attempt_or_none() is None else None
 
-    def _beside_django(self) -> contextlib.AbstractContextManager[object]:
-        """Refuse a call inside a transaction. Return what the Django app keeps entered during the call."""
+    def _check_caller(self) -> None:
+        """Refuse a call inside one of Django's transactions."""
         database = sys.modules.get("django.db")
         if database is not None and sys.modules["django.conf"].settings.configured:
             for connection in database.connections.all(initialized_only=True):
                 self._refuse_transaction(connection)
-        return hooks.around_plain_call(self._spec.function)
+        hooks.before_plain_call(self._spec.function)
 
     def _refuse_transaction(self, connection: Any) -> None:
         of_test = [getattr(block, "_from_testcase", False) for block in connection.atomic_blocks]

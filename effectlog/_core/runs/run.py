@@ -173,6 +173,7 @@ class Run(Generic[R_co]):
             raise RunCancelled(f"run {self.id} was cancelled", run_id=self.id)
         error = end.error
         kind, message, traceback = (error.type, error.message, error.traceback) if error else ("", "", "")
+        message = _without_middle(kind, message)
         # After an EncodingError, a retry helps only once the user has followed the error's advice.
         then = "once that is done, " if kind.endswith(".EncodingError") else ""
         store = store_flag(self._log.engine.store.name)
@@ -338,27 +339,40 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
     return held
 
 
-_ENDED = re.compile(rf"run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
+_ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
 """Matches the start of a RunFailed or RunCancelled message."""
 _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
+_MOST_LINKS = 20
+
+
+def _links(kind: str, message: str) -> list[re.Match[str]]:
+    """Return the parts of an error's message that name the runs through which it has come up."""
+    found: list[re.Match[str]] = []
+    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message, found[-1].end() if found else 0)):
+        found.append(match)
+        kind = match[3]
+    return found
+
+
+def _without_middle(kind: str, message: str) -> str:
+    """Shorten a long chain of runs, because a stored message loses its end, where the cause stands."""
+    links = _links(kind, message)
+    if len(links) <= _MOST_LINKS:
+        return message
+    cause = message[links[-1].start() :].removeprefix("... ")
+    return f"{message[: links[_MOST_LINKS - 1].start()]}... {cause}"
 
 
 def failed_runs(error: ErrorInfo | None) -> list[str]:
-    """Return the ids of the failed or cancelled runs that caused this error, direct cause first."""
-    found: list[str] = []
-    kind, message = ("", "") if error is None else (error.type, error.message)
-    while kind in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None:
-        found.append(match[1])
-        kind, message = match[3] or "", message[match.end() :]
-    return found
+    """Return the ids of the failed or cancelled runs that this error names, direct cause first."""
+    return [] if error is None else [link[1] for link in _links(error.type, error.message)]
 
 
 def _first_error(failed: RunFailed) -> tuple[str, str]:
     """Return the type and the text of the error that has come up through the runs that this run awaited."""
     name, message = failed.type_name, as_run_failed(failed).__dict__["message"]
-    while name in _ENDED_WITH_ANOTHER and (match := _ENDED.match(message)) is not None and match[3]:
-        name, message = match[3], message[match.end() :]
-    return name, message
+    links = [link for link in _links(name, message) if link[3]]
+    return (links[-1][3], message[links[-1].end() :]) if links else (name, message)
 
 
 def is_caused_by(failed: RunFailed, kind: type[BaseException]) -> bool:

@@ -11,11 +11,13 @@ import contextlib
 import logging
 import math
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
+from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
 from effectlog._core.features.children.wait import wake_parents
@@ -24,11 +26,13 @@ from effectlog._core.features.undo.declared import undos
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
 from effectlog._core.runs import patience
+from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.run import note_undo, why_held
+from effectlog._core.runs.watchers import Watcher
 from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog._core.worker.shutdown import finish_alone
 from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
-from effectlog.errors import EffectLogError
+from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER
 
@@ -44,7 +48,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("effectlog")
 
-_LOOK_INTERVAL = 0.05
+LOOK_INTERVAL = 0.05
 """Polling interval in seconds while another owner has the run or a task limit blocks the claim."""
 _LONGEST_PAUSE = 1.0
 """Polling interval in seconds for a waiting run when no change notification arrives."""
@@ -61,6 +65,7 @@ class RunHere:
     """One call of ``log.run`` outside attempts."""
 
     def __init__(self, runtime: Runtime, enqueuer: Enqueuer, executor: RunningAttempts, task: Any) -> None:
+        self._runtime = runtime
         self._engine = runtime.engine
         self._enqueuer = enqueuer
         self._service = enqueuer.service
@@ -70,6 +75,8 @@ class RunHere:
         self._patience = patience.Patience(None)
         self._joined: dict[tuple[str, int], dict[str, str]] = {}
         """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
+        self._callers: tuple[CallersTransaction, ...] = ()
+        """The caller's open transaction, if any."""
         self._finishing: asyncio.Task[None] | None = None
         """The asyncio task that releases the run if the caller is cancelled."""
 
@@ -79,6 +86,16 @@ class RunHere:
         Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
         With the key of an HTTP request, raises RunUnderWay in place of a long wait.
         """
+        if hooks.around_once is None:
+            return await self._run(args, kwargs)
+        around = partial(hooks.around_once, self._engine.store.name, self._spec.name)
+        with await on_callers_thread(around, queries=True) as transaction:
+            if transaction is not None:
+                self._callers = (transaction,)
+                await on_callers_thread(partial(warn_if_written, self._runtime, self._spec, transaction))
+            return await self._run(args, kwargs)
+
+    async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             (create,) = await self._enqueuer.commands([(self._task, args, kwargs)], None, producer.trace)
             self._patience = patience.Patience(create.idempotency_key)
@@ -101,15 +118,30 @@ class RunHere:
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
-        while isinstance(found := await self._wait_until_claimable(run), _Next):
+        while True:
             claimed = None
-            if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
-                _, claimed, sent = await self._claim(found)
-            if claimed is None:  # A task limit blocked the claim, or another worker claimed the run first.
-                await asyncio.sleep(min(_LOOK_INTERVAL, self._patience.left()))
-            else:
-                await self._execute(claimed, found.task, sent)
-        return found
+            with contextlib.closing(Watcher(self._engine, run.run_id)) as watcher:
+                while claimed is None:
+                    if not isinstance(found := await self._wait_until_claimable(run, watcher), _Next):
+                        return found
+                    if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
+                        _, claimed, sent = await self._claim(found)
+                    # A task limit may have blocked the claim, or another worker claimed the run first.
+                    if claimed is None and not await self._follow(watcher):
+                        await asyncio.sleep(min(LOOK_INTERVAL, self._patience.left()))
+            await self._execute(claimed, cast("_Next", found).task, sent)
+
+    async def _follow(self, watcher: Watcher) -> bool:
+        """Leave the polling to another caller, unless this one has a time limit or a transaction to check."""
+        return not (self._patience.limited or self._callers) and await watcher.follow_another()
+
+    async def _check_transaction(self, run_id: str) -> None:
+        try:
+            for transaction in self._callers:
+                await on_callers_thread(partial(transaction.check, run_id), queries=True)
+        except ConfigurationError:
+            await self._executor.wait(STOP_GRACE)  # An effect that waits for the caller's lock ends later.
+            raise
 
     async def _claim(self, run: _Next, *before: c.Command) -> tuple[list[c.Outcome], StoredRun | None, float]:
         """Commit ``before`` and a claim. Return their outcomes, the run if claimed, and the send time."""
@@ -135,11 +167,13 @@ class RunHere:
             await self._engine.commit(*released)
 
     async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> None:
-        execution = self._executor.start(claimed, task, sent)
+        execution = self._executor.start(claimed, task, sent, *self._callers)
         try:
-            while self._patience.limited and not execution.done():
-                await asyncio.wait({execution}, timeout=patience.PATIENCE)
-                if any(map(patience.backs_off, self._executor.attempts)):
+            while (self._patience.limited or self._callers) and not execution.done():
+                await asyncio.wait({execution}, timeout=LOOK_INTERVAL if self._callers else patience.PATIENCE)
+                await self._check_transaction(claimed.row.id)
+                impatient = self._patience.limited and time.monotonic() - sent >= patience.PATIENCE
+                if impatient and any(map(patience.backs_off, self._executor.attempts)):
                     raise self._patience.under_way()  # The attempt goes on, until the log is closed.
             await asyncio.shield(execution)
         except asyncio.CancelledError:
@@ -149,7 +183,7 @@ class RunHere:
             raise
         self._patience.begin()
 
-    async def _wait_until_claimable(self, run: _Next) -> _Next | RunState:
+    async def _wait_until_claimable(self, run: _Next, watcher: Watcher) -> _Next | RunState:
         """Return a run that may be claimed, or this run's state once it has ended or is held."""
         news, loop = asyncio.Event(), asyncio.get_running_loop()
 
@@ -159,11 +193,13 @@ class RunHere:
 
         self._engine.changes.listen(on_change)
         try:
-            return await self._poll_until_claimable(run, news)
+            return await self._poll_until_claimable(run, watcher, news)
         finally:
             self._engine.changes.unlisten(on_change)
 
-    async def _poll_until_claimable(self, run: _Next, news: asyncio.Event) -> _Next | RunState:
+    async def _poll_until_claimable(
+        self, run: _Next, watcher: Watcher, news: asyncio.Event
+    ) -> _Next | RunState:
         """Re-read the run after each change notification, and at least once a second."""
         shown = 0.0
         while True:
@@ -177,15 +213,18 @@ class RunHere:
                 return run
             if summary.awaited and (joined := await self._claimable_joined(summary)) is not None:
                 return joined
+            await self._check_transaction(run.run_id)
+            if await self._follow(watcher):
+                continue
             pause = min(wait, _LONGEST_PAUSE, self._patience.left(wait))
-            await asyncio.sleep(min(pause, _LOOK_INTERVAL))  # Throttle polling on a busy store.
+            await asyncio.sleep(min(pause, LOOK_INTERVAL))  # Throttle polling on a busy store.
             if row.state is RunState.RUNNING:
                 continue  # No notification tells that an owner has died.
             if shown != row.due_at:
                 shown = row.due_at
                 _report_wait(row, wait)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause - _LOOK_INTERVAL):
+                async with asyncio.timeout(pause - LOOK_INTERVAL):
                     await news.wait()
 
     async def _claimable_joined(self, waiting: StoredSummary) -> _Next | None:
@@ -217,6 +256,12 @@ class RunHere:
             self._joined[parked] = {one: one for one in joined_runs(marks, codec)} | undone_runs(marks, codec)
         joined = self._joined.get(parked, {})
         return {joined[one] for one in run.awaited if one in joined}
+
+
+def warn_if_written(runtime: Runtime, task: TaskSpec, transaction: CallersTransaction) -> None:
+    """Warn at the caller's line, once for each task."""
+    if transaction.warning and runtime.is_first("in transaction", task.name):
+        warn(transaction.warning)
 
 
 def _report_wait(row: RunRow, seconds: float) -> None:

@@ -150,6 +150,9 @@ class AttemptExecutor:
             waiting.attempts += 1
         body = await self._execute(args, kwargs, values)
         self._error = body.error
+        if isinstance(body.error, Exception):
+            for caller in attempt.callers:
+                caller.note_error(body.error)
         if waiting is not None:
             returned = first_caller.Returned(body.value, body.error, (args, kwargs))
             self._hand_over = partial(waiting.returned.append, returned)
@@ -440,18 +443,23 @@ class RunningAttempts:
         limit = c.TaskLimit(names, task.concurrency, task.concurrency_key is not None)
         return c.Claim(owner.id, owner.name, owner.lease, (limit,), 1, run_id=run_id)
 
-    def start(self, run: StoredRun, task: TaskSpec, sent: float) -> asyncio.Task[c.Outcome | None]:
+    def start(
+        self, run: StoredRun, task: TaskSpec, sent: float, *callers: here.CallersTransaction
+    ) -> asyncio.Task[c.Outcome | None]:
         """Begin to execute a run that was claimed at ``sent`` (monotonic)."""
         attempt = Attempt(
             self._runtime,
             run,
-            task,
+            here.hooks.task_of_run(task, run, self._runtime.codec),
             owner=self.owner,
             others=self._others,
             lease_until=trusted_until(sent, self._runtime.lease),
             make_call=call.make,
             host=self,
+            callers=callers,
         )
+        for caller in callers:
+            caller.attempts.append(attempt)
         execution = AttemptExecutor(attempt)
         self.owner.add(attempt)
         self.loop = asyncio.get_running_loop()
@@ -462,9 +470,11 @@ class RunningAttempts:
             attempt.drain()
         return running
 
-    def start_guest(self, run: StoredRun, task: TaskSpec, sent: float) -> tuple[Attempt, asyncio.Task[Any]]:
+    def start_guest(
+        self, run: StoredRun, task: TaskSpec, sent: float, *callers: here.CallersTransaction
+    ) -> tuple[Attempt, asyncio.Task[Any]]:
         """Like ``start``, for a run that executes in the slot of the attempt that waits for it."""
-        running = self.start(run, task, sent)
+        running = self.start(run, task, sent, *callers)
         self._guests.add(running)
         return self._executions[running].attempt, running
 

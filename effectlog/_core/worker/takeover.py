@@ -13,6 +13,7 @@ from msgspec import Struct
 from effectlog._base import user_warnings
 from effectlog._base.model import WORKER_LOST, AttemptOutcome, ErrorInfo, RunState
 from effectlog._core import telemetry
+from effectlog._core.context import hooks
 from effectlog._core.engine.batches import is_busy
 from effectlog._core.engine.store_outage import log_level
 from effectlog._core.worker.lease_renewal import why_lapsed
@@ -242,6 +243,8 @@ async def expire(
     whole = None
     if task is not None and task.retry.ends_after_crash(crashes):
         whole = await store.get(run.id)  # The run may have made progress between crashes.
+        # If the run's own limit is lower than its task's, its next attempt notices that.
+        task = task if whole is None else hooks.task_of_run(task, whole, codec)
     in_place = 0 if whole is None else crashes_without_progress(whole, run.attempt)
     how += f"; crash {crashes}"
     if 0 < in_place < crashes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -147,6 +148,53 @@ async def test_a_chain_that_never_ends_is_stopped(log: EffectLog) -> None:
     assert depths == list(range(101))
     assert failed[0].error is not None
     assert "chain of 100 runs" in failed[0].error.message
+
+
+@pytest.mark.parametrize(
+    "due", [{"delay": 0.001}, {"at": datetime(2020, 1, 1, tzinfo=UTC)}], ids=["delay", "at"]
+)
+async def test_delayed_rounds_go_on_at_the_same_cost(
+    log: EffectLog, due: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, read = log.run_service.engine.store, []
+    monkeypatch.setattr(store, "summary", lambda one, real=store.summary: read.append(one) or real(one))
+    rounds: asyncio.Queue[str] = asyncio.Queue()
+
+    @durable_task(name=f"rounds by {min(due)}", retry=Retry(max_attempts=1))
+    async def poll(number: int) -> None:
+        await child.once("shared", 0)  # Joining a run reads the caller's ancestors.
+        options = due if number < 105 else {"delay": 3600}
+        following = await log.enqueue(poll.with_options(idempotency_key=str(number), **options), number + 1)
+        rounds.put_nowait(following.id)
+
+    async with log.worker(), asyncio.timeout(60):
+        first = await log.enqueue(poll, 1)
+        *_, before, last = [await rounds.get() for _ in range(105)]
+    assert read.count(first.id) == 1
+    stored = await log.run_service.stored(last)
+    assert (stored.parent_id, stored.depth) == (before, 0)
+    await first.cancel(children=True)
+    assert [run.id for run in await log.list_runs(state="cancelled")] == [last]
+
+
+async def test_two_tasks_that_take_turns_with_a_delay_go_on(log: EffectLog) -> None:
+    done = asyncio.Event()
+
+    @durable_task(name="ask", retry=Retry(max_attempts=1))
+    async def ask(number: int) -> None:
+        await log.enqueue(judge.with_options(idempotency_key=str(number)), number)
+
+    @durable_task(name="judge", retry=Retry(max_attempts=1))
+    async def judge(number: int) -> None:
+        if number == 55:
+            done.set()
+        else:
+            await log.enqueue(ask.with_options(idempotency_key=str(number), delay=0.001), number + 1)
+
+    async with log.worker(), asyncio.timeout(60):
+        await log.enqueue(ask, 1)
+        await done.wait()
+    assert len(await log.list_runs(state="succeeded", limit=200, values=False)) == 110
 
 
 async def test_five_hundred_waiters_on_one_run_are_all_told(log: EffectLog) -> None:

@@ -271,12 +271,12 @@ class _ShieldedReadEnds(ReadEnds):
 
 
 class FindAncestors(Read[set[str]]):
-    """Find the run that created this run, that run's parent, and so on."""
+    """Find the run that created this run, that run's parent, and so on. A delayed run begins a new chain."""
 
     async def read(self, store: Store) -> set[str]:
         found: set[str] = set()
         above = self.attempt.run.parent_id
-        while above is not None and above not in found:
+        while above is not None and above not in found and len(found) < max(self.attempt.run.depth, 1):
             found.add(above)
             parent = await store.summary(above)
             above = None if parent is None else parent.parent_id

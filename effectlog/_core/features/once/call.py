@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import math
+from concurrent import futures
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.model import MarkKind, RunState
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import post_mark
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.task import options_of, spec_of
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
@@ -17,7 +21,7 @@ from effectlog._core.features.once.marks import fact_key, fact_value, read_fact,
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
 from effectlog._core.runs.run import note_undo, results_of
-from effectlog._core.runs.run_here import claimable_in, trace_joined
+from effectlog._core.runs.run_here import LOOK_INTERVAL, claimable_in, trace_joined, warn_if_written
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
@@ -54,17 +58,32 @@ class _ExecutingWait(RunWait):
         if self._unattended:
             self.look_in = self._backoff
 
+    @cached_property
+    def _callers(self) -> tuple[CallersTransaction, ...]:
+        """The transaction that a sync body has open. It matters only for a guest: parking rolls it back."""
+        if hooks.around_once is None or running_loop() is not None:
+            return ()
+        with hooks.around_once(self.attempt.store_name, self._spec.name) as transaction:
+            if transaction is None:
+                return ()
+            warn_if_written(self.attempt.runtime, self._spec, transaction)
+            return (transaction,)
+
     async def begin(self) -> None:
         (run_id,) = self.run_ids
         if self.attempt.waits.end_of(run_id) is None:
             self.work(self.run_ids)
             if self._unattended:  # The body may park the run before the first look, in every attempt.
-                _, self._guest = await Take(self.attempt, self._spec, run_id)
+                _, self._guest = await Take(self.attempt, self._spec, run_id, (), self._callers)
 
     async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
         while True:
             if self._guest is not None:
                 self.work(run_ids)
+                for transaction in self._callers:
+                    while futures.wait([self._guest.over()], LOOK_INTERVAL).not_done:
+                        transaction.check(*run_ids)
+                    transaction.check(*run_ids)
                 await Join(self._guest, self.what)
                 self._guest = None
             if (ended := await super().look(run_ids)) or not await self._take(*run_ids):
@@ -79,7 +98,7 @@ class _ExecutingWait(RunWait):
             self.look_in = due_in if 0 < due_in < math.inf else self._backoff
         if due_in == 0:
             attempt.check_open()
-            _, self._guest = await Take(attempt, task, run_id)
+            _, self._guest = await Take(attempt, task, run_id, (), self._callers)
         return self._guest is not None
 
 
@@ -163,13 +182,13 @@ class OnceCall(_ExecutingWait):
         await super().begin()
 
     async def _create_or_find(self) -> None:
-        attempt, spec = self.attempt, self._spec
+        attempt, spec, callers = self.attempt, self._spec, self._callers
         with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
             command = self._enqueuer.command(*self._call, attempt, producer.trace)
             self.work((command.runs[0].id,))
             if self._enqueuer.moved.is_due(spec, command.idempotency_key):
                 await _CheckMoved(attempt, self._enqueuer, spec)
-            (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,))
+            (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,), callers)
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
             self.run_ids = (run.id,)

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.attempt.calls import InFlight
+    from effectlog._core.context import CallersTransaction
     from effectlog._core.decorators.spec import TaskSpec
     from effectlog._core.worker.execute_attempt import RunningAttempts
 
@@ -44,6 +45,7 @@ class Take(Operation[Taken]):
     task: TaskSpec
     run_id: str
     before: tuple[c.Command, ...] = ()
+    callers: tuple[CallersTransaction, ...] = ()
     shielded = True
 
     def block(self) -> Taken:
@@ -87,7 +89,7 @@ class Take(Operation[Taken]):
         if not isinstance(claimed, c.Claimed) or not claimed.runs:
             taken.set_result(Taken(outcomes, None))
             return
-        guest, running = host.start_guest(claimed.runs[0], self.task, sent)
+        guest, running = host.start_guest(claimed.runs[0], self.task, sent, *caller.callers, *self.callers)
         caller.guests += (guest,)
         try:
             caller.release_guests()

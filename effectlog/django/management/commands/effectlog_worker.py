@@ -3,7 +3,9 @@
 from typing import Any
 
 from django.core.management import BaseCommand
+from django.db import connections
 
+from effectlog._base.user_warnings import warn
 from effectlog.cli.embedded import add_worker_options, run_worker
 
 
@@ -11,7 +13,21 @@ class Command(BaseCommand):
     help = "Execute runs of the tasks that the apps' 'tasks' modules and the MODULEs declare."
 
     def add_arguments(self, parser: Any) -> None:
-        add_worker_options(parser, concurrency=20)  # Each attempt may hold a database connection.
+        # Each attempt may hold a connection. One stays free for a run that an attempt executes by ``once``.
+        add_worker_options(parser, concurrency=min([20, *(max(size - 1, 1) for size in _pools().values())]))
 
     def handle(self, *_: Any, **options: Any) -> None:
+        for alias, size in _pools().items():
+            connections[alias].close()  # A check or an import may have taken a connection.
+            if (given := str(options["concurrency"])).isdecimal() and int(given) > size:
+                warn(
+                    f"--concurrency {given} exceeds the {size} connections in the pool of database {alias!r}, "
+                    "so attempts may fail with PoolTimeout; raise OPTIONS['pool']['max_size']"
+                )
         run_worker("effectlog.django.project:configured_log", options)
+
+
+def _pools() -> dict[str, int]:
+    """Return the size of each database's pool, without opening it."""
+    pools = {one.alias: getattr(one, "pool", None) for one in connections.all() if one.vendor == "postgresql"}
+    return {alias: pool.max_size for alias, pool in pools.items() if pool and hasattr(pool, "max_size")}

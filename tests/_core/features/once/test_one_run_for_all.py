@@ -24,6 +24,7 @@ from effectlog import (
     effect,
     signal,
 )
+from effectlog._core.runs.run import is_caused_by
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -364,8 +365,9 @@ async def test_a_call_that_can_not_work_is_refused_with_advice(tmp_path: Path, w
 @pytest.mark.slow
 async def test_endless_recursion_stops_at_a_depth_of_100(tmp_path: Path) -> None:
     async with EffectLog(tmp_path / "runs.db") as log:
-        with pytest.raises(RunFailed):
+        with pytest.raises(RunFailed, match=r"ConfigurationError: .* chain of 100 runs") as failed:
             await refused.once("me", "too deep")
+        assert is_caused_by(failed.value, ConfigurationError)
         runs = await log.list_runs(limit=200, values=False)
     assert len(runs) == 101
     assert sum(run.error.type == "effectlog.ConfigurationError" for run in runs) == 1

@@ -1,0 +1,44 @@
+"""Lets one caller poll a run for all callers of this process that wait to execute it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import time
+from concurrent.futures import Future
+
+_SILENT_AFTER = 2.0
+"""Seconds without a look after which another caller takes over, because a watcher's loop may be blocked."""
+
+_watchers: dict[tuple[int, object, str], Watcher] = {}
+
+
+class Watcher:
+    """One caller's wait for a run, on any event loop. A race between two callers only costs a read."""
+
+    def __init__(self, engine: object, run_id: str) -> None:
+        self._key = os.getpid(), engine, run_id
+        self.looked_at = 0.0
+        self.left: Future[None] = Future()
+        self.left.set_running_or_notify_cancel()  # A cancelled caller must not cancel the others.
+
+    async def follow_another(self) -> bool:
+        """Wait while another caller watches. Return False at once if this caller is the watcher."""
+        self.looked_at = time.monotonic()
+        if (other := _watchers.setdefault(self._key, self)) is self:
+            return False
+        left = asyncio.wrap_future(other.left)
+        try:
+            while not (await asyncio.wait({left}, timeout=_SILENT_AFTER))[0]:
+                if time.monotonic() - other.looked_at > _SILENT_AFTER:
+                    _watchers[self._key] = self
+                    break
+        finally:
+            left.cancel()
+        return True
+
+    def close(self) -> None:
+        """Have the other callers look for themselves. One of them becomes the watcher."""
+        if _watchers.get(self._key) is self:
+            _watchers.pop(self._key, None)
+        self.left.set_result(None)

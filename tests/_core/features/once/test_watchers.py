@@ -1,0 +1,84 @@
+"""Danger: each caller that waits for a run polls the store, or none does once the first has left."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections import Counter
+from typing import Any
+
+import pytest
+
+from effectlog import EffectLog, durable_task
+from effectlog._core.runs import watchers
+
+events: dict[str, asyncio.Event] = {}
+
+
+@durable_task(name="watched", concurrency=1)
+async def watched() -> str:
+    events["begun"].set()
+    await events["free"].wait()
+    return "done"
+
+
+async def begin() -> asyncio.Task[str]:
+    events.update(begun=asyncio.Event(), free=asyncio.Event())
+    first = asyncio.ensure_future(watched.once("first"))
+    await events["begun"].wait()
+    return first
+
+
+@pytest.fixture
+def looks(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> asyncio.Queue[Any]:
+    """Gets the caller of each look at a run."""
+    seen, real = asyncio.Queue[Any](), log.run_service.summary
+    monkeypatch.setattr(
+        log.run_service, "summary", lambda one: seen.put_nowait(asyncio.current_task()) or real(one)
+    )
+    monkeypatch.setattr(watchers, "_SILENT_AFTER", 600)
+    return seen
+
+
+@pytest.mark.parametrize("key", ["first", "behind the limit"])
+async def test_one_of_twenty_polls_and_another_when_it_leaves(looks: asyncio.Queue[Any], key: str) -> None:
+    first = await begin()
+    callers = {asyncio.ensure_future(watched.once(key)) for _ in range(20)}
+    for _ in range(2):
+        counts = Counter[Any]()
+        while callers - counts.keys() or max(counts.values()) < 5:
+            counts[await looks.get()] += 1
+        (watcher,) = [caller for caller in callers if counts[caller] > 2]
+        callers.remove(watcher)
+        watcher.cancel()
+    events["free"].set()
+    assert await asyncio.gather(first, *callers) == ["done"] * 19
+    assert not [key for key in watchers._watchers if key[1].state == "open"]
+
+
+async def test_a_watcher_whose_loop_is_blocked_holds_no_other_caller_up(
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, real = await begin(), watchers.Watcher.follow_another
+    watching, go_on, following = threading.Event(), threading.Event(), asyncio.Event()
+
+    async def follow(watcher: watchers.Watcher) -> bool:
+        if watching.is_set():
+            following.set()
+            return await real(watcher)
+        assert not await real(watcher)
+        watching.set()
+        return go_on.wait(60)
+
+    monkeypatch.setattr(watchers.Watcher, "follow_another", follow)
+    monkeypatch.setattr(watchers, "_SILENT_AFTER", 0.05)
+    blocked = asyncio.ensure_future(asyncio.to_thread(asyncio.run, watched.once("first")))
+    await asyncio.to_thread(watching.wait, 60)
+    other = asyncio.ensure_future(watched.once("first"))
+    await following.wait()
+    events["free"].set()
+    try:
+        assert await asyncio.wait_for(other, 30) == await first == "done"
+    finally:
+        go_on.set()
+    assert await blocked == "done"

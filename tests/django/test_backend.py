@@ -1,0 +1,87 @@
+"""The task backend with several aliases, with a connection pool, and with the page's settings."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import django
+import pytest
+from django_project import PAGE, read_until
+from support.snippets import code_blocks
+
+from effectlog import EffectLog, RunFailed
+
+if TYPE_CHECKING:
+    from django_project import Project
+
+ALIASES = """
+from effectlog import Retry
+for alias, options in {
+    "default": {"retry": Retry(delay=0, max_crashes=1)},
+    "careful": {"retry": Retry(max_attempts=1)},
+    "patient": {},
+    "serial": {"concurrency": 1},
+}.items():
+    TASKS[alias] = {**TASKS["default"], "OPTIONS": options}
+package = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
+TASKS["dummy"] = {"BACKEND": f"{package}.backends.dummy.DummyBackend"}
+"""
+WORKER = ("manage.py", "effectlog_worker", "shop.backend_checks")
+
+
+@pytest.fixture
+def shop(project: Project) -> Project:
+    with (project.folder / "site_" / "settings.py").open("a") as file:
+        file.write(ALIASES)
+    return project
+
+
+def execute(shop: Project, code: str) -> str:
+    return shop.run("-c", f"import django; django.setup()\nfrom shop.backend_checks import *\n{code}")
+
+
+def finish(shop: Project) -> list[Any]:
+    """Return the stored runs, once a worker has ended them."""
+    with EffectLog(shop.store) as log:
+        runs = [log.sync.get_run(run.id) for run in log.sync.list_runs()]
+        with shop.started(*WORKER):
+            for run in runs:
+                with suppress(RunFailed):
+                    run.result(60)
+        return [run.record() for run in runs]
+
+
+@pytest.mark.slow
+def test_aliases_receivers_and_rounds(shop: Project) -> None:
+    assert "Ran 7 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
+
+
+@pytest.mark.slow
+def test_a_takeover_goes_by_the_runs_alias(shop: Project) -> None:
+    execute(shop, "crash_once.using(backend='patient').enqueue()")
+    shop.run(*WORKER, status=-signal.SIGKILL)
+    assert [run.state for run in finish(shop)] == ["succeeded"]
+
+
+if django.VERSION >= (5, 1):
+
+    @pytest.mark.slow
+    @pytest.mark.parametrize("database", ["postgres"])
+    def test_the_default_concurrency_fits_the_pool(shop: Project, database: str) -> None:
+        shop.settings["DATABASES"]["default"]["OPTIONS"] = {"pool": {"timeout": 10}}
+        shop.scenario("charges")
+        execute(shop, "for number in range(12): hold_a_connection.enqueue(number)")
+        assert [(run.state, len(run.attempts)) for run in finish(shop)] == [("succeeded", 1)] * 12
+        with shop.started(*WORKER, "--concurrency=5") as worker:
+            read_until(worker, "--concurrency 5 exceeds the 4 connections")
+
+
+@pytest.mark.parametrize("mailers", [{}, {"default": {"OPTIONS": {"port": 25}}}])
+def test_the_pages_settings_fit_a_tuple_of_apps_and_any_mailers(mailers: dict[str, Any]) -> None:
+    given = {"INSTALLED_APPS": ("own",), "MAILERS": mailers}
+    expected = {**mailers.get("default", {}), "BACKEND": "effectlog.django.mail.EmailBackend"}
+    exec(next(code for code in code_blocks(PAGE, "py") if code.startswith("# settings.py")), given)
+    assert given["INSTALLED_APPS"] == ["own", "effectlog.django", "shop"]
+    assert given["MAILERS"] == {"default": expected}

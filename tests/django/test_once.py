@@ -1,0 +1,77 @@
+"""``once`` beside its caller's transaction, and in a project's existing tests."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import django
+import pytest
+
+if TYPE_CHECKING:
+    from django_project import Project
+
+pytestmark = pytest.mark.slow
+
+WITH_FIXTURES = """
+import pytest
+from effectlog.django import get_log
+from shop.own_tests import Order, cents_of, echo, keys
+
+@pytest.fixture(scope="module")
+def of_module():
+    echo.once("module", 0)
+    yield (log := get_log())
+    assert len(log.sync.list_runs()) == 1
+
+@pytest.fixture
+def of_test():
+    echo.once("test", 0)
+    return get_log()
+
+@pytest.mark.parametrize("cents", [1, 2])
+def test_a_fixture_before_the_database(of_test, db, cents):
+    assert (get_log(), keys()) == (of_test, ["test"])
+    assert cents_of.once("order 1", Order.objects.create(pk=1, cents=cents).pk) == cents
+
+@pytest.mark.parametrize("cents", [1, 2])
+def test_a_fixture_of_the_module(of_module, db, cents):
+    assert (get_log(), keys()) == (of_module, ["module"])
+    assert cents_of.once("order 1", Order.objects.create(pk=1, cents=cents).pk) == cents
+"""
+
+
+def test_on_sqlite_it_never_waits_for_its_callers_write_lock(project: Project) -> None:
+    assert "Ran 2 tests" in project.run("-m", "shop.once_in_atomic", "SharedFile")
+
+
+def test_nor_with_the_store_in_another_file(project: Project) -> None:
+    options = {"timeout": 0.5} | ({"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {})
+    shop = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": options}
+    project.settings = {"EFFECTLOG": {"STORE": "other.db"}, "DATABASES": {"default": shop}}
+    assert "Ran 4 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_it_never_waits_for_its_callers_rows(project: Project, database: str) -> None:
+    assert "Ran 11 tests" in project.run("-m", "shop.once_in_atomic", "Postgres", "InAWorker")
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_nor_if_the_project_names_its_sessions(project: Project, database: str) -> None:
+    project.settings["DATABASES"]["default"]["OPTIONS"] = {"application_name": "shop"}
+    assert "Ran 4 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
+
+
+@pytest.mark.parametrize(("database", "option"), [("sqlite", "--parallel=2"), ("postgres", "--shuffle")])
+def test_under_djangos_runner_each_test_has_its_store(project: Project, database: str, option: str) -> None:
+    output = project.run("manage.py", "test", "shop.own_tests", option)
+    assert "Ran 14 tests" in output
+    assert "EffectLogWarning" not in output
+
+
+def test_under_pytest_django_too(project: Project) -> None:
+    (project.folder / "test_fixtures.py").write_text(WITH_FIXTURES)
+    project.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    words = ["-m", "pytest", "-p", "django", "test_fixtures.py"]
+    assert "18 passed" in project.run(*words, "shop/own_tests.py", "-p", "effectlog.testing.plugin")
+    assert "2 passed" in project.run(*words, "-k", "before_the_database")
