@@ -35,7 +35,8 @@ class Answer:
 
 
 # A second question costs some cents and changes nothing outside, so it may be asked again after a crash.
-@effect(key="model:{turn}", in_doubt="resend")
+# The turn identifies the request. A fingerprint of the growing history would make the run quadratic.
+@effect(key="model:{turn}", in_doubt="resend", ignore=["messages"])
 async def ask_model(turn: int, messages: list[str]) -> Answer:
     return await think(messages)
 

@@ -178,10 +178,6 @@ place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.Con
     "effectlog_place", default=None
 )
 """The current attempt (in a task body), the current request (in an effect function), or None."""
-watched_keys: contextvars.ContextVar[set[str] | None] = contextvars.ContextVar(
-    "effectlog_watched_keys", default=None
-)
-"""Collects the keys of the effects that the current code calls, for a caller that needs their outcomes."""
 plain_task: contextvars.ContextVar[Callable[[str], None] | None] = contextvars.ContextVar(
     "effectlog_plain_task", default=None
 )

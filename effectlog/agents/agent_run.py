@@ -8,17 +8,27 @@ from __future__ import annotations
 
 import hashlib
 import itertools
+import re
 import threading
 import weakref
 from contextlib import contextmanager
-from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
+from msgspec.structs import replace
+
 from effectlog._base.error_info import as_run_failed, text_of, type_name
-from effectlog._base.model import MarkKind
+from effectlog._base.model import MarkKind, Policy
+from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
-from effectlog._core.context import attempt_or_none, in_task_body, watched_keys
+from effectlog._core.attempt.calls import running_loop
+from effectlog._core.context import attempt_or_none, in_task_body
+from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec
 from effectlog._core.decorators.waits import fact
+from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.journal import CallState
+from effectlog._core.features.approvals.ask import ask_first
+from effectlog._core.features.approvals.declared import Approval
 from effectlog.errors import (
     ConfigurationError,
     EffectConflict,
@@ -35,6 +45,7 @@ if TYPE_CHECKING:
 
     from effectlog._core.attempt.attempt import Attempt
 
+ANYTHING = Annotation(print, lambda _: Any)
 MAY_HAVE_ACTED = (RunFailed, RunCancelled, TimeoutError)
 """The errors after which a tool may have acted, though this run's journal shows no doubt."""
 _LONGEST_PART = 80
@@ -43,9 +54,18 @@ _USES_TOOLS = "/tools"
 _Call = tuple[object, str, object]
 """A tool call's id, name and arguments."""
 
-_runs: weakref.WeakKeyDictionary[Attempt, dict[str, AgentRun]] = weakref.WeakKeyDictionary()
+_agents: weakref.WeakKeyDictionary[Attempt, Agents] = weakref.WeakKeyDictionary()
 _lock = threading.RLock()
-_tool_call: ContextVar[str | None] = ContextVar("effectlog_tool_call", default=None)
+
+
+def current_call() -> ToolCall:
+    """Return the tool call that runs the caller. Raises NotInAttempt outside one."""
+    if not isinstance(call := current_watcher.get(), ToolCall):
+        raise NotInAttempt(
+            "tool_call_key() was called outside a tool call: it needs an agent with EffectlogDurability() or "
+            "EffectlogMiddleware() that runs in a durable task"
+        )
+    return call
 
 
 def tool_call_key(*_args: Any, **_kwargs: Any) -> str:
@@ -54,13 +74,7 @@ def tool_call_key(*_args: Any, **_kwargs: Any) -> str:
     The key is the same in every attempt, and differs between any two calls of a run, even if the model gives
     them one id. It accepts and ignores the effect's arguments. Raises NotInAttempt outside a tool call.
     """
-    key = _tool_call.get()
-    if key is None:
-        raise NotInAttempt(
-            "tool_call_key() was called outside a tool call: it needs an agent with EffectlogDurability() or "
-            "EffectlogMiddleware() that runs in a durable task"
-        )
-    return key
+    return current_call().key
 
 
 def task_attempt() -> Attempt | None:
@@ -68,10 +82,35 @@ def task_attempt() -> Attempt | None:
     return cast("Attempt", attempt_or_none()) if in_task_body() else None
 
 
-def agent_runs(attempt: Attempt) -> dict[str, AgentRun]:
-    """Return the agent runs that the attempt has begun, by the id that their framework knows them by."""
+def warn_if_in_tool(agent: str) -> None:
+    """Warn if the agent, which has no ``task_attempt``, runs in another agent's tool."""
+    call = current_watcher.get()
+    if isinstance(call, ToolCall) and call.attempt.runtime.is_first("agent in tool", agent, call.name):
+        warn(
+            f"agent {agent!r} records nothing inside tool {call.name!r} of run {call.attempt.run_id}, so one "
+            "error of its model leaves the whole tool in doubt. Give the outer agent the rule "
+            f"tools={{{call.name!r}: 'unrecorded'}}, and run the inner one outside any @effect",
+            call.function or call.attempt.task.function,
+            **call.attempt.extra,
+        )
+
+
+@dataclass
+class Agents:
+    """What the agent runs of one attempt share."""
+
+    runs: dict[str, AgentRun] = field(default_factory=dict)
+    """By the id that their framework knows them by."""
+    failed: dict[str, object] = field(default_factory=dict)
+    """The name and arguments of each MCP call that reported an error and may have acted, by its key."""
+    callers: dict[str, str] = field(default_factory=dict)
+    """For each input of a delegate, the tool call that gave it first."""
+    lock: threading.Lock = field(default_factory=threading.Lock)
+
+
+def agents_of(attempt: Attempt) -> Agents:
     with _lock:
-        return _runs.setdefault(attempt, {})
+        return _agents.setdefault(attempt, Agents())
 
 
 class Refusal(Exception):
@@ -80,6 +119,38 @@ class Refusal(Exception):
 
 class NoOutcome(EffectLogControl):
     """Ends the attempt as an error does. No middleware that retries or hides errors can catch it."""
+
+
+@dataclass
+class ToolCall:
+    """Watches the effects of one tool call, and has a person approve those that may be duplicates."""
+
+    attempt: Attempt
+    key: str
+    name: str
+    suspicion: str
+    """Why the call must send nothing new without approval. Usually empty."""
+    function: Any = None
+    recorded: bool = False
+    """Whether the call is one effect, which the agent declares."""
+    called: set[str] = field(default_factory=set)
+
+    def before_effect(self, call: EffectCall) -> EffectCall:
+        self.called.add(call.key)
+        spec = call.spec
+        if self.recorded:
+            spec = replace(spec, final=(*spec.final, Refusal))
+        suspect = self.suspicion and call.key not in self.attempt.journal
+        if suspect and not (spec.approval and spec.approval.is_needed(call.arguments)):
+            text = f"Make tool call {self.key}? {self.suspicion}".replace("{", "{{").replace("}", "}}")
+            about: Any = {"function": call.function, "parameters": call.arguments, "ignore": spec.ignore}
+            spec = replace(spec, approval=Approval(text, None, None, owner=spec.name, **about))
+        return replace(call, spec=spec)
+
+    async def before_once(self, task: str, key: str) -> None:
+        spec = EffectSpec(task, running_loop() is not None, ANYTHING, Policy.HOLD)
+        call = self.before_effect(EffectCall(spec, key, {}, dict, lambda: None, (), {}))
+        await ask_first(CallState(self.attempt, call, in_time=True))
 
 
 class AgentRun:
@@ -91,21 +162,44 @@ class AgentRun:
 
     def __init__(self, attempt: Attempt, handle: str, agent: str, given: str) -> None:
         self._agent = f"{_part(agent)}:"
-        self.key = f"{self._agent}{_digest(given)}"
+        self.key = self._input = f"{self._agent}{_digest(given)}"
+        self._inherited = ""
         self._taken: set[str] = set()
         self._unsure: dict[str, str] = {}
         """The tool calls without a final outcome, each with its error as text."""
-        self._uses_tools = self.begun = False
+        self._uses_tools = self.begun = self._model_failed = False
         self._first_tool = threading.RLock()
         self.step = 0
         """How many answers the model has given."""
+        if isinstance(caller := current_watcher.get(), ToolCall):
+            self._delegated_by(caller, agents_of(attempt))
+        pattern = re.compile(rf"{re.escape(self.key)}/(\d+)\.[^/]+/([^/#]+)")
+        self._earlier = [found for one in attempt.run.effects if (found := pattern.fullmatch(one.key))]
+        """The keys of earlier attempts' tool calls, each with its step and its tool."""
         with _lock:
-            agent_runs(attempt)[handle] = self
+            agents_of(attempt).runs[handle] = self
+
+    def _delegated_by(self, caller: ToolCall, agents: Agents) -> None:
+        """Take a key of the caller's, if another tool call was the first to give the agent this input."""
+        place = caller.key.partition("#")[0]  # A middleware's retry of the call is no other work.
+        with agents.lock:
+            if self.key not in agents.callers:
+                agents.callers[self.key] = fact(f"{self.key}/caller", lambda: place)
+        if agents.callers[self.key] != place:
+            self.key = f"{self._agent}{_digest(self.key + place)}"
+        self._inherited = caller.suspicion
+        for run in list(agents.runs.values()):
+            if run.broke_off(self._input):
+                self._inherited = f"Agent run {run.key} had the same input, and failed after calling tools."
+
+    def broke_off(self, given: str) -> bool:
+        """Whether this run had that input, and failed after it had called a tool."""
+        return self._input == given and self._uses_tools and (self._model_failed or bool(self._unsure))
 
     def begin(self, attempt: Attempt) -> None:
         """Raise if the attempt has begun a run with this key. It could be a retry, or other work."""
         with _lock:
-            if any(run.key == self.key and run.begun for run in agent_runs(attempt).values()):
+            if any(run.key == self.key and run.begun for run in agents_of(attempt).runs.values()):
                 raise ConfigurationError(
                     f"run {attempt.run_id} starts agent {self._agent[:-1]!r} a second time with the same "
                     "input. To try again after an error, let the task raise: its next attempt repeats no "
@@ -133,8 +227,13 @@ class AgentRun:
         """Yield the request's key. Raise if other code has turned a tool's doubt into a message."""
         for key, cause in self._unsure.items():
             raise _no_outcome(key, cause)
-        with self.operation("model") as key:
-            yield key
+        self._model_failed = False
+        try:
+            with self.operation("model") as key:
+                yield key
+        except BaseException:
+            self._model_failed = True
+            raise
         self.step += 1
 
     @contextmanager
@@ -147,14 +246,20 @@ class AgentRun:
             if not self._uses_tools:
                 fact(f"{self.key}{_USES_TOOLS}", lambda: self._refuse_replacement(attempt))
                 self._uses_tools = True
+        name = _part(call[1])
         # Another tool or a middleware may make a call that the answer doesn't have.
-        which = answer.index(call) + 1 if call in answer else _part(str(call[0]))
-        key = self._take(f"{self.step}.{which}/{_part(call[1])}")
+        places = [answer.index(call) + 1] if call in answer else []
+        alike = [place for place, one in enumerate(answer, 1) if one[:2] == call[:2]]
+        names = [f"{self.step}.{which}/{name}" for which in (*places, _part(str(call[0])), *alike)]
+        # A guard may change the arguments in one attempt only. The call then keeps its record.
+        unique = len(alike) == 1 and not str(call[0]).isdigit()  # Such an id looks like a place.
+        known = (one for one in names if unique and f"{self.key}/{one}" in attempt.journal)
+        key = self._take(next(known, names[0]))
         self._unsure.pop(key, None)
-        called: set[str] = set()
+        watcher = ToolCall(attempt, key, call[1], self._suspicion(attempt, name))
+        called, token = watcher.called, current_watcher.set(watcher)
         try:
-            with _setting(_tool_call, key), _setting(watched_keys, called):
-                yield
+            yield
         except BaseException as error:
             text = _refusal_text(attempt, key, error)
             if text is not None:
@@ -165,9 +270,20 @@ class AgentRun:
             elif text is not None:
                 raise Refusal(text) from error
             raise
+        finally:
+            current_watcher.reset(token)
         if _unsettled(attempt, called):
             self._note_unsure(key, "the tool caught the error of an effect")
             raise _no_outcome(key, self._unsure[key])
+
+    def _suspicion(self, attempt: Attempt, tool: str) -> str:
+        """Return why a call without a record may be a duplicate, as when a guard decides otherwise now."""
+        if _numbered(f"{self.key}/model", self.step + 1) in attempt.journal:
+            return "An earlier attempt passed this step without it, so a later call may have done its work."
+        for found in self._earlier:
+            if found[2] == tool and int(found[1]) < self.step and found[0] not in attempt.called:
+                return f"An earlier attempt made the call {found[0]}, which this attempt has skipped."
+        return self._inherited
 
     def _take(self, name: str) -> str:
         with _lock:
@@ -183,7 +299,7 @@ class AgentRun:
 
     def _refuse_replacement(self, attempt: Attempt) -> None:
         """Raise if an earlier attempt called tools for an input that this attempt hasn't given the agent."""
-        begun = {f"{run.key}{_USES_TOOLS}" for run in agent_runs(attempt).values()}
+        begun = {f"{run.key}{_USES_TOOLS}" for run in list(agents_of(attempt).runs.values())}
         for mark in attempt.waits.not_reached(MarkKind.FACT):
             if mark.key.startswith(self._agent) and mark.key.endswith(_USES_TOOLS) and mark.key not in begun:
                 raise EffectConflict(
@@ -239,15 +355,6 @@ def _no_outcome(key: str, cause: str) -> NoOutcome:
         f"tool call {key!r} has no final outcome ({cause}), so the attempt ends without asking the model, "
         "which would call the tool again. To let the model hear an effect's error, name it in final="
     )
-
-
-@contextmanager
-def _setting(variable: ContextVar[Any], value: object) -> Iterator[None]:
-    token = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(token)
 
 
 def _numbered(name: str, number: int) -> str:

@@ -9,13 +9,14 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Annotated, Any, NotRequired
 
 from effectlog._core.decorators.functions import is_async
-from effectlog.agents.agent_run import AgentRun, Refusal, agent_runs, task_attempt
-from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
+from effectlog.agents.agent_run import AgentRun, Refusal, agents_of, task_attempt, warn_if_in_tool
+from effectlog.agents.mcp import refuse_if_not_executed, rpc_error, servers_in
+from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
 from effectlog.errors import ConfigurationError
 
 try:
-    from langchain.agents.middleware.types import AgentMiddleware, AgentState, PrivateStateAttr
-    from langchain_core.messages import ToolMessage
+    from langchain.agents.middleware.types import AgentMiddleware, AgentState, ModelResponse, PrivateStateAttr
+    from langchain_core.messages import AIMessage, ToolMessage
     from langchain_core.tools import ToolException
     from langgraph.config import get_config
     from langgraph.types import Command
@@ -53,7 +54,9 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
 
     Args:
         tools: rules by tool name: ``"hold"``, ``"resend"``, ``effect(key=..., ...)`` without a function, or
-            ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself.
+            ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself. A model request
+            that lets the provider call an MCP server is held in doubt, unless ``"mcp_server:NAME"`` has the
+            rule ``"resend"``.
 
     Raises:
         ConfigurationError: a rule is invalid; in a task, if the agent has a checkpointer.
@@ -67,12 +70,13 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
 
     def before_agent(self, state: Any, runtime: Any) -> dict[str, Any] | None:  # noqa: ARG002 - the hook's
         """Begin the agent's run."""
+        name = get_config().get("metadata", {}).get("lc_agent_name", "agent")
         if (attempt := task_attempt()) is None:
+            warn_if_in_tool(name)
             return None
         config, handle = _config(), uuid.uuid4().hex
         prompt = [message.content for message in state["messages"] if message.type == "human"][-1:]
         given = [config["configurable"].get("thread_id"), len(state["messages"]), prompt]
-        name = config.get("metadata", {}).get("lc_agent_name", "agent")
         AgentRun(attempt, handle, name, json.dumps(given, default=str)).begin(attempt)
         return {"effectlog_agent_run": handle}
 
@@ -85,14 +89,22 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         if (attempt := task_attempt()) is None:
             return handler(request)
         with _run_of(attempt, request.state).model_request() as key:
-            return record(attempt, "agent.model", key, partial(handler, request))
+            return _response(self._request(attempt, key, request, handler))
 
     async def awrap_model_call(self, request: ModelRequest[Any], handler: Callable[..., Any]) -> Any:
         """Record the model's answer, or replay it."""
         if (attempt := task_attempt()) is None:
             return await handler(request)
         with _run_of(attempt, request.state).model_request() as key:
-            return await record(attempt, "agent.model", key, partial(_awaited, handler, request))
+            return _response(await self._request(attempt, key, request, partial(_awaited, handler)))
+
+    def _request(self, attempt: Attempt, key: str, request: Any, handler: Callable[..., Any]) -> Any:
+        model = request.model
+        own = vars(getattr(model, "bound", model)), getattr(model, "kwargs", None)
+        policy = self._tools.model_policy(
+            attempt, servers_in([request.tools, request.model_settings, own]), model
+        )
+        return record(attempt, "agent.model", key, partial(handler, request), policy)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
         """Call the tool by its rule, and report a refusal to the model."""
@@ -100,7 +112,8 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
             return handler(request)
         try:
             with _tool_call(attempt, request):
-                return _message(request, self._call(attempt, request, handler, "func", "_run"))
+                value, mcp = self._call(attempt, request, handler, "func", "_run")
+                return _message(request, value, mcp)
         except Refusal as refusal:
             return _message(request, str(refusal), status="error")
 
@@ -111,27 +124,35 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         try:
             with _tool_call(attempt, request):
                 fields = ("coroutine", "func", "_arun", "_run")
-                return _message(
-                    request, await self._call(attempt, request, partial(_awaited, handler), *fields)
-                )
+                value, mcp = self._call(attempt, request, partial(_awaited, handler), *fields)
+                return _message(request, await value, mcp)
         except Refusal as refusal:
             return _message(request, str(refusal), status="error")
 
     def _call(self, attempt: Attempt, request: Any, handler: Callable[..., Any], *fields: str) -> Any:
-        """Call the handler. ``fields`` are the places where a tool may keep the function that is called."""
+        """Return the handler's value and any McpCall. ``fields`` are where a tool may keep its function."""
         tool = request.tool
         field = next(field for field in fields if _own(tool, field))
         function = getattr(tool, field)
-        rule = self._tools.rule(tool.name, function, read_only=_is_read_only(tool.metadata or {}))
+        read_only = _has_hint(tool, "read_only_hint", "readOnlyHint")
+        rule = self._tools.rule(tool.name, function, read_only=read_only)
+        schema, arguments = partial(_schema, tool), request.tool_call["args"]
+        hinted = read_only or _has_hint(tool, "idempotent_hint", "idempotentHint")
+        is_mcp = (
+            "mcp" in (tool.metadata or {}) or _of_adapter(function) or _of_adapter(tool.handle_tool_error)
+        )
+        risky = is_mcp and not self._tools.may_repeat(tool.name, hinted=hinted)
+        mcp = McpCall(schema(), arguments) if risky else None
         if is_task(function) or rule != "unrecorded":
             tool = tool.model_copy()
-            changed = by_once(function) if is_task(function) else _with_doubts_raised(function, tool)
+            changed = (
+                by_once(function) if is_task(function) else _with_doubts_raised(function, tool.name, mcp)
+            )
             object.__setattr__(tool, field, changed)  # The tool's class refuses to set a method.
             request = request.override(tool=tool)
         if rule == "unrecorded":
-            return handler(request)
-        schema, arguments = partial(_schema, tool), request.tool_call["args"]
-        return record_tool(attempt, rule, tool.name, schema, arguments, partial(handler, request))
+            return handler(request), None
+        return record_tool(attempt, rule, tool.name, schema, arguments, partial(handler, request)), mcp
 
 
 def _config() -> Any:
@@ -149,7 +170,7 @@ def _config() -> Any:
 
 def _run_of(attempt: Attempt, state: Mapping[str, Any]) -> AgentRun:
     _config()  # An agent that resumes from a checkpoint has skipped ``before_agent``.
-    return agent_runs(attempt)[state["effectlog_agent_run"]]
+    return agents_of(attempt).runs[state["effectlog_agent_run"]]
 
 
 def _tool_call(attempt: Attempt, request: ToolCallRequest) -> AbstractContextManager[None]:
@@ -163,17 +184,21 @@ def _schema(tool: Any) -> Any:
     return schema if isinstance(schema, dict) else schema.model_json_schema()
 
 
-def _with_doubts_raised(function: Callable[..., Any], tool: Any) -> Callable[..., Any]:
+def _with_doubts_raised(function: Callable[..., Any], name: str, mcp: McpCall | None) -> Callable[..., Any]:
     """Hide from LangChain the errors that it would hand to the model though the tool may have acted."""
 
     @contextmanager
     def raising() -> Iterator[None]:
+        if mcp is not None:
+            mcp.check()
         try:
             yield
-        except (ValidationError, ToolException) as error:
-            no_answer = "mcp" in (tool.metadata or {}) and error.__cause__ is not None
-            if no_answer or isinstance(error, ValidationError):
-                raise RuntimeError(f"tool {tool.name!r} has no result: {error}") from error
+        except Exception as error:
+            if _of_adapter(function):  # Any other function may have acted before it called the server.
+                refuse_if_not_executed(error)
+            no_answer = rpc_error(error) or (error.__cause__ and (mcp or _of_adapter(error)))
+            if isinstance(error, ValidationError) or (isinstance(error, ToolException) and no_answer):
+                raise RuntimeError(f"tool {name!r} has no result: {error}") from error
             raise
 
     @wraps(function)
@@ -194,19 +219,34 @@ def _own(tool: Any, field: str) -> bool:
     return function is not None and getattr(function, "__qualname__", "") != "BaseTool._arun"
 
 
-def _is_read_only(metadata: Mapping[str, Any]) -> bool:
+def _of_adapter(value: object) -> bool:
+    """Whether an MCP adapter defines this function or error. A tool's metadata may be empty."""
+    return str(getattr(value, "__module__", "")).startswith(("langchain.mcp.", "langchain_mcp_adapters."))
+
+
+def _has_hint(tool: Any, *spellings: str) -> bool:
     """Read the hint where ``langchain.mcp`` or ``langchain-mcp-adapters`` puts it."""
+    metadata = tool.metadata or {}
     hints = metadata.get("mcp", {}).get("tool", {}).get("annotations", metadata)
-    return hints.get("read_only_hint", hints.get("readOnlyHint")) is True
+    return any(hints.get(name) is True for name in spellings)
 
 
-def _message(request: ToolCallRequest, value: Any, status: str = "success") -> Any:
+def _response(value: Any) -> Any:
+    """Return the model's response. A value from a person becomes its text."""
+    is_json = isinstance(value, str | int | float | list | dict | None)
+    return ModelResponse([AIMessage(as_text(value))]) if is_json else value
+
+
+def _message(
+    request: ToolCallRequest, value: Any, mcp: McpCall | None = None, status: str = "success"
+) -> Any:
     """Return the answer to this call. A value from a person or a look-up becomes a message's content."""
     call = request.tool_call
+    if mcp is not None:
+        mcp.note(failed=isinstance(value, ToolMessage) and value.status == "error")
     if isinstance(value, ToolMessage):  # Under a key of the user's, it may have been recorded for another id.
         same = value.tool_call_id == call["id"]
         return value if same else value.model_copy(update={"tool_call_id": call["id"], "id": None})
     if isinstance(value[0] if isinstance(value, list) and value else value, Command | ToolMessage):
         return value
-    content = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
-    return ToolMessage(content, tool_call_id=call["id"], name=call["name"], status=status)
+    return ToolMessage(as_text(value), tool_call_id=call["id"], name=call["name"], status=status)

@@ -2,18 +2,30 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
 import weakref
 from contextvars import ContextVar
+from copy import copy, deepcopy
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from effectlog._core.context import current_attempt
-from effectlog.agents.agent_run import MAY_HAVE_ACTED, AgentRun, Refusal, agent_runs, task_attempt
-from effectlog.agents.recording import Tools, by_once, is_task, record, record_tool
+from effectlog._core.context import attempt_or_none, current_attempt
+from effectlog.agents.agent_run import (
+    MAY_HAVE_ACTED,
+    AgentRun,
+    Refusal,
+    agents_of,
+    task_attempt,
+    warn_if_in_tool,
+)
+from effectlog.agents.mcp import SERVER, refuse_if_not_executed, servers_in
+from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
 
 try:
-    from pydantic_ai import ToolFailed
+    from pydantic import TypeAdapter
+    from pydantic_ai import ModelResponse, RunUsage, TextPart, ToolFailed
     from pydantic_ai import durable_exec as durable
     from pydantic_ai.tools import AgentDepsT
     from pydantic_ai.toolsets import FunctionToolset
@@ -38,6 +50,10 @@ __all__ = ["EffectlogDurability"]
 
 _ENVELOPE = "pydantic_ai"
 """Marks a tool's result in the framework's form. Any other value comes from a person or a look-up."""
+_USAGE = "effectlog_usage"
+"""Holds what a tool added to ``ctx.usage``. It is inside the envelope, where earlier builds ignore it."""
+_usage = TypeAdapter(RunUsage)
+_is_mcp = ContextVar("effectlog_tool_is_mcp", default=False)
 _numbers: weakref.WeakKeyDictionary[Attempt, Iterator[int]] = weakref.WeakKeyDictionary()
 _call: ContextVar[tuple[ToolCallPart, list[Exception]]] = ContextVar("effectlog_tool_call_part")
 """The current tool call, and its errors that no ``on_tool_execute_error`` hook may replace by a result."""
@@ -53,7 +69,9 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
     Args:
         tools: rules by tool name: ``"hold"``, ``"resend"``, ``effect(key=..., ...)`` without a function, or
-            ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself.
+            ``"unrecorded"`` for a tool that runs in every attempt and calls effects itself. A model request
+            that lets the provider call an MCP server is held in doubt, unless ``"mcp_server:ID"`` has the
+            rule ``"resend"``.
         models: further models that runs may select, by id.
         event_stream_handler: receives the run's events. Events that it has handled are not replayed.
         name: names the agent in keys, in place of the agent's own name. Keep it while runs are unfinished.
@@ -93,13 +111,8 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
 
     def for_agent(self, agent: AbstractAgent[AgentDepsT, Any]) -> AbstractCapability[AgentDepsT]:
         """Bind to the agent. Its MCP toolsets then report a server's errors apart from lost answers."""
-
-        def report_failures(toolset: Any) -> None:
-            if getattr(toolset, "tool_error_behavior", None) == "retry":
-                toolset.tool_error_behavior = "failed"
-
         for toolset in agent.toolsets:
-            toolset.apply(report_failures)
+            toolset.apply(_report_failures)
         return super().for_agent(agent)
 
     def get_default_run_id(self) -> str | None:
@@ -118,6 +131,8 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
         await super().before_run(ctx)
         if (attempt := task_attempt()) is not None:
             _run_of(attempt, self.name, ctx).begin(attempt)
+        else:
+            warn_if_in_tool(self.name)
 
     async def wrap_tool_execute(
         self,
@@ -147,9 +162,34 @@ class EffectlogDurability(durable.BaseDurabilityCapability[AgentDepsT]):
             raise ToolFailed(str(refusal)) from refusal.__cause__
 
 
+def _report_failures(toolset: Any) -> None:
+    """Make an MCP toolset's errors distinguishable. The framework keeps only the text of a ``ModelRetry``."""
+    if getattr(toolset, "tool_error_behavior", None) == "retry":
+        toolset.tool_error_behavior = "failed"
+    for name, wrapper in (("process_tool_call", _call_server), ("toolset_func", _make_toolset)):
+        if hasattr(toolset, name) and getattr(own := getattr(toolset, name), "func", None) is not wrapper:
+            setattr(toolset, name, partial(wrapper, own))
+
+
+async def _call_server(own: Any, ctx: RunContext[Any], call: Any, name: str, arguments: object) -> Any:
+    try:
+        return await (call(name, arguments) if own is None else own(ctx, call, name, arguments))
+    except Exception as error:
+        if _is_mcp.get():  # Any other tool may have acted before it called the server.
+            refuse_if_not_executed(error)
+        raise
+
+
+async def _make_toolset(own: Any, ctx: RunContext[Any]) -> Any:
+    toolset = await made if inspect.isawaitable(made := own(ctx)) else made
+    if toolset is not None and attempt_or_none() is not None:
+        toolset.apply(_report_failures)
+    return toolset
+
+
 def _run_of(attempt: Attempt, agent: str, ctx: RunContext[Any]) -> AgentRun:
     run_id = ctx.run_id or ""
-    if (run := agent_runs(attempt).get(f"{agent}:{run_id}")) is None:
+    if (run := agents_of(attempt).runs.get(f"{agent}:{run_id}")) is None:
         chosen = not run_id.startswith(f"{attempt.run_id}#")
         given = run_id if chosen else to_json([len(ctx.messages), ctx.prompt], bytes_mode="hex").decode()
         run = AgentRun(attempt, f"{agent}:{run_id}", agent, given)
@@ -194,9 +234,14 @@ class _Operation:
                 errors.append(error)
                 raise
         ctx = params.ctx if hasattr(params, "ctx") else params.run_context
-        run = _run_of(attempt, self.agent, ctx)
+        run, policy = _run_of(attempt, self.agent, ctx), "resend"
         if isinstance(kind, durable.ModelRequestId):
             name, keyed = "model", run.model_request()
+            native = params.model_request_parameters.native_tools
+            servers = [tool.unique_id for tool in native if tool.unique_id.startswith(SERVER)]
+            policy = self.tools.model_policy(
+                attempt, [*servers, *servers_in(params.model_settings)], ctx.model
+            )
         else:
             name = durable.JournalOperationNamer("").operation_name(kind).removeprefix("__")
             # The hooks of concurrent tool calls run in another order on replay.
@@ -207,7 +252,10 @@ class _Operation:
                 return self.operation.result_codec.dump(await self.operation.handler(params))
 
         with keyed as key:
-            return self.operation.result_codec.load(await record(attempt, f"agent.{name}", key, request))
+            value = await record(attempt, f"agent.{name}", key, request, policy)
+            if name == "model" and not (isinstance(value, dict) and value.keys() & {"parts", "response"}):
+                return ModelResponse([TextPart(as_text(value))])  # It comes from a person.
+            return self.operation.result_codec.load(value)
 
     async def _call_tool(self, attempt: Attempt, call: ToolCallPart, params: Any) -> Any:
         tool = getattr(params, "tool", None)
@@ -220,23 +268,37 @@ class _Operation:
                 params = replace(params, tool=replace(tool, call_func=call_func))
         read_only = bool(definition.annotations and definition.annotations.read_only)
         rule = self.tools.rule(call.tool_name, schema and schema.function, read_only=read_only)
+        hinted = read_only or bool(definition.annotations and definition.annotations.idempotent)
+        is_mcp = "annotations" in (definition.metadata or {})
+        risky = is_mcp and not self.tools.may_repeat(call.tool_name, hinted=hinted)
+        mcp = McpCall(definition.parameters_json_schema, call.args_as_dict()) if risky else None
 
-        async def answered() -> Any:
-            result = await self.operation.handler(params)
+        async def answered(ctx: RunContext[Any]) -> Any:
+            token = _is_mcp.set(is_mcp)
+            try:
+                result = await self.operation.handler(replace(params, ctx=ctx))
+            finally:
+                _is_mcp.reset(token)
             # The framework asks the model to call again after each of these, though the tool may have acted.
             if result.kind == "validation_error" and schema is not None:
                 raise ValueError(f"tool {call.tool_name!r} raised a ValidationError for {result.title}")
-            is_mcp = "annotations" in (definition.metadata or {})
             if result.kind == "model_retry" and (is_mcp or result.message.startswith("Timed out after")):
                 raise TimeoutError(f"tool {call.tool_name!r} gave no answer: {result.message}")
             return result
 
         async def request() -> object:
+            if mcp is not None:
+                mcp.check()
+            ctx, before = copy(params.ctx), deepcopy(params.ctx.usage)
+            ctx.usage = deepcopy(before)  # Concurrent tools must not record each other's usage.
             with durable.durable_unit_scope():
-                return {_ENVELOPE: self.operation.result_codec.dump(await answered())}
+                result: Any = self.operation.result_codec.dump(await answered(ctx))
+            if ctx.usage != before:
+                result[_USAGE] = _usage.dump_python(ctx.usage - before, mode="json")
+            return {_ENVELOPE: result}
 
         if rule == "unrecorded":
-            return await answered()
+            return await answered(params.ctx)
         value = await record_tool(
             attempt,
             rule,
@@ -247,4 +309,8 @@ class _Operation:
         )
         if not (isinstance(value, dict) and value.keys() == {_ENVELOPE}):
             value = {_ENVELOPE: {"kind": "tool_return", "result": value}}
+        if mcp is not None:
+            mcp.note(failed=value[_ENVELOPE]["kind"] == "tool_failed")
+        if used := value[_ENVELOPE].get(_USAGE):
+            params.ctx.usage.incr(_usage.validate_python(used))
         return self.operation.result_codec.load(value[_ENVELOPE])

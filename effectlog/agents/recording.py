@@ -4,47 +4,46 @@ from __future__ import annotations
 
 import functools
 import inspect
+import json
 import keyword
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, TypeAlias, cast
 
 from effectlog._base.model import Policy
-from effectlog._core.context import current_attempt, watched_keys
+from effectlog._base.user_warnings import warn
+from effectlog._core.context import current_attempt, current_request
 from effectlog._core.decorators.effect import is_effect
-from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
-from effectlog.agents.agent_run import Refusal, tool_call_key
-from effectlog.errors import ConfigurationError
+from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
+from effectlog.agents.agent_run import ANYTHING, Refusal, agents_of, current_call, tool_call_key
+from effectlog.agents.mcp import SERVER
+from effectlog.errors import ConfigurationError, EffectHeld
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
     from effectlog._core.attempt.attempt import Attempt
 
 ToolRule: TypeAlias = "Literal['hold', 'resend', 'unrecorded'] | Callable[[Any], Any]"
 """How to call a tool: a doubt policy, ``"unrecorded"``, or ``effect(...)`` with all of its options."""
 
-_ANYTHING = Annotation(print, lambda _: Any)
 _request: ContextVar[Callable[[], Any]] = ContextVar("effectlog_tool_request")
 
 
-def record(
-    attempt: Attempt,
-    name: str,
-    key: str,
-    request: Callable[[], Any],
-    policy: str = "resend",
-    advice: str | None = None,
-) -> Any:
+def record(attempt: Attempt, name: str, key: str, request: Callable[[], Any], policy: str) -> Any:
     """Call ``request`` as an effect. Return its result, or a coroutine if the function is async."""
+    return attempt.call_effect(_effect_call(name, key, request, policy))
+
+
+def _effect_call(name: str, key: str, request: Any, policy: str, advice: str | None = None) -> EffectCall:
     spec = EffectSpec(
         name,
         inspect.iscoroutinefunction(request),
-        _ANYTHING,
+        ANYTHING,
         Policy(policy),
         declared_doubt=True,
         advice_for_nested=advice,
     )
-    return attempt.call_effect(EffectCall(spec, key, {}, dict, request, (), {}))
+    return EffectCall(spec, key, {}, dict, request, (), {})
 
 
 class Tools:
@@ -58,9 +57,33 @@ class Tools:
                     f"{owner}(tools={{{name!r}: {rule!r}}}): a tool's rule is 'hold', 'resend', "
                     "'unrecorded', or effect(key=..., ...) without a function"
                 )
+            if name.startswith(SERVER) and rule not in ("hold", "resend"):
+                raise ConfigurationError(
+                    f"{owner}: the model's provider calls {name!r}, so its rule is 'hold' or 'resend'"
+                )
+
+    def model_policy(self, attempt: Attempt, servers: Iterable[str], model: object) -> str:
+        """Return the doubt policy of a model request that lets the provider call these MCP servers."""
+        server = next((name for name in servers if self._rules.get(name) != "resend"), None)
+        if server is None:
+            return "resend"
+        if _resends(model) and attempt.runtime.is_first("model resends", server):
+            warn(
+                f"a model request of run {attempt.run_id} lets the provider call {server!r}, and the model's "
+                "client resends failed requests, so a tool may run twice. Give the client max_retries=0 and "
+                f"use no FallbackModel, or allow it with tools={{{server!r}: 'resend'}}",
+                attempt.task.function,
+                **attempt.extra,
+            )
+        return "hold"
+
+    def may_repeat(self, name: str, *, hinted: bool) -> bool:
+        """Whether the server's hints allow a second call. The rule ``"hold"`` distrusts them."""
+        return hinted and self._rules.get(name) != "hold"
 
     def rule(self, name: str, function: object, *, read_only: bool) -> ToolRule:
         """Return the tool's rule. An effect or a task records itself, so the agent doesn't."""
+        current_call().function = function
         if not is_declared(function):
             return self._rules.get(name, "resend" if read_only else "hold")
         if self._rules.get(name, "unrecorded") != "unrecorded":
@@ -69,6 +92,48 @@ class Tools:
                 "and set the options in the tool's decorator"
             )
         return "unrecorded"
+
+
+def _resends(model: object) -> bool:
+    """Whether the model repeats a request out of the journal's sight, as providers' SDKs do by default."""
+    inner = (getattr(model, name, None) for name in ("wrapped", "bound", "root_client", "client"))
+    own = getattr(model, "max_retries", 0) or type(model).__name__ == "FallbackModel"
+    return bool(own) or any(_resends(one) for one in inner if one is not None)
+
+
+class McpCall:
+    """Holds the repeat of a call that reported an error: a server does so also if its tool has acted."""
+
+    def __init__(self, schema: Mapping[str, Any], arguments: Mapping[str, Any]) -> None:
+        self._call = call = current_call()
+        declared = schema.get("properties", {}).items()
+        defaults = {name: one.get("default") for name, one in declared if isinstance(one, dict)}
+        self._what = call.name, {**defaults, **arguments}
+        self._failed = agents_of(call.attempt).failed
+        self._earlier = [key for key, what in list(self._failed.items()) if what == self._what]
+
+    def check(self) -> None:
+        """Leave the effect in doubt in place of its first request. A second follows a person's decision."""
+        request = current_request()
+        if request is None or (request.spec.declared_doubt and request.spec.policy is Policy.RESEND):
+            return
+        if self._earlier and self._call.attempt.journal[request.key].requests == 1:
+            request.refused = EffectHeld(
+                f"this call was not sent, because it repeats {self._earlier[-1]!r}, which reported an error "
+                "and may have acted. If that call was applied, resolve this one as applied, with the result "
+                "for the model. If not, resolve it as not applied, which sends it",
+                effect_key=request.key,
+            )
+            raise request.refused
+
+    def note(self, *, failed: bool) -> None:
+        """Note the outcome, which may be a replay. A person's decision settles the earlier errors."""
+        effects = filter(None, map(self._call.attempt.journal.get, self._call.called))
+        if any(effect.resolved_by or effect.requests > 1 for effect in effects):
+            for key in self._earlier:
+                self._failed.pop(key, None)
+        if failed:
+            self._failed[self._call.key] = self._what
 
 
 def record_tool(
@@ -80,12 +145,14 @@ def record_tool(
     request: Callable[[], Any],
 ) -> Any:
     """Call the tool as an effect with this rule. ``arguments`` are those that the model sent."""
+    call = current_call()
+    call.recorded = True
+    if rule == "resend":
+        call.suspicion = ""
     if isinstance(rule, str):
-        key, watched = tool_call_key(), watched_keys.get()
-        if watched is not None:
-            watched.add(key)
         advice = f"to keep them, give the tool the rule tools={{{name!r}: 'unrecorded'}}"
-        return record(attempt, f"tool.{name}", key, request, rule, advice)
+        effect = _effect_call(f"tool.{name}", call.key, request, rule, advice)
+        return attempt.call_effect(call.before_effect(effect))
     _request.set(request)
     values = _as_declared(schema(), arguments)
     return _as_effect(rule, name, tuple(values), inspect.iscoroutinefunction(request))(**values)
@@ -136,6 +203,10 @@ def _as_effect(
     function.__signature__ = inspect.Signature(listed)
     function.__module__, function.__qualname__ = "tool", name
     return decorator(function)
+
+
+def as_text(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False, default=str)
 
 
 def is_task(function: object) -> bool:

@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 from pydantic import BaseModel
-from support.scripted_agents import AT_ONCE, CURRENT, scripted, talk, twice
+from support.scripted_agents import AT_ONCE, CURRENT, held, resumed, scripted, talk, twice
 
 from effectlog import (
     Applied,
@@ -14,7 +14,6 @@ from effectlog import (
     NotApplied,
     NotInAttempt,
     RunFailed,
-    RunHeld,
     current_attempt,
     durable_task,
     effect,
@@ -93,16 +92,6 @@ async def ship_async(order: str) -> str:
 
 def call(name, order="A", **more):
     return [(name, {"order": order, **more})]
-
-
-async def held(log, task=talk):
-    with pytest.raises(RunHeld) as raised:
-        await log.run(task.with_options(idempotency_key="k"), "help")
-    return raised.value.run_id, *raised.value.effect_keys
-
-
-async def resumed(log, task=talk):
-    return await log.run(task.with_options(idempotency_key="k"), "help")
 
 
 @pytest.mark.parametrize(

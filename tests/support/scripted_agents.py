@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from effectlog import Retry, current_attempt, durable_task
+from effectlog import Retry, RunHeld, current_attempt, durable_task
 
 AT_ONCE = Retry(max_attempts=3, delay=0, jitter=0)
 KINDS = ["pydantic-ai", "langchain", "langchain-sync"]
@@ -27,9 +27,13 @@ class Scripted:
     ever_heard: set[tuple[str, str]] = field(default_factory=set)
     same_ids: bool = False
     agent: Any = None
+    fails_at: set[int] = field(default_factory=set)
+    """The numbers of the requests that fail."""
 
     def answer(self, prompt, turn, results):
         self.requests += 1
+        if self.requests in self.fails_at:
+            raise OSError("503")
         self.ever_heard |= set(results)
         self.heard |= {(turn, place): result for place, result in enumerate(results)}
         calls = self.turns[turn] if turn < len(self.turns) else []
@@ -77,6 +81,16 @@ async def twice(prompt: str) -> str:
     if current_attempt().number == 1:
         raise OSError("after the agent")
     return answer
+
+
+async def resumed(log, task=talk):
+    return await log.run(task.with_options(idempotency_key="k"), "help")
+
+
+async def held(log, task=talk):
+    with pytest.raises(RunHeld) as raised:
+        await resumed(log, task)
+    return raised.value.run_id, *raised.value.effect_keys
 
 
 def scripted(kind, *turns, **options):
@@ -140,6 +154,8 @@ def _langchain(script, functions, rules, outer, options):
 
     if script.kind == "langchain-sync" and any(map(inspect.iscoroutinefunction, functions)):
         pytest.skip("a sync agent can't call an async tool")
-    tools = [one if isinstance(one, BaseTool) else tool(one, description="A tool.") for one in functions]
+    tools = [
+        one if isinstance(one, BaseTool | dict) else tool(one, description="A tool.") for one in functions
+    ]
     middleware = [*outer, EffectlogMiddleware(tools=rules)]
     return create_agent(chat_model(reply), tools, middleware=middleware, name="support", **options)

@@ -18,7 +18,7 @@ from effectlog._base.user_warnings import warn_caller
 from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 from effectlog._core import context
 from effectlog._core.child_processes import SentByValue, started_by
-from effectlog._core.context import Request, place, watched_keys
+from effectlog._core.context import Request, place
 from effectlog._core.decorators.functions import (
     FunctionWrapper,
     annotated,
@@ -39,6 +39,7 @@ from effectlog._core.decorators.spec import (
     check_nested,
     check_retry_decorators,
 )
+from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.features.approvals.declared import approval_of, needs_attempt
 from effectlog._core.features.undo.declared import undo_of
 from effectlog._core.keys import Binder, KeyTemplate, check_name, fingerprints, signature_of
@@ -246,8 +247,8 @@ class _Caller:
         call = self._bind(wrapped, instance, args, kwargs)
         if (earlier := attempt.earlier) is not None:
             call = earlier.as_recorded(call, attempt.journal)
-        if (keys := watched_keys.get()) is not None:
-            keys.add(call.key)
+        if (watcher := current_watcher.get()) is not None:
+            call = watcher.before_effect(call)
         return here.call_effect(call)
 
     def _bind(

@@ -379,7 +379,10 @@ def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Itera
     for effect in effects:
         if effect.name == name and effect.state is EffectState.COMPLETED and not is_answered(effect):
             try:
-                yield decode_to_show(log.codec, effect.result or b"")
+                result = decode_to_show(log.codec, effect.result or b"")
+                # An agent stores its framework's form, and accepts any value from a person.
+                if not (isinstance(result, dict) and (name == "agent.model" or "pydantic_ai" in result)):
+                    yield result
             except DecodingError:
                 yield object()  # This process can't load the result's class.
 

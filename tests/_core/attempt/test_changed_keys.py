@@ -28,7 +28,8 @@ HEAD = """
 import asyncio, dataclasses, enum, typing
 import pydantic
 from effectlog import Retry, codec, current_attempt, durable_task, effect, operation_id
-from effectlog._core.context import watched_keys
+from effectlog._core.decorators.watcher import current_watcher
+from effectlog.agents.agent_run import ToolCall
 
 def stop():
     if FIRST:
@@ -241,7 +242,9 @@ async def test_keys_that_collide_raise_and_send_nothing(
 
 
 async def test_the_old_key_is_what_an_agent_watches(one_log: EffectLog, shop: Shop) -> None:
-    source = program("watched_keys.set(keys := set()); pay(1); stop(); return keys")
+    source = program(
+        "current_watcher.set(it := ToolCall(None, '', '', '')); pay(1); stop(); return it.called"
+    )
     assert await shop.rekey(one_log, source, "'old:{n}'", "'new:{n}'") == {"old:1"}
 
 

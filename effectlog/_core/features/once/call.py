@@ -13,6 +13,7 @@ from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.task import options_of, spec_of
+from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
 from effectlog._core.features.children.wait import RunWait, refuse_ancestors
@@ -170,6 +171,8 @@ class OnceCall(_ExecutingWait):
         marks = (attempt.waits.marks.get((MarkKind.FACT, key)) for key in self._facts)
         fact = next(filter(None, marks), None)
         if fact is None:
+            if (watcher := current_watcher.get()) is not None:
+                await watcher.before_once(self._spec.name, self._facts[0])
             await self._create_or_find()
             return
         attempt.waits.note_reached(MarkKind.FACT, fact.key)

@@ -1,0 +1,20 @@
+"""Lets an agent's tool call see and restrict what the tool sends."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from effectlog._core.decorators.spec import EffectCall
+
+
+class Watcher(Protocol):
+    def before_effect(self, call: EffectCall) -> EffectCall:
+        """Return the call to make in place of this one."""
+
+    async def before_once(self, task: str, key: str) -> None:
+        """Return once the run may be created. Awaits only the operations of ``sync_or_async``."""
+
+
+current_watcher: ContextVar[Watcher | None] = ContextVar("effectlog_watcher", default=None)

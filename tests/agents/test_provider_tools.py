@@ -1,0 +1,62 @@
+"""Danger: a model request is resent, and the provider calls an MCP server's tool again."""
+
+from types import SimpleNamespace
+
+import pytest
+from support.scripted_agents import held, resumed, scripted, talk
+
+from effectlog import Applied, ConfigurationError, EffectLogWarning, NotApplied, effect
+from effectlog.agents.mcp import servers_in
+
+URL = "http://localhost/mcp"
+
+
+def offering(kind, rules=None):
+    """An agent whose first request fails."""
+    script = scripted(kind, fails_at={1})
+    if kind != "pydantic-ai":
+        return script.build([{"type": "mcp", "server_label": "bank", "server_url": URL}], rules)
+    from pydantic_ai import MCPServerTool
+    from pydantic_ai.capabilities import NativeTool
+
+    return script.build(rules=rules, outer=[NativeTool(MCPServerTool(id="bank", url=URL))])
+
+
+@pytest.mark.parametrize(
+    ("decision", "outcome"),
+    [(Applied("Paid."), ("Paid.", 1)), (Applied({"id": 7}), ('{"id": 7}', 1)), (NotApplied(), ("done", 2))],
+)
+async def test_the_request_waits_for_a_person(kind, log, decision, outcome):
+    agent = offering(kind, {"mcp_server:other": "resend"})
+    await log.resolve(*await held(log), decision, by="ann")
+    assert (await resumed(log), agent.requests) == outcome
+
+
+async def test_a_text_is_accepted_though_earlier_responses_have_the_frameworks_form(kind, log):
+    offering(kind).fails_at = {2}
+    await log.run(talk, "help")
+    await log.resolve(*await held(log), Applied("Paid."), by="ann")
+    assert await resumed(log) == "Paid."
+
+
+async def test_a_rule_allows_the_resend_and_nothing_else(kind, log):
+    agent = offering(kind, {"mcp_server:bank": "resend"})
+    assert (await log.run(talk, "help"), agent.requests) == ("done", 2)
+    with pytest.raises(ConfigurationError, match="'hold' or 'resend'"):
+        offering(kind, {"mcp_server:bank": effect(key="bank", approval="Pay?")})
+
+
+async def test_a_model_that_resends_by_itself_causes_a_warning(log):
+    offering("pydantic-ai").agent.model.client = SimpleNamespace(max_retries=2)  # As OpenAI's SDK has it.
+    with pytest.warns(EffectLogWarning, match="max_retries=0"):
+        await held(log)
+
+
+def test_servers_are_found_in_settings_but_not_in_a_tools_schema():
+    given = [
+        {"mcp_servers": [{"type": "url", "name": "a"}]},
+        {"type": "mcp_toolset", "mcp_server_name": "b"},
+        {"extra_body": {"tools": [{"type": "mcp", "server_label": "c"}, {"type": "web_search"}]}},
+        {"type": "function", "parameters": {"type": "mcp"}},
+    ]
+    assert list(servers_in(given)) == ["mcp_server:a", "mcp_server:b", "mcp_server:c"]
