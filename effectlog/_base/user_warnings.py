@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import re
 import traceback
 import warnings
 from types import FunctionType
@@ -30,6 +31,28 @@ show_effect_keys = True
 _KEYS = "_effect_keys"
 """The ``extra`` field for a function that returns the keys a log line may contain. Handlers never see it."""
 HIDDEN = "(hidden)"
+_QUOTED = r"""(?:'(?:\\.|[^'\n])*+'?|"(?:\\.|[^"\n])*+"?)"""
+_NAMED_KEYS = (
+    rf"(\b(?:effect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
+    rf"(\bkey (?:has|must|callable) [^'\"\n]*(?::|, not) ){_QUOTED}",
+    rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task| without)|, duration|, timeout)",
+    r"((?:is held:|;) effect )(?!\(hidden\)).+?(?= is in doubt and waits| waits for an approval)",
+    (
+        r"(effectlog (?:resolve|send|approve|reject) (?:--.*? -- )?[\w-]+ )"
+        rf"""(?:\${_QUOTED}|(?:'[^']*'(?:"'")?)+|'?[^\s']+)"""
+    ),
+)
+"""How messages name keys. An error travels as stored text, to runs and processes that don't know its keys."""
+
+
+def without_keys(text: str, known: Iterable[str] = ()) -> str:
+    """Return the text for a log line or a span: under ``effect_keys=False``, with its keys hidden."""
+    if not show_effect_keys:
+        for form in _NAMED_KEYS:
+            text = re.sub(form, rf"\1{HIDDEN}", text)
+        for shown in sorted(map(repr, known), key=len, reverse=True):
+            text = text.replace(shown, HIDDEN)
+    return text
 
 
 def line_about(
@@ -89,13 +112,11 @@ def _hide_effect_keys(record: logging.LogRecord) -> None:
         return
     for name in ("effect_key", "idempotency_key"):
         vars(record).pop(name, None)
-    message = record.getMessage()
-    traced = _traceback(record)
-    for shown in sorted(map(repr, keys()), key=len, reverse=True):
-        message, traced = message.replace(shown, HIDDEN), traced.replace(shown, HIDDEN)
-    record.msg, record.args = message.replace("%", "%%"), ()
-    if traced:
-        record.exc_text = traced
+    record.msg, record.args = without_keys(record.getMessage(), keys()), ()
+    if traced := _traceback(record):
+        record.exc_text = without_keys(traced, keys())
+        if record.exc_text != traced:
+            record.exc_info = None  # Many handlers format the exception themselves.
 
 
 def _make_printable(record: logging.LogRecord) -> None:

@@ -74,6 +74,7 @@ def encoded_within(encode: Callable[[int], bytes], most: int, what: str, *, path
         "address instead, or raise EffectLog(max_value_bytes=)",
         path=path,
         type_name=type(value).__qualname__,
+        limit="size",
     )
 
 
@@ -112,11 +113,12 @@ def check_name(what: str, text: object) -> str:
     """Return ``text`` if it is a storable name, or raise ConfigurationError prefixed with ``what``."""
     if not isinstance(text, str) or not 0 < len(text) <= LONGEST_NAME:
         raise ConfigurationError(
-            f"{what} must be a string of 1 to {LONGEST_NAME} characters, not {shown(text)}"
+            f"{what} must be a string of 1 to {LONGEST_NAME} characters, not {shown(text)}",
+            limit="key" if isinstance(text, str) else None,
         )
     if not is_storable(text):
         raise ConfigurationError(
-            f"{what} has a NUL or a lone surrogate, which no database stores: {shown(text)}"
+            f"{what} has a NUL or a lone surrogate, which no database stores: {shown(text)}", limit="key"
         )
     return text
 

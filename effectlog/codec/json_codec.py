@@ -212,6 +212,7 @@ def _encoding_error(error: Exception, value: object, root: str) -> EncodingError
         f"{root}{refused.path} of type {refused.type_name} can't be stored; {refused.reason}",
         path=refused.path,
         type_name=refused.type_name,
+        limit="depth" if refused.reason == _TOO_DEEP or isinstance(error, RecursionError) else None,
     )
 
 
@@ -389,11 +390,12 @@ def _tagged(name: str, content: Callable[[Tagger, Any, int], Any]) -> Callable[[
     return lambda walk, value, depth: {TAG: name, "v": content(walk, value, depth)}
 
 
+_TOO_DEEP = f"it is nested more than {MAX_DEPTH} levels deep, or contains itself"
+
+
 def _check_depth(value: object, depth: int) -> None:
     if depth <= 0:
-        raise RefusalError(
-            f"it is nested more than {MAX_DEPTH} levels deep, or contains itself", type_name(type(value))
-        )
+        raise RefusalError(_TOO_DEEP, type_name(type(value)))
 
 
 def _text(value: str) -> Any:

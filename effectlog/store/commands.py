@@ -322,6 +322,8 @@ class RetryRun(Struct, frozen=True):
     run_id: str
     force: bool = False
     dead_owners: frozenset[str] = frozenset()
+    failed_in: int | None = None
+    """If set, the run must be failed, and this must be its last attempt."""
 
 
 class UndoRun(Struct, frozen=True):

@@ -22,6 +22,8 @@ except ModuleNotFoundError:
     Depends = object  # type: ignore[assignment, misc]
 
 HEADER = "Idempotency-Key"
+KEYS = "effectlog.keys"
+"""Names a list in the ASGI scope. It stays empty unless the endpoint has read the header."""
 _FORM = "Send one value of 1 to 255 ASCII characters, such as a UUID, and the same value in each repeat."
 _QUOTED = re.compile(r'"((?:[ !#-\[\]-~]|\\["\\]){1,255})"')
 """A string of RFC 8941, which the IETF draft prescribes."""
@@ -87,6 +89,7 @@ class IdempotencyKey(Depends):
 
     def _key(self, request: Request, caller: object, sent: str) -> str:
         """Stored runs are found by this text, so its format must never change."""
+        request.scope.get(KEYS, []).append(sent)
         path, root = request.scope["path"], request.scope.get("app_root_path", request.scope.get("root_path"))
         path = path.removeprefix(root) if root and path.startswith(f"{root}/") else path  # A proxy's prefix.
         # The path covers its own parameters, whatever their type. A Host route adds others.

@@ -2,42 +2,59 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import logging
 import math
 import sys
+from functools import partial
 from http.client import responses
 from typing import TYPE_CHECKING, Any
 
 from starlette.concurrency import run_in_threadpool
+from starlette.middleware import Middleware
 from starlette.responses import JSONResponse
 
 from effectlog import errors
 from effectlog._base.caused_by import CausedBy
 from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
-from effectlog._core.runs.patience import RunUnderWay
+from effectlog._base.user_warnings import without_keys
+from effectlog._core.runs.patience import RunUnderWay, request_runs
 from effectlog._core.runs.run import is_caused_by
-from effectlog.web.key import HEADER, BadKeyError
+from effectlog.web.failed_runs import RequestRuns
+from effectlog.web.key import HEADER, KEYS, BadKeyError
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
     from starlette.applications import Starlette
     from starlette.requests import Request
+    from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+    from effectlog._core.decorators.spec import TaskSpec
 
 logger = logging.getLogger("effectlog")
 
 _LONGEST_RETRY_AFTER = 60
 """Seconds. A signal or an operator can resume a run long before it is due."""
+_AGAIN = f"Repeat the request with the same {HEADER}."
+_LIMITS = {
+    "size": (413, "too_large", "The request is too large."),
+    "depth": (422, "invalid_arguments", "The request is nested too deeply."),
+    "key": (422, "invalid_arguments", "An identifier is empty, too long, or has an invalid character."),
+}
+"""The response for each value of an error's field ``limit``."""
 
 
 def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | None = None) -> None:
     """Make the application answer the errors of ``IdempotencyKey`` and ``once`` with problem+json.
 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
-    403 (rejected), 410 (cancelled), 500 (failed) and 503 (store unavailable). If the application has a
-    handler for the error that a task with ``key=`` has raised, that handler answers in place of the 500.
+    403 (rejected), 410 (cancelled), 413 or 422 (arguments past a limit), 500 (failed) and 503 (the store or a
+    destination is unavailable, or uvicorn shuts down). A repeat restarts a run that was answered with 503
+    because none of its requests was applied. If the application has a handler for the error that a task with
+    ``key=`` has raised, that handler answers instead.
 
     Args:
         app: a FastAPI or Starlette application that has not started. A mounted one needs its own call.
@@ -79,34 +96,102 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
                     return await response if inspect.isawaitable(response) else response
         return _failed(failed, statuses)
 
+    def is_final(scope: Scope, failed: errors.RunFailed, task: TaskSpec) -> bool:
+        handlers = scope.get("starlette.exception_handlers", [app.exception_handlers])[0]
+        own = [one for one in handlers if task.key and isinstance(one, type) and not isinstance(failed, one)]
+        replaced = handlers.get(errors.RunFailed) is not answer
+        return replaced or any(is_caused_by(failed, kind) for kind in (*statuses, *own))
+
+    def build_stack(build: Callable[[], Any] = app.build_middleware_stack) -> Any:
+        """Go outside the application's middleware, which forwards no response once it is cancelled."""
+        if not hasattr(stack := build(), "app"):
+            return _Outermost(stack)
+        stack.app = _Outermost(stack.app)  # OpenTelemetry needs Starlette's own middleware at the top.
+        return stack
+
+    vars(app)["build_middleware_stack"] = build_stack
+    app.user_middleware.append(Middleware(_Innermost, is_final))
     of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed)
     for handled in (BadKeyError, errors.IdempotencyConflict, errors.StoreError, *of_runs):
         app.add_exception_handler(handled, answer)
 
 
-def _not_done(error: Exception) -> JSONResponse:
+class _Outermost:
+    """Answers a request with a key if uvicorn cancels it at shutdown. Its run goes on elsewhere."""
+
+    def __init__(self, app: ASGIApp) -> None:
+        self.app = app
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        keys, started = scope.setdefault(KEYS, []), False
+
+        async def noting(message: Message) -> None:
+            nonlocal started
+            started = True
+            await send(message)
+
+        try:
+            await self.app(scope, receive, noting)
+        except BaseException as error:
+            if keys and not started and (response := self.answer(error)):
+                await response(scope, receive, send)
+                if isinstance(error, Exception):
+                    return
+            raise
+
+    def answer(self, error: BaseException) -> JSONResponse | None:
+        # Any other cancellation may be the timeout of a wrapper, which sends its own response.
+        shuts_down = isinstance(error, asyncio.CancelledError) and "shutdown" in str(error)
+        return _not_done(error) if shuts_down else None
+
+
+class _Innermost(_Outermost):
+    """Follows a request's runs, and answers arguments past a limit if the application has no handler."""
+
+    def __init__(self, app: ASGIApp, is_final: Callable[[Scope, errors.RunFailed, TaskSpec], bool]) -> None:
+        super().__init__(app)
+        self._is_final = is_final
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        token = request_runs.set(
+            RequestRuns(partial(self._is_final, scope)) if scope["type"] == "http" else None
+        )
+        try:
+            await super().__call__(scope, receive, send)
+        finally:
+            request_runs.reset(token)
+
+    def answer(self, error: BaseException) -> JSONResponse | None:
+        limit = getattr(error, "limit", None) or getattr(error.__cause__, "limit", None)
+        # After an earlier run of this request, a 4xx would wrongly say that nothing has happened.
+        if not isinstance(error, errors.EffectLogError) or limit not in _LIMITS or request_runs.get().seen:
+            return None
+        _report(f"a request was answered with {_LIMITS[limit][0]}: {error}")
+        return _problem(*_LIMITS[limit])
+
+
+def _not_done(error: BaseException) -> JSONResponse:
     """Never quote effectlog's messages, because they name stores, effect keys and other callers' runs."""
-    again = f"Repeat the request with the same {HEADER}."
     match error:
         case BadKeyError():
             return _problem(400, "invalid_key", error.detail)
         case errors.IdempotencyConflict():
             return _problem(422, "key_reused", f"This {HEADER} was already used for a different request.")
         case RunUnderWay():
-            return _problem(409, "under_way", f"The operation is under way. {again}", error.retry_after or 1)
+            return _problem(409, "under_way", f"The operation is under way. {_AGAIN}", error.retry_after or 1)
         case errors.RunHeld():
             in_doubt, to_approve = (
                 sorted({name.rpartition(".")[2] for name in one})
                 for one in (error.in_doubt, error.to_approve)
             )
-            detail = f"The operation is not complete: it waits for a confirmation or an approval. {again}"
+            detail = f"The operation is not complete: it waits for a confirmation or an approval. {_AGAIN}"
             return _problem(202, "held", detail, 30, in_doubt=in_doubt, to_approve=to_approve)
         case errors.RunCancelled():
             return _problem(
                 410, "cancelled", "The operation was cancelled. It may have taken effect in part."
             )
     _report(f"a request was answered with 503: {error}")
-    return _problem(503, "unavailable", f"The outcome is not available right now. {again}", 5)
+    return _problem(503, "unavailable", f"The outcome is not available right now. {_AGAIN}", 5)
 
 
 def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]) -> JSONResponse:
@@ -114,7 +199,13 @@ def _failed(error: errors.RunFailed, statuses: Mapping[type[BaseException], int]
         if is_caused_by(error, kind):
             ours = error.type_name.startswith("effectlog.")  # Also if the cause was in another run.
             return _problem(status, "refused", "The operation was refused." if ours else error.message)
-    _report(f"a request was answered with 500, because run {error.run_id} failed with {error.type_name}")
+    runs, why = request_runs.get(), f"because run {error.run_id} failed with {error.type_name}"
+    if runs and error.run_id in runs.outages:
+        _report(f"a request was answered with 503, {why}; nothing was applied, so a repeat tries again")
+        return _problem(503, "unavailable", f"A service that the operation needs is unavailable. {_AGAIN}", 5)
+    _report(f"a request was answered with 500, {why}")
+    if runs and runs.seen == runs.without_effect == {error.run_id}:
+        return _problem(500, "failed", "The operation has failed before any of its steps took effect.")
     return _problem(500, "failed", "The operation has failed. It may have taken effect in part.")
 
 
@@ -122,7 +213,7 @@ def _report(text: str) -> None:
     """Log the line. Without configured logging, print it, because the server no longer sees the error."""
     logger.warning("effectlog: %s", text)
     if all(isinstance(one, logging.NullHandler) for one in (*logger.handlers, *logging.root.handlers)):
-        sys.stderr.write(f"effectlog: {one_line(text)}\n")
+        sys.stderr.write(f"effectlog: {one_line(without_keys(text))}\n")
 
 
 def _problem(status: int, code: str, detail: str, retry_after: float = 0, **more: object) -> JSONResponse:

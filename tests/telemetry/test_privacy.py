@@ -7,13 +7,26 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
 import pytest
 from opentelemetry import baggage, context
 
-from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, durable_task, effect, telemetry
+from effectlog import (
+    Applied,
+    EffectLog,
+    EffectLogError,
+    Retry,
+    RunFailed,
+    RunHeld,
+    durable_task,
+    effect,
+    fact,
+    sleep,
+    telemetry,
+)
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen
@@ -139,3 +152,51 @@ async def test_a_stored_trace_that_cannot_be_read_begins_a_new_one(store: str, s
     attempts = seen.named("attempt private.mailing")
     assert len(attempts) == 4
     assert all(span.parent is None and not span.links for span in attempts)
+
+
+@effect(key="{key}:back", final=(ValueError,))
+async def take_back(key: str) -> None:
+    raise ValueError("100% refused")
+
+
+@effect(key="{key}", undo=take_back, in_doubt="hold")
+async def give(key: str, how: str) -> str:
+    if how == "held":
+        raise TimeoutError
+    return "x" * 2**20 if how == "large" else how
+
+
+@durable_task(retry=Retry(max_attempts=2, delay=0), on_failure="undo")
+async def goes_wrong(key: str, how: str) -> None:
+    match how:
+        case "once":
+            for address in "ab":
+                await asyncio.to_thread(mailing.once, f"{key}:inner", address)
+        case "chain":
+            await goes_wrong.once(f"{key}:inner", f"{key}:theirs", "conflict")
+        case "long":
+            await give(key * 99, how)
+        case "wait":
+            fact(key, int)
+            await sleep(key, 1e12)
+    len(await give(key, how))
+    await give(key, "other arguments")
+
+
+@pytest.mark.filterwarnings("ignore::effectlog.EffectLogWarning")
+@pytest.mark.parametrize("key", ["ann@secret.org", '-o\'ann "secret" ' + "x" * 80, "ann\nsecret"])
+async def test_keys_stay_out_of_the_texts_of_errors(store: str, seen: Seen, caplog, key: str) -> None:
+    caplog.set_level("DEBUG", logger="effectlog")
+    telemetry.configure(effect_keys=False, tracer_provider=seen.tracer_provider)
+    async with EffectLog(store) as log:
+        for how in ("conflict", "large", "once", "chain", "long", "wait", "held"):
+            for arguments in ((key, how), (key, "another")):
+                with pytest.raises(EffectLogError):
+                    await goes_wrong.once(key + how, *arguments)
+        assert "secret" in str([run.error for run in await log.list_runs()])
+    raw = [logging.Formatter().formatException(one.exc_info) for one in caplog.records if one.exc_info]
+    written = "\n".join([caplog.text, *raw, *(span.to_json() for span in seen.spans)])
+    assert not [line for line in written.splitlines() if "secret" in line]
+    for kept in ("is not undone", "100% refused", "supply the value", "IdempotencyConflict"):
+        assert kept in caplog.text
+    assert "%%" not in caplog.text

@@ -203,3 +203,63 @@ with EffectLog("shop.db") as log:
 def test_a_500_is_logged_though_the_application_configures_no_logging(tmp_path: Path) -> None:
     done = run_snippet(FAILS, tmp_path)
     assert (done.stdout, "failed with KeyError" in done.stderr) == ("500\n", True), done.stderr
+
+
+SHUTS_DOWN = """
+import os, time
+from contextlib import asynccontextmanager
+from starlette.applications import Starlette
+from starlette.concurrency import run_in_threadpool
+from starlette.middleware.base import BaseHTTPMiddleware
+from starlette.responses import JSONResponse
+from starlette.routing import Route
+from effectlog import EffectLog, durable_task, effect
+from effectlog.web import IdempotencyKey, answer_errors
+
+@effect(key="charge", in_doubt="hold")
+def charge():
+    os.write(1, b"charged\\n")
+    while not os.path.exists("go"):
+        time.sleep(0.01)
+    return "paid"
+
+@durable_task
+def fulfil():
+    return charge()
+
+@asynccontextmanager
+async def lifespan(app):
+    async with log:
+        yield
+
+async def pay(request):
+    key = await IdempotencyKey(scope=None)(request)
+    if key.startswith("def"):
+        return JSONResponse(await run_in_threadpool(fulfil.once, key))
+    return JSONResponse(await log.run(fulfil.with_options(idempotency_key=key)))
+
+def sometimes(app):
+    wrapped = BaseHTTPMiddleware(app, lambda request, call: call(request))
+    return lambda scope, *more: (wrapped if "wrapped" in str(scope.get("headers")) else app)(scope, *more)
+
+log = EffectLog("shop.db")
+app = Starlette(routes=[Route("/payments", pay, methods=["POST"])], lifespan=lifespan)
+answer_errors(app)
+app.add_middleware(sometimes)
+"""
+
+
+def test_a_graceful_shutdown_answers_503_and_the_repeat_gets_the_payment(start, tmp_path: Path) -> None:
+    (tmp_path / "shop.py").write_text(SHUTS_DOWN)
+    first, second = (start("shop", tmp_path, UVICORN_TIMEOUT_GRACEFUL_SHUTDOWN="0") for _ in range(2))
+    keys = ("async", "def", "wrapped")
+    with ExitStack() as stack:
+        connections = [stack.enter_context(closing(first.begin(key))) for key in keys]
+        assert [first.process.stdout.readline() for _ in keys] == ["charged\n"] * 3
+        first.process.terminate()
+        for connection in connections:
+            with connection.getresponse() as answer:
+                assert (answer.status, answer.headers["Retry-After"]) == (503, "5")
+    (tmp_path / "go").touch()
+    assert [second.outcome(key) for key in keys] == [(200, "paid")] * 3
+    assert second.kill() == ""

@@ -106,8 +106,8 @@ class Template:
             field.name,
         )
 
-    def _error(self, reason: str, field: str | None = None) -> KeyTemplateError:
-        return KeyTemplateError(f"{self._what}: {reason}", function=self._owner, field=field)
+    def _error(self, reason: str, field: str | None = None, **more: str) -> KeyTemplateError:
+        return KeyTemplateError(f"{self._what}: {reason}", function=self._owner, field=field, **more)
 
 
 class KeyTemplate(Template):
@@ -183,12 +183,14 @@ class KeyTemplate(Template):
         if not isinstance(key, str):
             raise self._error(f"its key callable returned a {type(key).__qualname__}; return a non-empty str")
         if not key.strip():
-            raise self._error("its key is empty for this call; every operation needs a name of its own")
+            raise self._error(
+                "its key is empty for this call; every operation needs a name of its own", limit="key"
+            )
         if len(key) > MAX_KEY_LENGTH:
-            raise self._error(f"its key has more than {MAX_KEY_LENGTH} characters: {shown(key)}")
+            raise self._error(f"its key has more than {MAX_KEY_LENGTH} characters: {shown(key)}", limit="key")
         if not key.isprintable() and not is_storable(key):  # Printable text is always storable.
             raise self._error(
-                f"its key has a NUL or a lone surrogate, which no database stores: {shown(key)}"
+                f"its key has a NUL or a lone surrogate, which no database stores: {shown(key)}", limit="key"
             )
         return key
 

@@ -8,17 +8,24 @@ from __future__ import annotations
 
 import math
 import time
-from typing import TYPE_CHECKING
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
 
+from effectlog._base.model import RunState
 from effectlog.errors import EffectLogError
 
 if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.decorators.spec import TaskSpec
+    from effectlog._core.runs.run import Run
+    from effectlog._core.runs.service import RunService
 
 REQUEST_MARK = "effectlog:http:"
 """Part of every key that ``effectlog.web`` makes. Stored keys contain it, so it must never change."""
 PATIENCE = 2.0
 """Seconds that a request waits for a run that it has created or executed. Covers the first default retry."""
+request_runs: ContextVar[Any] = ContextVar("effectlog_request_runs", default=None)
+"""The ``RequestRuns`` of ``effectlog.web``, during a request of an application with ``answer_errors``."""
 
 
 class RunUnderWay(EffectLogError):
@@ -43,10 +50,22 @@ class Patience:
         self.limited = key is not None and REQUEST_MARK in key
         self._until: float | None = None
         self._run_id = ""
+        self._request = request_runs.get()
 
     def follow(self, run_id: str) -> None:
         """Name the caller's run. An error never names a run that this one waits for."""
         self._run_id = run_id
+        if self._request and len(self._request.seen) <= 1:  # A background task may outlive its request.
+            self._request.seen.add(run_id)
+
+    async def resume(self, service: RunService, run: Run[Any], task: TaskSpec) -> bool:
+        """Let a repeated request restart a run that an outage has failed. Return whether it did."""
+        return bool(self.limited and self._request and await self._request.resume(service, run, task))
+
+    async def conclude(self, service: RunService, run: Run[Any], task: TaskSpec, state: RunState) -> None:
+        """Raise a request's failure. ``result()`` would wait without limit if a repeat restarted the run."""
+        if self.limited and self._request and state is RunState.FAILED:
+            raise await self._request.failure(service, run, task) or self.under_way()
 
     def begin(self) -> None:
         """Start the time, unless it has already started."""

@@ -108,12 +108,13 @@ class RunHere:
         self._patience.follow(run.id)
         if claimed is not None:
             await self._execute(claimed, self._spec, sent)
-        elif run.created:
+        elif run.created or await self._patience.resume(self._service, run, self._spec):
             self._patience.begin()
         state = await self._finish(_Next(run.id, self._spec))
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
             note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
+        await self._patience.conclude(self._service, run, self._spec, state)
         return run
 
     async def _finish(self, run: _Next) -> RunState:

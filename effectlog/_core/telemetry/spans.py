@@ -24,6 +24,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 
 from effectlog._base.error_info import describe
 from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
+from effectlog._base.user_warnings import without_keys
 from effectlog._base.version import __version__
 from effectlog._core.telemetry import attributes
 from effectlog._core.telemetry.meters import meters, processed
@@ -171,7 +172,7 @@ class Recorder(Observer):
 
     @harmless(None)
     def held(self, key: str, reason: str) -> None:
-        self._event("held", lambda: {"effectlog.reason": reason, **attributes.of_key(key)})
+        self._event("held", lambda: {"effectlog.reason": without_keys(reason), **attributes.of_key(key)})
 
     @harmless(None)
     def received(self, signal: MarkRow) -> None:
@@ -639,12 +640,12 @@ def _add_exception(span: Span, error: ErrorInfo) -> None:
         "exception",
         {
             "exception.type": error.type,
-            "exception.message": error.message,
-            "exception.stacktrace": error.traceback,
+            "exception.message": without_keys(error.message),
+            "exception.stacktrace": without_keys(error.traceback),
         },
     )
 
 
 def _fail(span: Span, kind: str, message: str) -> None:
     span.set_attribute("error.type", kind)
-    span.set_status(StatusCode.ERROR, f"{kind}: {message}")
+    span.set_status(StatusCode.ERROR, f"{kind}: {without_keys(message)}")

@@ -264,13 +264,16 @@ def retry(working_set: WorkingSet, command: c.RetryRun) -> c.Outcome:
     The journal is kept, so completed effects aren't resent. A running run is restarted only if its ownership
     has lapsed or ``force`` is set, and is otherwise refused as ``OWNER_ALIVE``. A run in any other state is
     refused as ``WRONG_STATE``, and an unknown run as ``NOT_FOUND``. A run whose undo has begun is refused as
-    ``UNDONE``, because it would replay results that no longer hold.
+    ``UNDONE``, because it would replay results that no longer hold. With ``failed_in``, a run that has moved
+    on since that attempt is refused as ``WRONG_STATE``, because the sender has judged only that failure.
     """
     run = working_set.runs.get(command.run_id)
     if run is None:
         return c.Refused(c.Refusal.NOT_FOUND)
     if undo.begun_id(run.id) in working_set.marks:
         return c.Refused(c.Refusal.UNDONE, run.state)
+    if command.failed_in is not None and (run.state, run.attempt) != (RunState.FAILED, command.failed_in):
+        return c.Refused(c.Refusal.WRONG_STATE, run.state)
     if run.state is RunState.RUNNING:
         lapsed = working_set.lapsed(run, command.dead_owners)
         if not lapsed and not command.force:

@@ -265,6 +265,7 @@ async def _(bench: Bench) -> None:
 @CANCELLING.guarantee("of two retries the second is told")
 async def _(bench: Bench) -> None:
     run_id = (await _failed(bench)).run_id
+    await bench.refuses(c.RetryRun(run_id, failed_in=0), c.Refusal.WRONG_STATE)
     first, second = await bench.batch(c.RetryRun(run_id), c.RetryRun(run_id))
     accepted(first, c.RunMoved)
     expect_refused(second, c.Refusal.WRONG_STATE)
