@@ -4,7 +4,7 @@ Providers change their behaviour, so each contract records its source and the da
 value that you depend on, and override it with ``replace`` if your account differs. ``retention=None`` means
 the provider does not say how long it keeps keys; effectlog then resends automatically for only one hour. The
 contracts make no unsafe guesses. Undocumented values are left unknown, and undocumented errors have no
-classification rule.
+classification rule. A code that can only mean "in flight" or "key misused" counts with any status.
 """
 
 from __future__ import annotations
@@ -31,6 +31,13 @@ def _about_the_account(error: BaseException) -> bool:
     return "lock_timeout" not in read_answer(error).codes
 
 
+_STRIPE_RULES: Final = (
+    (Verdict.IN_FLIGHT, None, "idempotency_key_in_use"),  # first, because its type may be the next code
+    (Verdict.KEY_MISUSED, 400, "idempotency_error"),
+    (Verdict.KEY_MISUSED, 404, "idempotency_error"),  # as Stripe's SDK reads it
+    (Verdict.NOT_APPLIED, 401, None),  # refused before execution, as were the client's earlier tries
+)
+
 STRIPE: Final = Destination(
     "stripe/v1",
     key_field="Idempotency-Key",
@@ -39,11 +46,7 @@ STRIPE: Final = Destination(
     failure_rule="replayed",  # Stripe also replays a stored 500, and says to treat its outcome as unknown
     on_repeat="replays",
     look_up="list endpoints are up to date; Search by metadata lags, so it needs settle= of a few minutes",
-    classify=by_code(
-        (Verdict.IN_FLIGHT, 409, "idempotency_key_in_use"),
-        (Verdict.KEY_MISUSED, 400, "idempotency_error"),
-        (Verdict.NOT_APPLIED, 401, None),  # refused before execution, as were the client's earlier tries
-    ),
+    classify=by_code(*_STRIPE_RULES),
     concerns_all=_about_the_account,
     source="https://docs.stripe.com/api/idempotent_requests",
     checked_on=_PAYMENTS_READ,
@@ -54,6 +57,7 @@ STRIPE_V2: Final = STRIPE.replace(
     name="stripe/v2",
     retention=timedelta(days=30),
     failure_rule="forgotten",  # a resend continues failed or partial work, without repeating finished work
+    classify=by_code(*_STRIPE_RULES, (Verdict.KEY_MISUSED, None, "idempotency_error")),  # documented as 409
     source="https://docs.stripe.com/api-v2-overview",
 )
 """Stripe's v2 API, ``POST`` and ``DELETE``."""
@@ -65,7 +69,7 @@ ADYEN: Final = Destination(
     retention=timedelta(days=7),
     on_repeat="replays",
     look_up="webhooks and reports, by merchant reference",
-    classify=by_code((Verdict.IN_FLIGHT, 409, "704"), (Verdict.IN_FLIGHT, 422, "704")),
+    classify=by_code((Verdict.IN_FLIGHT, None, "704")),
     source="https://docs.adyen.com/development-resources/api-idempotency",
     checked_on=_PAYMENTS_READ,
 )
@@ -89,7 +93,7 @@ PAYPAL_PAYMENTS: Final = PAYPAL_ORDERS.replace(
     max_key_length=None,
     retention=timedelta(days=45),
     look_up="by the payment's PayPal id only; a resend within the retention period serves as a look-up",
-    classify=by_code((Verdict.IN_FLIGHT, 409, "PREVIOUS_REQUEST_IN_PROGRESS")),
+    classify=by_code((Verdict.IN_FLIGHT, None, "PREVIOUS_REQUEST_IN_PROGRESS")),
 )
 """PayPal payments v2: captures, refunds, authorizations."""
 
@@ -109,7 +113,7 @@ SQUARE: Final = Destination(
     retention=None,
     on_repeat="replays",
     look_up="payment webhooks; an unknown payment can be cancelled by its key",
-    classify=by_code((Verdict.KEY_MISUSED, 400, "IDEMPOTENCY_KEY_REUSED")),
+    classify=by_code((Verdict.KEY_MISUSED, None, "IDEMPOTENCY_KEY_REUSED")),
     source="https://developer.squareup.com/docs/working-with-apis/idempotency",
     checked_on=_PAYMENTS_READ,
 )
@@ -259,8 +263,8 @@ RESEND: Final = Destination(
     on_repeat="replays",
     look_up="list the sent emails; there is no search by key",
     classify=by_code(
-        (Verdict.IN_FLIGHT, 409, "concurrent_idempotent_requests"),
-        (Verdict.KEY_MISUSED, 409, "invalid_idempotent_request"),
+        (Verdict.IN_FLIGHT, None, "concurrent_idempotent_requests"),
+        (Verdict.KEY_MISUSED, None, "invalid_idempotent_request"),
     ),
     source="https://resend.com/docs/dashboard/emails/idempotency-keys",
     checked_on=_MESSAGING_READ,

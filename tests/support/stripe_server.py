@@ -39,7 +39,7 @@ class _Handler(BaseHTTPRequestHandler):
                 server.loses -= 1
                 return
         misused = {"error": {"type": "idempotency_error", "message": "other parameters"}}
-        self.send_response(200 if first == request else 400)
+        self.send_response(200 if first == request else 409 if self.path.startswith("/v2/") else 400)
         self.end_headers()
         self.wfile.write(json.dumps({"id": f"re_{number}"} if first == request else misused).encode())
 

@@ -31,7 +31,7 @@ from effectlog import (
 )
 from effectlog._core.context import Request, place
 from effectlog.clients.stripe import request_options
-from effectlog.destinations import STRIPE
+from effectlog.destinations import STRIPE, STRIPE_V2
 from effectlog.testing import crash_matrix
 
 if TYPE_CHECKING:
@@ -375,3 +375,12 @@ def test_an_sdk_without_the_seam_warns(tmp_path: Path) -> None:
         tmp_path, "import stripe._api_requestor as sdk; del sdk._APIRequestor.request_headers", "pass"
     )
     assert "can't supply keys to this release of Stripe's SDK" in done.stderr
+
+
+async def test_a_misused_key_of_v2_holds_the_run(server: StripeServer, client: Any, tmp_path: Path) -> None:
+    def write() -> None:
+        client.raw_request("post", "/v2/core/accounts", display_name=str(len(server.keys)))
+
+    with pytest.raises(RunHeld, match="this key with other parameters"):
+        await sent_twice(write, tmp_path, destination=STRIPE_V2.replace(settle=0))
+    assert (len(server.keys), len(server.applied)) == (2, 1)
