@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import uuid
 from typing import TYPE_CHECKING, Any
@@ -68,6 +69,7 @@ def prefork(tmp_path_factory: pytest.TempPathFactory, redis_port: int) -> Iterat
     """A broker with a running worker, for the tests that leave the worker alive."""
     with QueueShop(tmp_path_factory.mktemp("prefork")) as shop:
         made = Broker(shop, redis_port, 2)
+        shop.edit("tasks.py", "countdown=30", "countdown=0")
         made.worker()
         yield made
         made.close()
@@ -183,3 +185,11 @@ def test_a_message_is_kept_while_the_store_is_unavailable(broker: Broker) -> Non
         assert [broker.result(key)] == shop.requests("charge a")
     finally:
         server.stop(how=signal.SIGQUIT)
+
+
+def test_a_poll_asks_again_in_each_turn(prefork: Broker) -> None:
+    key = prefork.app.send_task("tasks.poll_order", kwargs={"order": "polled"}, ignore_result=True).id
+    until(lambda: len(prefork.shop.requests("status polled")) >= 5)
+    (prefork.shop.folder / "polled.settled").touch()
+    turn = until(lambda: re.search(rf"returned {key} (\d+)", prefork.shop.output()))[1]
+    assert len(set(prefork.shop.requests("status polled"))) == int(turn) + 1

@@ -7,6 +7,7 @@ import signal
 from typing import TYPE_CHECKING
 
 import pytest
+import rq
 from redis import Redis
 from rq.job import Job
 from support.queue_shop import until
@@ -40,10 +41,17 @@ def killed_job(shop: QueueShop, redis: Redis) -> Job:
 
 
 @pytest.mark.slow
-def test_a_killed_job_is_resumed_by_its_retry(shop: QueueShop, redis: Redis) -> None:
+def test_a_killed_job_is_resumed_by_its_retry_and_each_repeat_is_a_run(shop: QueueShop, redis: Redis) -> None:
     job = killed_job(shop, redis)
     until(lambda: job.is_finished)
     shop.check_resumed(job.id, "a", job.return_value())
+    if hasattr(rq, "Repeat"):  # The oldest RQ has none.
+        shop.shut_gate("b")
+        shop.start("-c", "import jobs, rq; jobs.send('b', repeat=rq.Repeat(times=2))")
+        os.kill(shop.at_gate("b"), signal.SIGKILL)
+        until(lambda: shop.output().count("Job OK") == 4)
+        first, resent, *later = shop.requests("charge b")
+        assert (resent, len({first, *later}), len(shop.requests("reserve b"))) == (first, 3, 3)
 
 
 @pytest.mark.long
