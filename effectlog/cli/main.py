@@ -6,9 +6,10 @@ line on standard error), and 2 on a usage error.
 
 from __future__ import annotations
 
+import io
 import os
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
@@ -64,6 +65,7 @@ GROUPS = {
     "Try it out": "demo check-store",
 }
 """The layout of ``--help``. Shell completion lists the commands in the order of the table."""
+_PATHS = ("store", "url", "file", "files", "module", "modules", "log")
 
 
 @contextmanager
@@ -100,6 +102,8 @@ class _Commands(click.Group):
                 formatter.write_dl([(name, COMMANDS[name]) for name in names.split()])
 
     def make_context(self, *args: Any, **options: Any) -> click.Context:
+        if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
+            sys.stdout.reconfigure(errors="backslashreplace")  # The locale may lack a stored character.
         with _printable_usage():
             return super().make_context(*args, **options)
 
@@ -165,12 +169,27 @@ def _with_environment(command: click.Command) -> click.Command:
             option.show_envvar = True
         if isinstance(option, click.Option):
             vars(option)["resolve_envvar_value"] = partial(_environment_value, option)
+        if option.name not in _PATHS:
+            vars(option)["type_cast_value"] = partial(_text_value, option)
     return command
+
+
+def _text_value(option: click.Parameter, ctx: click.Context, value: Any) -> Any:
+    """Read as UTF-8 the bytes that an ASCII locale could not decode. A path, also after ``@``, keeps them."""
+
+    def decoded(one: Any) -> Any:
+        if isinstance(one, str) and not (one.startswith("@") and "JSON" in (option.metavar or "")):
+            with suppress(UnicodeError):
+                return one.encode(errors="surrogateescape").decode()
+        return tuple(map(decoded, one)) if isinstance(one, tuple) else one
+
+    return decoded(type(option).type_cast_value(option, ctx, value))
 
 
 def _environment_value(option: click.Option, _ctx: click.Context) -> str | None:
     """Read the option's variable, tolerating the byte order mark and line endings of a Windows env file."""
-    text = os.environ.get(f"{option.envvar}") or os.environ.get(f"\ufeff{option.envvar}", "")
+    mark = os.fsdecode("\ufeff".encode())  # As the locale spells these bytes. It may lack the character.
+    text = os.environ.get(f"{option.envvar}") or os.environ.get(f"{mark}{option.envvar}", "")
     # Don't strip --store or --key here: an existing file name or run key may include the line ending.
     return (text if {"--store", "--key"} & set(option.opts) else text.rstrip("\r\n")) or None
 

@@ -192,7 +192,7 @@ def reconcile(
         if found.id != plan_id:
             reason = f"the plan is {found.id} now; review it by running the command without --apply"
             raise ActionRefused(f"nothing was recorded: {reason}", run_id="", reason=reason)
-        source = ", ".join(Path(file).name for file in files)
+        source = ", ".join(os.fsencode(Path(file).name).decode(errors="backslashreplace") for file in files)
         recorded = cli.write(lambda log: record(log.run_service, found, by=by, source=source))
     if cli.as_json:
         echo(dumps(_as_json(found, recorded)))

@@ -123,10 +123,12 @@ class Table:
     """The rows of one file. ``places`` maps each requested column to its index in the current row."""
 
     def __init__(self, lines: Iterable[str], columns: Sequence[str], encoding: str) -> None:
-        self._columns, self._encoding = columns, encoding
+        self._columns, self.encoding = columns, encoding
         self._line = ""
         self.cut_line: int | None = None
         """The number of a line that may be a payment whose id was cut off."""
+        self.split_line: int | None = None
+        """The first line that may be only a part of a row, because a cell has an unquoted line break."""
         self.open_end: tuple[int, str] | None = None
         """The line number and requested column where the file ends without a newline or closing quote."""
         self.uneven = False
@@ -139,7 +141,7 @@ class Table:
         self.places: dict[str, int] = {}
 
     def __str__(self) -> str:
-        return f"{self._encoding}, separated by {self._separator!r}, header in line {len(self._titles) + 1}"
+        return f"{self.encoding}, separated by {self._separator!r}, header in line {len(self._titles) + 1}"
 
     def rows(self) -> Iterator[tuple[int, list[str], bool]]:
         """Yield each row's line number, its cells, and whether it is a data row that matches the header."""
@@ -212,23 +214,33 @@ class Table:
         """Yield each non-blank row with its line number and whether it ends in a newline.
 
         Lines split by a different newline style than the header's are rejoined if they form one complete row.
+        If they form several, a cell's text may pose as a row or a header. Only lines that end in LF up to the
+        end of the file are trusted, because a row of the header's writer would end in its style.
         """
-        usual = ""
+        usual, bare_cr, first, rows = "", False, 0, 0
         pieces: list[tuple[int, list[str], bool]] = []
         for number, row in self._parsed():
             ended = self._line.endswith(("\n", "\r"))
             usual = usual or ("\r\n" if self._line.endswith("\r\n") else self._line[-1:])
+            if (usual, self._line, number) == ("\r", "\r\n", len(self._titles) + 2):
+                usual = "\r\n"  # Python's csv module writes CR CR LF into a text file on Windows.
             if "".join(row).strip():
                 pieces.append((number, row, ended))
+                first, bare_cr = first or number, bare_cr or self._line.endswith("\r")
             while len(pieces) > 1 and (not 1 < _width(pieces) <= len(self.header) or len(pieces) > _AROUND):
+                rows += 1
                 yield pieces.pop(0)
             if self._line.endswith(usual) or not ended:
                 # A single unterminated cell after a complete row is a footer, so don't join it.
                 whole = len(pieces) > 1 and _width(pieces) == len(self.header)
                 if whole and (ended or len(pieces[-1][1]) > 1):
                     pieces = [(number, " ".join("\0".join(one[1]) for one in pieces).split("\0"), ended)]
+                if rows + len(pieces) > 1 and (ended or bare_cr or len(row) > 1):
+                    self.split_line = self.split_line or first
                 yield from pieces
-                pieces = []
+                pieces, bare_cr, first, rows = [], False, 0, 0
+        if bare_cr and rows + len(pieces) > 1:
+            self.split_line = self.split_line or first
         yield from pieces
 
     def _parsed(self) -> Iterator[tuple[int, list[str]]]:
@@ -246,7 +258,7 @@ class Table:
     def _reader(self, lines: Iterable[str], separator: str) -> Any:
         between = re.escape(separator)
         # The csv module misreads a quoted cell that has spaces around it or an = before it.
-        padded = re.compile(rf'(^|{between}) *+=?("(?:[^"]|"")*+") *+(?={between}|\s*$)')
+        padded = re.compile(rf'(^|{between}) *+=?("(?:[^"]|"")*+(?:"|\Z)) *+(?={between}|\s*$)')
 
         def noted() -> Iterator[str]:
             for line in lines:
@@ -281,7 +293,7 @@ class Table:
         missing = [repr(column) for column in self._columns if not _named(nearest[2], column)]
         raise ConfigurationError(
             f"the file has no column {' or '.join(missing)} in its first {_AROUND} lines; the likeliest header "
-            f"is {shortened(str(nearest[2]), 2000)}. It was read as {self._encoding}; --encoding names another"
+            f"is {shortened(str(nearest[2]), 2000)}. It was read as {self.encoding}; --encoding names another"
         )
 
 
@@ -367,6 +379,9 @@ class Export:
         self._longest_worded = 0
         self.flaw: str | None = None
         """A defect in the export that could hide the id of an exported payment."""
+        self.guessed: dict[str, str] = {}
+        """The kept cells whose spelling depends on a guessed encoding, each with its file."""
+        self._guesses = encoding is None
         self.examples: dict[tuple[str, str], dict[str | bytes, str]] = defaultdict(dict)
         """Sample cells by file and column, for format detection: the first cells, then one per pattern."""
         self._lines: dict[str, list[Line]] = {one: [] for one in (*doubts, *others)}
@@ -395,6 +410,15 @@ class Export:
         """Whether some line has this id, and no other id, in its id column."""
         return operation_id in self._listed
 
+    def split_before(self, file: str, number: int) -> str | None:
+        """Return why this line may be a cell's text, or may follow a header that is; otherwise None."""
+        if (split := self.tables[file].split_line) is None or number < split:
+            return None
+        return (
+            f"line {split} of {file} ends unlike its header (CR, LF), so a line break in a cell may have "
+            "forged what follows; check each such break, and remove it or make the line ends alike"
+        )
+
     def place(self, *lines: Line) -> str:
         """Format the lines' numbers for a message, as in ``lines 3, 4``."""
         numbers = (f"{one.number} of {one.file}" if len(self.files) > 1 else str(one.number) for one in lines)
@@ -420,6 +444,7 @@ class Export:
         if table.cut_line is not None:
             self.flaw = f"line {table.cut_line} of {name} may be cut; if it is not a payment, remove it"
         self.tables[name] = table
+        self.flaw = self.split_before(name, table.split_line or 0) or self.flaw
         self.read.append(f"{name}: {counted(count, 'line')}, {table}")
         return has_ids
 
@@ -460,6 +485,8 @@ class Export:
             lines.append(Line(file, number, cells, owns, words, content))
             for column, cell in cells.items():
                 self.examples[file, column][cell] = cell
+                if self._guesses and table.encoding == "Windows-1252" and not cell.isascii():
+                    self.guessed[cell] = file
 
     def _sample(self, file: str, row: list[str], table: Table) -> None:
         for column, place in table.places.items():

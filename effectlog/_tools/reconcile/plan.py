@@ -252,7 +252,7 @@ def _listed(case: Case, lines: list[Line], export: Export, wanted: Wanted) -> An
     place = export.place(line)
     if others:
         return f"{place} has its id, and another line names it too ({export.place(*others)}): it may have been returned"
-    found = wanted.objection(line) or case.answer(line)
+    found = export.split_before(line.file, line.number) or wanted.objection(line) or case.answer(line)
     if isinstance(found, str):
         return f"{place}: {found}"
     because = f"{place}, with the id beside {shown(line.words)}" if line.words else place

@@ -12,9 +12,11 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from effectlog._base.model import Applied, EffectState
+from effectlog._base.printable import shown
 from effectlog._core.keys import operation_id
 from effectlog._core.keys.identity import OtherSecretError
 from effectlog._core.runs.doubts import contract_of, doubts, earlier_results
+from effectlog._tools.reconcile.amounts_and_dates import amounts
 from effectlog._tools.reconcile.columns import Columns, Payment
 from effectlog._tools.reconcile.export import Export
 from effectlog._tools.reconcile.plan import Case, Known, Plan, Window, plan
@@ -115,10 +117,13 @@ def make_plan(
         expected=(known.operation_id for known in journal.known),
         encoding=encoding,
     )
-    columns = {}
+    columns, hints = {}, _encoding_hints(export, wanted)[:1]
     for name, good in journal.good.items():
         in_doubt = [payment for effect, payment, _ in journal.doubts if effect.name == name]
-        columns[name] = Columns(name, in_doubt, good, journal.returned[name], export, wanted)
+        try:
+            columns[name] = Columns(name, in_doubt, good, journal.returned[name], export, wanted)
+        except ConfigurationError as error:
+            raise ConfigurationError(". ".join([str(error), *hints])) from None
     cases = [
         _case(effect, last, journal.which, partial(columns[effect.name].answer, payment))
         for effect, payment, last in journal.doubts
@@ -126,7 +131,20 @@ def make_plan(
     found = plan(cases, journal.known, export, wanted)
     warnings = dict.fromkeys(text for one in columns.values() for text in one.warnings)
     understood = dict.fromkeys(text for one in columns.values() for text in one.understood)
-    return replace(found, warnings=(*found.warnings, *warnings), understood=(*export.read, *understood))
+    return replace(
+        found, warnings=(*hints, *found.warnings, *warnings), understood=(*export.read, *understood)
+    )
+
+
+def _encoding_hints(export: Export, wanted: Wanted) -> list[str]:
+    """Name the cells that a wrong guess of the encoding may have changed. The user's options confirm some."""
+    confirmed = frozenset[str]().union(*wanted.where.values(), *wanted.steps.values())
+    return [
+        f"{file} is not UTF-8, so it was read as Windows-1252. If {shown(cell)} is misspelled, name the "
+        "file's encoding with --encoding, such as cp1250 (Central Europe) or cp1251 (Cyrillic)"
+        for cell, file in export.guessed.items()
+        if cell not in confirmed and not amounts(cell)
+    ]
 
 
 async def record(log: RunService, agreed: Plan, *, by: str, source: str) -> Recorded:

@@ -400,3 +400,49 @@ def test_a_cut_id_that_begins_like_the_middle_of_one_is_not_missing(tmp_path, ce
     doubt = "5abc8def-1234-5678-9abc-def012345678"
     (path := tmp_path / "cut.csv").write_text(f"{HEADER}tr_1;{cell.format(doubt)};5;paid\n")
     assert Export([str(path)], ["reference"], doubts=[doubt], encoding="utf-8").naming(doubt)
+
+
+NOTED = ("id;reference;status;note", "tr_2;{2};paid;a")
+FORGED = "tr_8;{8};paid;b"
+
+
+@pytest.mark.parametrize("end", ["\n", "\r\n", "\r", "\r\r\n"])
+def test_a_line_break_in_a_cell_forges_no_line(outage, end):
+    for inside in {"\r", "\n"} - {end}:
+        for last in (end, ""):
+            plan = outage.plan(end.join([*NOTED, f"x;y;paid;hello{inside}{FORGED}"]) + last)
+            assert plan["applied"] == {2: "tr_2"}
+            assert "a line break in a cell may have forged" in plan["left"][8]
+    for before in ("", " ", "="):
+        plan = outage.plan(end.join([*NOTED, f'x;y;paid;{before}"hello', f'{FORGED}"', "tr_4;{4};paid;c"]))
+        assert plan["applied"] == BOTH
+
+
+def test_no_other_separator_ends_a_line_and_no_cell_forges_a_header(outage):
+    for inside in "\v\f\x1c\x1d\x1e\x85\u2028\u2029":
+        assert "has 7 cells" in outage.refusal("\n".join([*NOTED, f"x;y;paid;hello{inside}{FORGED}\n"]))
+    swapped = [*NOTED, "x;y;paid;hello\rid;reference;note;status", "tr_8;{8};failed;paid\n"]
+    assert outage.plan("\n".join(swapped))["applied"] == {2: "tr_2"}
+
+
+def test_a_guessed_encoding_is_named_where_it_may_be_the_cause(outage):
+    polish = outage.filled(CLEAN.replace("paid", "zapłacony")).encode("cp1250")
+    where = ("--where", "status=zapłacony")
+    assert "'zap³acony' is misspelled, name the file's encoding" in outage.run(polish, *where).out
+    plan = outage.plan(polish, *where, "--encoding", "cp1250")
+    assert (plan["applied"], plan["warnings"]) == (BOTH, [])
+    assert "--encoding" in outage.refusal(outage.filled(paid(0, 2).replace("tr", "ł")).encode("cp1250"))
+    german = outage.filled(CLEAN.replace("paid", "ausgeführt")).encode("cp1252")
+    assert outage.plan(german, "--where", "status=ausgeführt")["warnings"] == []
+
+
+def test_commands_read_and_write_any_text_under_an_ascii_locale(tmp_path):
+    outage = Outage(tmp_path)
+    env = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0", "EFFECTLOG_RECONCILE_BY": "Michał"}
+    text, where = CLEAN.replace("paid", "zapłacony"), ("--where", "status=zapłacony")
+    options = ("--destination=bank", "--id-column=reference", "--value-column=id", *where)
+    plan, file = outage.run(text, *where, "--json").json, outage.save(text, "wyciąg.csv")
+    done = outage.shell("reconcile", *options, "--csv", file, "--apply", plan["plan"], env=env)
+    assert "recorded: 2 applied" in done.out, done.err
+    shown = outage.shell("show", plan["applied"][0]["run"], env=env | {"PYTHONIOENCODING": "koi8-r"})
+    assert ("Micha\\u0142" in shown.out, "wyci\\u0105g.csv" in shown.out) == (True, True), shown
