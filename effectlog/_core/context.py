@@ -294,6 +294,9 @@ class CallersTransaction(Protocol):
     def note_error(self, error: BaseException) -> None:
         """Release the attempts if the transaction has caused this error of a body."""
 
+    def close(self) -> None:
+        """Note that the caller no longer waits. An attempt may go on."""
+
     def check(self, run_id: str) -> None:
         """Raise ConfigurationError if the run can't end before the commit. Queries on the caller's thread."""
 
@@ -314,8 +317,8 @@ class Hooks:
     """Entered with the run's locale, or an empty list, in the thread and context of a body or undo."""
     before_plain_call: Callable[[Any], None] = lambda _: None
     """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
-    around_once: Callable[[str, str], AbstractContextManager[CallersTransaction | None]] | None = None
-    """Called on that thread with the names of the store and the task. The result is entered on any thread."""
+    around_once: Callable[[Any, str], AbstractContextManager[CallersTransaction | None]] | None = None
+    """Called on the caller's thread with the ``Runtime`` and the task's name. Any thread enters the result."""
     task_of_run: Callable[[Any, StoredRun, Any], Any] = lambda task, _run, _codec: task
     """Returns the ``TaskSpec`` with the options that were chosen for this run."""
 

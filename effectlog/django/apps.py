@@ -13,9 +13,15 @@ from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
 from effectlog._core.context import CallersTransaction, hooked_thread, hooks
+from effectlog._core.engine.engine import Runtime
 from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
-from effectlog.django.open_transaction import open_transaction, prepare_connection
+from effectlog.django.open_transaction import (
+    callers_threads,
+    in_transaction,
+    open_transaction,
+    prepare_connection,
+)
 from effectlog.django.project import get_log, open_before_locking, test_logs, under_test
 from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
@@ -33,14 +39,18 @@ class EffectlogConfig(AppConfig):
             hooks.before_plain_call, hooks.around_once = locale.warn_if_lost, _around_once
             wrapt.register_post_import_hook(follow_test_runner, "django.test.testcases")
         connection_created.connect(prepare_connection)
+        for one in connections.all(initialized_only=True):
+            if one.connection is not None:  # An earlier app has queried.
+                prepare_connection(one)
         connection_created.connect(open_before_locking)
         autodiscover_modules("tasks")
 
 
-def _around_once(store: str, task: str) -> AbstractContextManager[CallersTransaction | None]:
-    if under_test() and threading.current_thread() is threading.main_thread():
-        return nullcontext() if test_logs else lending(connections.all())
-    if (transaction := open_transaction(store, task)) is not None and under_test():
+def _around_once(runtime: Runtime, task: str) -> AbstractContextManager[CallersTransaction | None]:
+    if under_test() and (main := threading.main_thread()) in callers_threads():
+        # Without a transaction, the attempt sees the test's rows through a connection of its own.
+        return nullcontext() if test_logs else lending(in_transaction(main))
+    if (transaction := open_transaction(runtime, task)) is not None and under_test():
         transaction.warning = ""
     return nullcontext(transaction)
 

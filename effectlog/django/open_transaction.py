@@ -3,19 +3,26 @@
 The attempt has its own connection. The call is not refused, because it works unless the two share rows.
 """
 
+import threading
 import time
+import weakref
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from django.apps import apps
-from django.db import OperationalError, connections
+from asgiref.sync import AsyncToSync
+from django.core.exceptions import ObjectDoesNotExist
+from django.db import OperationalError
 
 from effectlog import ConfigurationError
 from effectlog._base.error_info import with_causes
-from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.context import attempt_or_none
+from effectlog._core.engine.engine import Runtime
+from effectlog._core.features.once.marks import joined_runs
 from effectlog.store import caller_locks
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
 
 _CURE = (
     "Call it after the atomic() block, or have a worker execute it after the commit with "
@@ -24,17 +31,37 @@ _CURE = (
 )
 _LOOK_EVERY = 0.25
 """Seconds between two searches for blocked sessions. A shorter call makes none."""
+_TIME_TO_COMMIT = 1.0
 _SESSION = "effectlog run "
 _FOREIGN_KEY_VIOLATION = "23503"
+
+_opened: weakref.WeakKeyDictionary[threading.Thread, weakref.WeakSet[Any]] = weakref.WeakKeyDictionary()
+"""Each thread's connections. Django hides them from async code, and a switch to their thread can hang."""
+
+
+def callers_threads() -> set[threading.Thread]:
+    """Return this thread, and the one that waits for it in ``async_to_sync``."""
+    executor: Any = getattr(AsyncToSync.executors, "current", None)
+    waiting = () if getattr(executor, "_broken", True) else (executor._work_thread,)  # noqa: SLF001 - asgiref has no public way
+    return {threading.current_thread(), *waiting}
+
+
+def in_transaction(*threads: threading.Thread) -> list[Any]:
+    """Return the connections on which these threads have a transaction open."""
+    opened = [one for thread in threads for one in _opened.get(thread, ())]
+    return [one for one in opened if one.connection is not None and not one.autocommit]
 
 
 def prepare_connection(connection: Any, **_: Any) -> None:
     """Receive ``connection_created``, which a pool sends each time that it lends a connection."""
-    if connection.vendor == "sqlite" and _note_begin not in connection.execute_wrappers:
-        connection.execute_wrappers.insert(0, _note_begin)  # ``execute_wrapper()`` removes the last one.
+    _opened.setdefault(threading.current_thread(), weakref.WeakSet()).add(connection)
+    attempt: Any = attempt_or_none()
+    is_watched = connection.vendor == "sqlite" or (attempt and attempt.callers)
+    if is_watched and _note_statement not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _note_statement)  # ``execute_wrapper()`` removes the last one.
     if connection.vendor != "postgresql":
         return
-    if isinstance(attempt := attempt_or_none(), Attempt):
+    if attempt:
         attempt.note_connection(lambda: connection.connection)
     # The name shows the session to a caller in another process, or behind a pooler. A project's own stays.
     name = connection.connection.info.parameter_status("application_name") or ""
@@ -43,81 +70,94 @@ def prepare_connection(connection: Any, **_: Any) -> None:
         caller_locks.name_session(connection.connection, wanted)
 
 
-def _note_begin(execute: Any, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
-    """Tell a write from ``BEGIN IMMEDIATE``, which takes the same lock."""
+def _note_statement(execute: Any, sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
     connection = context["connection"]
-    if connection.connection is not None and not connection.connection.in_transaction:
+    if not getattr(connection.connection, "in_transaction", True):
+        # On SQLite, this count tells a write from ``BEGIN IMMEDIATE``, which takes the same lock.
         connection.effectlog_changes = connection.connection.total_changes
-    return execute(sql, params, many, context)
+    result = execute(sql, params, many, context)
+    for caller in getattr(attempt_or_none(), "callers", ()):
+        if caller_locks.is_select(sql) and context["cursor"].rowcount <= 0:  # SQLite doesn't count.
+            caller.empty_query[connection.alias] = sql, params
+    return result
 
 
-def open_transaction(store: str, task: str) -> "OpenTransaction | None":
-    """Return this thread's transactions, if any. Raises ConfigurationError if one locks the store."""
-    found = [one for one in connections.all(initialized_only=True) if _may_hold_locks(one)]
+def open_transaction(runtime: Runtime, task: str) -> "OpenTransaction | None":
+    """Return the caller's transactions, if any. Raises ConfigurationError if one locks the store."""
+    found, store = list(filter(_may_hold_locks, in_transaction(*callers_threads()))), runtime.store.name
     for one in found:
         if one.vendor == "sqlite" and store == f"sqlite:///{Path(one.settings_dict['NAME']).resolve()}":
             raise ConfigurationError(
                 f"task {task} was not executed, because its caller's transaction on database {one.alias!r} "
                 f"holds SQLite's write lock, which the run would wait for. {_CURE}"
             )
-    return OpenTransaction(task, found) if found else None
+    return OpenTransaction(runtime, task, found) if found else None
 
 
 def _may_hold_locks(connection: Any) -> bool:
-    if connection.connection is None or connection.autocommit or connection.allow_thread_sharing:
+    if connection.allow_thread_sharing:
         return False  # A test shares its connection with the attempt.
     if connection.vendor == "postgresql":
         return caller_locks.has_begun(connection.connection)
     return connection.vendor == "sqlite" and caller_locks.holds_write_lock(connection.connection)
 
 
-def _inserted_into(connection: Any) -> list[str] | None:
-    """Return the tables that may have new rows, or None if the transaction has not written."""
+def _has_written(connection: Any) -> bool:
     if connection.vendor == "postgresql":
-        return caller_locks.inserted_into(connection.connection)
-    if connection.connection.total_changes == getattr(connection, "effectlog_changes", None):
-        return None
-    return [model._meta.db_table for model in apps.get_models()]  # noqa: SLF001 - public
+        return caller_locks.has_written(connection.connection)
+    return bool(connection.connection.total_changes != getattr(connection, "effectlog_changes", None))
 
 
 class OpenTransaction:
     """The transactions of one caller. ``CallersTransaction`` describes the members."""
 
-    def __init__(self, task: str, found: list[Any]) -> None:
+    def __init__(self, runtime: Runtime, task: str, found: list[Any]) -> None:
         self.attempts: list[Attempt] = []
         self.connections: list[tuple[Attempt, Any]] = []
+        self.empty_query: dict[str, tuple[str, Any]] = {}
+        """For each database, the attempts' latest query that may have found no row."""
         self.warning = self._problem = ""
-        self._task, self._looked_at = task, time.monotonic()
-        self._postgres = [one.connection for one in found if one.vendor == "postgresql"]
-        self._locks_file = len(self._postgres) < len(found)
-        self._tables: set[str] = set()
-        """The tables that may have rows which only the caller sees."""
-        for one in found:
-            if (tables := _inserted_into(one)) is None:
-                continue
-            self._tables.update(tables)
+        self._runtime, self._task, self._found, self._looked_at = runtime, task, found, time.monotonic()
+        for one in filter(_has_written, found):
             self.warning = (
                 f"task {task} is executed while its caller's transaction on database {one.alias!r} has "
-                "written. The task has its own connection, so it doesn't see those changes, and a rollback "
-                f"doesn't undo it. {_CURE}"
+                "written. The run is no part of that transaction: it may not see those changes, and it stays "
+                f"after a rollback. {_CURE}"
             )
 
     def note_error(self, error: BaseException) -> None:
-        unseen = tuple(one.DoesNotExist for one in apps.get_models() if one._meta.db_table in self._tables)  # noqa: SLF001 - public
         for cause in with_causes(error):
-            if self._locks_file and isinstance(cause, OperationalError) and "is locked" in str(cause):
-                self._release("waits for SQLite's write lock, which its caller's transaction holds")
-            elif isinstance(cause, unseen) or (
-                getattr(cause, "sqlstate", None) == _FOREIGN_KEY_VIOLATION
-                and any(f'"{table}"' in str(cause) for table in self._tables)
-            ):
-                self._release("misses a row that its caller's transaction may have created", later=True)
+            for own in self._found:
+                with suppress(Exception):  # The task's own error must not be replaced.
+                    if (
+                        own.vendor == "sqlite"
+                        and isinstance(cause, OperationalError)
+                        and "locked" in str(cause)
+                    ):
+                        self._release("waits for SQLite's write lock, which its caller's transaction holds")
+                    elif self._has_missing_row(own, cause):
+                        self._release("misses a row that only its caller's transaction has", _TIME_TO_COMMIT)
+
+    def _has_missing_row(self, own: Any, error: BaseException) -> bool:
+        if _FOREIGN_KEY_VIOLATION in (getattr(error, "sqlstate", None), getattr(error, "pgcode", None)):
+            return any(f'"{table}"' in str(error) for table in caller_locks.inserted_into(own.connection))
+        on_postgres = own.vendor == "postgresql"
+        is_missing = isinstance(error, ObjectDoesNotExist) or (on_postgres and "'NoneType'" in str(error))
+        if not is_missing or own.alias not in self.empty_query:
+            return False
+        cursor = own.connection.cursor() if on_postgres else own.create_cursor()
+        return caller_locks.finds_a_row(cursor, *self.empty_query[own.alias])
+
+    def close(self) -> None:
+        self._found = []
 
     def check(self, run_id: str) -> None:
         if not self._problem and time.monotonic() - self._looked_at > _LOOK_EVERY:
             self._looked_at = time.monotonic()
-            for own in filter(caller_locks.has_begun, self._postgres):
-                self._release_if_blocked(caller_locks.blocked_by(own), run_id)
+            self._found = [one for one in in_transaction(*callers_threads()) if one in self._found]
+            for own in self._found:
+                if own.vendor == "postgresql" and caller_locks.has_begun(own.connection):
+                    self._release_if_blocked(caller_locks.blocked_by(own.connection), run_id)
         if self._problem:
             raise ConfigurationError(
                 f"run {run_id} of task {self._task} {self._problem}. The run is released, also if this "
@@ -134,15 +174,25 @@ class OpenTransaction:
                 or _SESSION + attempt.run_id in blocked.values()
             )
         ]
-        if here or _SESSION + run_id in blocked.values():
+        named = {name.removeprefix(_SESSION) for name in blocked.values() if name.startswith(_SESSION)}
+        if here or (named and named.intersection(self._with_awaited(run_id))):
             self._release("waits for a lock that its caller's transaction holds")
         for attempt, connection in here:
             if not attempt.under_way:  # An effect would be left in doubt. It goes on once the lock is free.
                 with suppress(Exception):
                     connection.cancel()
 
-    def _release(self, problem: str, *, later: bool = False) -> None:
-        """``later`` gives the caller time to commit before a worker tries."""
+    def _with_awaited(self, run_id: str) -> list[str]:
+        """Return the run and all that it waits for, directly or through others."""
+        found, engine = [run_id], self._runtime.engine
+        for one in found:
+            if (run := engine.call(engine.store.get(one)).result()) is not None:
+                found += {*run.awaited, *joined_runs(run.marks, self._runtime.codec)}.difference(found)
+        return found
+
+    def _release(self, problem: str, delay: float = 0.0) -> None:
         self._problem = problem
+        self.close()
         for attempt in self.attempts:
-            attempt.release_when_quiet(f"it {problem}" if later else "")
+            attempt.not_before = max(attempt.not_before, time.monotonic() + delay)
+            attempt.release_when_quiet()

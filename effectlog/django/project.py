@@ -7,6 +7,7 @@ from django.conf import settings
 from django.db import connection, transaction
 
 from effectlog import ConfigurationError, EffectLog, Task, current_log
+from effectlog._base.internals.callers import users_code
 from effectlog._core.context import attempt_or_none
 from effectlog.django.address import default_database
 from effectlog.log import P, PreparedCall, opened_for_good
@@ -14,6 +15,8 @@ from effectlog.log import P, PreparedCall, opened_for_good
 _KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EMAIL_BACKEND", "EMAIL_IN_DOUBT", "CARRY_LOCALE")
 logs: dict[bool, EffectLog] = {}
 """The project's log, and under True the log of its tests."""
+kept: dict[object, set[str]] = {}
+"""Each class or fixture that may refer to the tests' log, and the runs of its set-up. None is a module."""
 test_logs: list[EffectLog] = []
 
 
@@ -40,6 +43,8 @@ def configured_log() -> EffectLog:
 
 def get_log() -> EffectLog:
     """Return the project's open log. The first call in a process blocks, and may raise StoreError."""
+    if under_test() and users_code().co_name == "<module>":  # A test's first request imports the views.
+        kept.setdefault(None, set())
     return current_log() if attempt_or_none() else opened_for_good(configured_log())
 
 
@@ -57,7 +62,11 @@ def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> st
     The run is durable on return, or inside ``atomic()`` once that has committed. A rollback discards it.
     """
     call = PreparedCall(get_log(), task, args, kwargs, transaction.on_commit)
-    if connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
+    # An attempt that shares a test's connection has no transaction of its own.
+    is_lent = attempt_or_none() and any(
+        getattr(one, "_from_testcase", False) for one in connection.atomic_blocks[-1:]
+    )
+    if is_lent or connection.connection is None or (connection.autocommit and not connection.in_atomic_block):
         call()
     elif setting("STORE") or under_test():
         transaction.on_commit(call)

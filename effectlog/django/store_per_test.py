@@ -9,27 +9,24 @@ from typing import Any
 
 import wrapt
 
-from effectlog.django.project import logs
+from effectlog.django.project import kept, logs
 from effectlog.log import opened_for_good
-
-_kept: dict[object, set[str]] = {}
-"""Each class or fixture that may refer to the log, and the runs of its set-up. None stands for a module."""
 
 
 def keep(holder: object = None) -> None:
     """Keep the log and its new runs until ``clear(holder)``."""
-    if True not in logs or holder in _kept or (holder is None and _kept):
+    if True not in logs or holder in kept or (holder is None and kept):
         return
-    _kept[holder] = _new_runs()
+    kept[holder] = _new_runs()
 
 
 def clear(holder: object = None) -> None:
     """Drop what a test has left, and what was kept for this holder."""
     if holder is not None:
-        _kept.pop(holder, None)
+        kept.pop(holder, None)
     if True not in logs:
         return
-    if not _kept:
+    if not kept:
         logs.pop(True).sync.close()
         return
     service = logs[True].run_service
@@ -39,7 +36,7 @@ def clear(holder: object = None) -> None:
 
 def _new_runs() -> set[str]:
     runs = opened_for_good(logs[True]).sync.list_runs(limit=1_000_000, values=False)
-    return {run.id for run in runs}.difference(*_kept.values())
+    return {run.id for run in runs}.difference(*kept.values())
 
 
 async def _delete(service: Any, run_id: str) -> None:
@@ -68,7 +65,7 @@ def follow_test_runner(testcases: Any) -> None:
 
     def without_plugin(tear_down: Any, _case: object, args: Any, kwargs: Any) -> None:
         tear_down(*args, **kwargs)
-        _kept.setdefault(None, set())  # Any fixture may refer to the log.
+        kept.setdefault(None, set())  # Any fixture may refer to the log.
         clear()
 
     wrapt.wrap_function_wrapper("unittest", "TestSuite._handleClassSetUp", before)

@@ -30,11 +30,30 @@ def has_begun(connection: Any) -> bool:
     return bool(connection.info.transaction_status == _IN_TRANSACTION)
 
 
-def inserted_into(connection: Any) -> list[str] | None:
-    """Return the tables that may have new rows, or None if the transaction has neither written nor locked."""
-    if _query(connection, "SELECT txid_current_if_assigned()") == [(None,)]:
-        return None
+def has_written(connection: Any) -> bool:
+    """Whether the PostgreSQL transaction has changed or locked a row."""
+    return _query(connection, "SELECT txid_current_if_assigned()") != [(None,)]
+
+
+def inserted_into(connection: Any) -> list[str]:
+    """Return the tables to which the PostgreSQL transaction may have added rows."""
     return [name for (name,) in _query(connection, _INSERTED_INTO)]
+
+
+def is_select(sql: object) -> bool:
+    return isinstance(sql, str) and sql.startswith("SELECT ")
+
+
+def finds_a_row(cursor: Any, sql: str, values: Any) -> bool:
+    """Repeat another connection's query, and close the cursor. The transaction keeps no lock or error."""
+    with closing(cursor):
+        cursor.execute("SAVEPOINT effectlog_look")
+        try:
+            cursor.execute(sql, values)
+            return cursor.fetchone() is not None
+        finally:
+            cursor.execute("ROLLBACK TO effectlog_look")
+            cursor.execute("RELEASE effectlog_look")
 
 
 def blocked_by(connection: Any) -> dict[int, str]:

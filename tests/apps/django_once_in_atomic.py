@@ -1,6 +1,7 @@
 """Calls of ``once`` inside ``atomic()``, outside Django's test runner: ``-m shop.once_in_atomic CLASS``."""
 # ruff: noqa: E402, PT027 - unittest runs these, after Django's set-up
 
+import asyncio
 import threading
 import time
 import unittest
@@ -11,6 +12,7 @@ import django
 
 django.setup()
 
+from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connection, transaction
 from shop.models import Order
 
@@ -110,6 +112,15 @@ class SharedFile(Base):
             assert Order.objects.count() == count.once(self.key)
         assert self.warned == []
 
+    def test_an_async_call_does_not_need_djangos_sync_thread(self):
+        async def view():
+            loop = asyncio.get_running_loop()
+            call = pay_async.once(self.key, self.order.pk)
+            await sync_to_async(lambda: asyncio.run_coroutine_threadsafe(call, loop).result(30))()
+
+        asyncio.run(view())
+        assert self.record().state == "succeeded"
+
 
 class OtherFile(Base):
     def test_an_unrelated_write_works_and_warns_once(self):
@@ -130,7 +141,13 @@ class OtherFile(Base):
     def test_a_created_row_raises_and_spares_the_key(self):
         with transaction.atomic(), self.assertRaisesRegex(ConfigurationError, "misses a row" + CURES):
             pay.once(self.key, Order.objects.create(cents=1).pk)
-        assert self.record().state in ("running", "pending")
+        created = Order.objects.latest("pk").pk
+        assert pay.once(self.key, created) == created
+
+    def test_a_row_that_is_missing_for_all_fails_the_run(self):
+        with transaction.atomic(), self.assertRaisesRegex(RunFailed, "DoesNotExist"):
+            Order.objects.create(cents=1)
+            pay.once(self.key, 0)
 
     def test_a_task_that_waits_for_its_own_lock_fails_with_the_cure(self):
         with self.assertRaisesRegex(RunFailed, "waits for .*lock" + CURES):
@@ -148,12 +165,9 @@ class Postgres(OtherFile):
     def test_log_run_of_an_async_task(self):
         keyed = pay_async.with_options(idempotency_key=self.key)
         self.refused("waits for a lock", lambda: self.log.run(keyed, self.order.pk))
+        self.refused("waits for a lock", lambda: asyncio.run(pay_async.once(self.key, self.order.pk)))
         self.log.run(keyed, self.order.pk)
-
-    def test_a_row_that_is_missing_for_all_fails_the_run(self):
-        with self.assertRaisesRegex(RunFailed, "DoesNotExist"), transaction.atomic():
-            Order.objects.select_for_update().get(pk=self.order.pk)
-            pay.once(self.key, 0)
+        self.refused("waits for a lock", lambda: async_to_sync(get_log().run)(pay, self.order.pk))
 
     def test_a_reference_to_a_created_row(self):
         connection.cursor().execute("CREATE TABLE lines (id bigint REFERENCES shop_order)")
@@ -174,7 +188,7 @@ class InAWorker(Base):
         def later(pk):
             begun.set()
             locked.wait()
-            mark(pk)
+            by_once(pk)
 
         enqueue(later.with_options(idempotency_key=self.key), self.order.pk)
         with self.log.worker(tasks=[later]):

@@ -8,7 +8,7 @@ from django.test import TestCase, TransactionTestCase
 from shop.models import Order
 
 from effectlog import Retry, RunHeld, durable_task, effect
-from effectlog.django import get_log, project
+from effectlog.django import enqueue, get_log, project
 from effectlog.django.testing import temporary_log
 
 
@@ -32,6 +32,11 @@ def echo(value):
     return lose() if value is None else value
 
 
+@durable_task
+def enqueue_echo():
+    return enqueue(echo, 1)
+
+
 def keys():
     return [run.idempotency_key for run in get_log().sync.list_runs()]
 
@@ -53,6 +58,9 @@ class InTestCase(Twice, TestCase):
     async def test_async(self):
         await Order.objects.acreate(pk=1, cents=3)
         assert await cents_of_async.once("order 1", 1) == 3
+
+    def test_a_task_enqueues_at_once(self):
+        assert enqueue_echo.once("parent") in keys()
 
     def test_no_store_is_made_before_its_first_use(self):
         assert project.logs == {}

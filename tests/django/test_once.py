@@ -38,17 +38,26 @@ def test_a_fixture_of_the_module(of_module, db, cents):
     assert (get_log(), keys()) == (of_module, ["module"])
     assert cents_of.once("order 1", Order.objects.create(pk=1, cents=cents).pk) == cents
 """
+WITH_A_LATE_IMPORT = """
+from shop import own_tests
+
+class Views(own_tests.Twice, own_tests.TestCase):
+    def check(self, cents):
+        from late import log
+        super().check(cents)
+        assert len(log.sync.list_runs()) == 1
+"""
 
 
 def test_on_sqlite_it_never_waits_for_its_callers_write_lock(project: Project) -> None:
-    assert "Ran 2 tests" in project.run("-m", "shop.once_in_atomic", "SharedFile")
+    assert "Ran 3 tests" in project.run("-m", "shop.once_in_atomic", "SharedFile")
 
 
 def test_nor_with_the_store_in_another_file(project: Project) -> None:
     options = {"timeout": 0.5} | ({"transaction_mode": "IMMEDIATE"} if django.VERSION >= (5, 1) else {})
     shop = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db.sqlite3", "OPTIONS": options}
     project.settings = {"EFFECTLOG": {"STORE": "other.db"}, "DATABASES": {"default": shop}}
-    assert "Ran 4 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
+    assert "Ran 5 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
 
 
 @pytest.mark.parametrize("database", ["postgres"])
@@ -59,13 +68,13 @@ def test_it_never_waits_for_its_callers_rows(project: Project, database: str) ->
 @pytest.mark.parametrize("database", ["postgres"])
 def test_nor_if_the_project_names_its_sessions(project: Project, database: str) -> None:
     project.settings["DATABASES"]["default"]["OPTIONS"] = {"application_name": "shop"}
-    assert "Ran 4 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
+    assert "Ran 5 tests" in project.run("-m", "shop.once_in_atomic", "OtherFile")
 
 
 @pytest.mark.parametrize(("database", "option"), [("sqlite", "--parallel=2"), ("postgres", "--shuffle")])
 def test_under_djangos_runner_each_test_has_its_store(project: Project, database: str, option: str) -> None:
     output = project.run("manage.py", "test", "shop.own_tests", option)
-    assert "Ran 14 tests" in output
+    assert "Ran 15 tests" in output
     assert "EffectLogWarning" not in output
 
 
@@ -73,5 +82,11 @@ def test_under_pytest_django_too(project: Project) -> None:
     (project.folder / "test_fixtures.py").write_text(WITH_FIXTURES)
     project.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     words = ["-m", "pytest", "-p", "django", "test_fixtures.py"]
-    assert "18 passed" in project.run(*words, "shop/own_tests.py", "-p", "effectlog.testing.plugin")
+    assert "19 passed" in project.run(*words, "shop/own_tests.py", "-p", "effectlog.testing.plugin")
     assert "2 passed" in project.run(*words, "-k", "before_the_database")
+
+
+def test_a_module_that_a_test_imports_may_keep_the_log(project: Project) -> None:
+    (project.folder / "late.py").write_text("from effectlog.django import get_log\nlog = get_log()")
+    (project.folder / "test_late.py").write_text(WITH_A_LATE_IMPORT)
+    assert "Ran 2 tests" in project.run("manage.py", "test", "test_late")

@@ -88,12 +88,14 @@ class RunHere:
         """
         if hooks.around_once is None:
             return await self._run(args, kwargs)
-        around = partial(hooks.around_once, self._engine.store.name, self._spec.name)
-        with await on_callers_thread(around, queries=True) as transaction:
-            if transaction is not None:
-                self._callers = (transaction,)
-                await on_callers_thread(partial(warn_if_written, self._runtime, self._spec, transaction))
-            return await self._run(args, kwargs)
+        around = partial(hooks.around_once, self._runtime, self._spec.name)
+        with await on_callers_thread(around) as transaction:
+            if transaction is None:
+                return await self._run(args, kwargs)
+            self._callers = (transaction,)
+            await on_callers_thread(partial(warn_if_written, self._runtime, self._spec, transaction))
+            with contextlib.closing(transaction):
+                return await self._run(args, kwargs)
 
     async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
@@ -119,9 +121,10 @@ class RunHere:
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
+        check = partial(self._check_transaction, run.run_id)
         while True:
             claimed = None
-            with contextlib.closing(Watcher(self._engine, run.run_id)) as watcher:
+            with contextlib.closing(Watcher(self._engine, run.run_id, check)) as watcher:
                 while claimed is None:
                     if not isinstance(found := await self._wait_until_claimable(run, watcher), _Next):
                         return found
@@ -133,13 +136,13 @@ class RunHere:
             await self._execute(claimed, cast("_Next", found).task, sent)
 
     async def _follow(self, watcher: Watcher) -> bool:
-        """Leave the polling to another caller, unless this one has a time limit or a transaction to check."""
-        return not (self._patience.limited or self._callers) and await watcher.follow_another()
+        """Leave the polling to another caller, unless this one has a time limit."""
+        return not self._patience.limited and await watcher.follow_another()
 
     async def _check_transaction(self, run_id: str) -> None:
         try:
             for transaction in self._callers:
-                await on_callers_thread(partial(transaction.check, run_id), queries=True)
+                await on_callers_thread(partial(transaction.check, run_id))
         except ConfigurationError:
             await self._executor.wait(STOP_GRACE)  # An effect that waits for the caller's lock ends later.
             raise

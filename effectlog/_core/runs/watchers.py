@@ -6,6 +6,10 @@ import asyncio
 import os
 import time
 from concurrent.futures import Future
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
 
 _SILENT_AFTER = 2.0
 """Seconds without a look after which another caller takes over, because a watcher's loop may be blocked."""
@@ -16,7 +20,8 @@ _watchers: dict[tuple[int, object, str], Watcher] = {}
 class Watcher:
     """One caller's wait for a run, on any event loop. A race between two callers only costs a read."""
 
-    def __init__(self, engine: object, run_id: str) -> None:
+    def __init__(self, engine: object, run_id: str, meanwhile: Callable[[], Awaitable[None]]) -> None:
+        self._meanwhile = meanwhile
         self._key = os.getpid(), engine, run_id
         self.looked_at = 0.0
         self.left: Future[None] = Future()
@@ -30,6 +35,7 @@ class Watcher:
         left = asyncio.wrap_future(other.left)
         try:
             while not (await asyncio.wait({left}, timeout=_SILENT_AFTER))[0]:
+                await self._meanwhile()
                 if time.monotonic() - other.looked_at > _SILENT_AFTER:
                     _watchers[self._key] = self
                     break

@@ -426,7 +426,10 @@ def _exists(pid: int) -> bool:
 
 def _has_live_thread(pid: int) -> bool:
     """Whether any thread still runs. A process looks like a zombie as soon as its main thread exits."""
-    stats = (_stat(file) for file in Path(f"/proc/{pid}/task").glob("*/stat"))
+    try:
+        stats = [_stat(thread / "stat") for thread in Path(f"/proc/{pid}/task").iterdir()]
+    except (FileNotFoundError, ProcessLookupError, PermissionError):  # Its parent may have just reaped it.
+        return False
     return any(fields is not None and fields[0] not in _OVER for fields in stats)
 
 

@@ -64,7 +64,7 @@ class _ExecutingWait(RunWait):
         """The transaction that a sync body has open. It matters only for a guest: parking rolls it back."""
         if hooks.around_once is None or running_loop() is not None:
             return ()
-        with hooks.around_once(self.attempt.store_name, self._spec.name) as transaction:
+        with hooks.around_once(self.attempt.runtime, self._spec.name) as transaction:
             if transaction is None:
                 return ()
             warn_if_written(self.attempt.runtime, self._spec, transaction)

@@ -13,8 +13,8 @@ class Command(BaseCommand):
     help = "Execute runs of the tasks that the apps' 'tasks' modules and the MODULEs declare."
 
     def add_arguments(self, parser: Any) -> None:
-        # Each attempt may hold a connection. One stays free for a run that an attempt executes by ``once``.
-        add_worker_options(parser, concurrency=min([20, *(max(size - 1, 1) for size in _pools().values())]))
+        # Each attempt may hold a connection, and so may a run that it executes by ``once``.
+        add_worker_options(parser, concurrency=min([20, *(max(size // 2, 1) for size in _pools().values())]))
 
     def handle(self, *_: Any, **options: Any) -> None:
         for alias, size in _pools().items():
