@@ -13,7 +13,7 @@ retrying after a lost response. Groups detect both cases from the traceback, as 
 ``except`` block. They can't detect your own retry loop, so leave retries to effectlog, which counts them.
 
 No ``NOT_SENT`` group matches a failure that can occur after the first byte was sent, such as a read timeout,
-a connection reset, a malformed response or an SMTP disconnect.
+a connection reset, a malformed response or an SMTP disconnect after the login.
 """
 
 from effectlog._core.clients.failures import (

@@ -1,15 +1,43 @@
 """An email backend that makes each mail of a durable task an effect, and passes other mail through."""
 
+import dataclasses
+import json
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from copy import copy
-from functools import partial
+from email.message import Message
+from email.utils import parseaddr
+from functools import cache, partial
+from hashlib import sha256
 from typing import Any
 
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
+from msgspec.structs import replace
 
+from effectlog._base.contract import Verdict
+from effectlog._base.internals.callers import is_called_from
+from effectlog._base.internals.of_clients import is_a
+from effectlog._base.user_warnings import warn
+from effectlog._core import context
+from effectlog._core.child_processes import started_by
 from effectlog._core.context import in_task_body
-from effectlog.clients.smtp import _send_as_effect
+from effectlog._core.decorators.effect import effect
+from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.mail_keys import BODY, is_unsent, with_mail_key
+from effectlog._core.keys import operation_id
+from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
+from effectlog.clients.smtp import _sender_domain, stamp
+from effectlog.destinations import SMTP
+from effectlog.django import _anymail
 from effectlog.django.project import setting, under_test
+
+_CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", "merge_global_data")
+"""The last three are django-anymail's, for a body that the provider renders."""
+_INLINE_ID = re.compile(r"cid:[^\s\"'<>)@]+@")
+_NO_TASKS = ("django.core.handlers", "django.utils.log", "asgiref.sync")
+"""The callers of views and of error reports, whose mail belongs to no task."""
 
 
 class EmailBackend(BaseEmailBackend):
@@ -31,16 +59,140 @@ class EmailBackend(BaseEmailBackend):
         self._plain.close()
 
     def send_messages(self, email_messages: Any) -> Any:
-        if not in_task_body():
-            return self._plain.send_messages(email_messages)
-        return sum(self._record(message) for message in email_messages if message.recipients())
+        if in_task_body():
+            return sum(self._record(message) for message in email_messages if message.recipients())
+        beside_task = context.place.get() is None and (context.running_attempts or started_by())
+        if beside_task and not is_called_from(_NO_TASKS):
+            warn(
+                "a mail is sent outside any attempt while a task is running, so nothing is recorded. If it "
+                "belongs to that task, a retry sends it again: start its thread with "
+                "current_attempt().bind(function), or send it from the task itself"
+            )
+        return self._plain.send_messages(email_messages)
 
     def _record(self, message: Any) -> int:
-        def send(headers: dict[str, str]) -> int:
-            (stamped := copy(message)).extra_headers = headers
-            return int(self._new().send_messages([stamped]))  # Not silent, or a doubt would be hidden.
+        mail = _Mail(message, self._new())  # Not silent, or a doubt would be hidden.
+        try:
+            return mail.send()
+        except Exception:
+            if self.fail_silently:
+                return 0
+            raise
+        finally:
+            with suppress(Exception):  # The outcome is recorded, whatever the server answers to QUIT.
+                mail.backend.close()
 
-        identity = [str(text) for text in (message.subject, *sorted(message.recipients()))]
-        options = {"in_doubt": setting("EMAIL_IN_DOUBT", "hold"), "silently": self.fail_silently}
-        options["checks_first"] = type(self._plain).__module__.startswith("django.")
-        return _send_as_effect(send, str(message.from_email), identity, message.extra_headers, **options)
+
+class _Mail:
+    """One mail of a task, with a connection of its own."""
+
+    def __init__(self, message: Any, backend: Any) -> None:
+        self.message, self.backend = message, backend
+        self.attempt: Any = context.attempt_or_none()
+        self.headers = {name.lower(): (name, value) for name, value in message.extra_headers.items()}
+        self.anymail = is_a(backend, "anymail.AnymailBaseBackend")
+        # Mailgun keeps a sender's Message-ID. Other APIs may replace it, or refuse the mail.
+        self.stamps = not self.anymail or backend.esp_name == "Mailgun"
+        self.tried_connecting = self.requested = False
+        self.connect_error: Exception | None = None
+        self.receiver_error: Exception | None = None
+
+    def send(self) -> int:
+        message = self.message
+        name = str(self.headers.pop("x-effect-key")[1]) if "x-effect-key" in self.headers else None
+        identity = tuple(map(str, (message.subject, *sorted(message.recipients()))))
+        count = with_mail_key(self.attempt, name, identity, _digest(message), self._call_effect)
+        if self.receiver_error is not None:
+            raise self.receiver_error
+        return count
+
+    def _call_effect(self, key: str, body: str) -> int:
+        message, attempt, policy = self.message, self.attempt, setting("EMAIL_IN_DOUBT", "hold")
+        record, request = attempt.journal.get(key), partial(self._request, key)
+        call = _declared(policy).call_with((key.removeprefix("mail:"), request), {}, None)
+        stored = json.dumps(SMTP.to_json() | {BODY: body} | self._identify(key, record))
+        contract = dataclasses.replace(SMTP, classify=self._classify)
+        call = replace(call, spec=replace(call.spec, destination=contract), noted_contract=stored)
+        if is_unsent(record) and not (record and record.final):
+            self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.
+        watcher = current_watcher.get()
+        count = attempt.call_effect(watcher.before_effect(call) if watcher else call)
+        if self.anymail and not self.requested:
+            addresses = [parseaddr(str(one))[1] for one in message.recipients()]
+            message.anymail_status = _anymail.recorded_status(attempt, key, addresses)
+        return 0 if count == 0 else 1
+
+    def _identify(self, key: str, record: Any) -> dict[str, Any]:
+        """Choose the Message-ID. Return the fields of the stored contract that show it with a doubt."""
+        if self.stamps:
+            operation = operation_id(self.attempt.run_id, key, record.generation if record else 0)
+            sender = parseaddr(str(self.message.from_email))[1].encode("ascii", "ignore").decode()
+            self.headers.setdefault("message-id", ("Message-ID", f"<{operation}@{_sender_domain(sender)}>"))
+        if "message-id" not in self.headers:
+            return {"look_up": f"{self.backend.esp_name} assigns the Message-ID: search its log by time"}
+        # An application's own id may differ in each resend.
+        earlier = [] if is_unsent(record) else json.loads(record.destination).get("message_ids", [])
+        ids = list(dict.fromkeys([*earlier, str(self.headers["message-id"][1])]))
+        return {"look_up": f"search the mail log for Message-ID {' or '.join(ids)}", "message_ids": ids}
+
+    def _connect(self) -> None:
+        self.tried_connecting = True
+        try:
+            self.backend.open()
+        except Exception as error:
+            self.connect_error = error  # The request raises it, so that the failure is recorded.
+
+    def _request(self, key: str) -> int:
+        self.requested = True
+        if not self.tried_connecting:
+            self._connect()
+        if self.connect_error is not None:
+            raise self.connect_error
+        if self.stamps:
+            self.headers.setdefault("date", ("Date", stamp(Message())["Date"]))
+        (sent := copy(self.message)).extra_headers = dict(self.headers.values())
+        if not self.anymail:
+            return int(self.backend.send_messages([sent]))
+        sent.anymail_status = None
+        try:
+            count = int(self.backend.send_messages([sent]))
+        except Exception as error:
+            if not _anymail.was_accepted(sent):
+                raise
+            count, self.receiver_error = 1, error  # A receiver of post_send has raised it.
+        finally:
+            self.message.anymail_status = sent.anymail_status
+        if sent.anymail_status is not None:
+            _anymail.keep_status(self.attempt, key, sent.anymail_status)
+        return count
+
+    def _classify(self, error: BaseException) -> Verdict:
+        # Django's own backends raise ValueError only before they send, as for an invalid address.
+        invalid = isinstance(error, ValueError) and type(self.backend).__module__.startswith("django.")
+        unsent = invalid or error is self.connect_error or (self.anymail and _anymail.is_refusal(error))
+        return Verdict.NOT_APPLIED if unsent else Verdict.UNKNOWN
+
+
+@cache
+def _declared(in_doubt: str) -> Any:
+    def mail(key: str, send: Callable[[], int]) -> int | None:  # noqa: ARG001 - the key's template reads it
+        return send()  # None is for an operator, who may resolve a doubt without a count.
+
+    options: Any = {"in_doubt": in_doubt, "not_applied": NOT_SENT_SMTP, "final": REFUSED_SMTP}
+    made: Any = effect("mail:{key}", name="effectlog.mail", destination=SMTP, ignore="send", **options)(mail)
+    return made._self_caller  # noqa: SLF001 - wrapt's attribute prefix
+
+
+def _digest(value: Any) -> str:
+    """Hash content without what is generated anew for each mail: boundaries, dates and inline images' ids."""
+    if isinstance(value, Message):
+        value = [value.get_content_type(), value.get_filename(), value["Subject"], value.get_payload()]
+    elif is_a(value, "django.EmailMessage"):
+        value = [getattr(value, part, None) or None for part in ("subject", *_CONTENT)]
+    elif isinstance(value, Mapping):
+        value = sorted(map(_digest, value.items()))
+    if isinstance(value, list | tuple):
+        value = " ".join(map(_digest, value))
+    if not isinstance(value, bytes | bytearray | memoryview):
+        value = _INLINE_ID.sub("cid:", str(value)).encode(errors="surrogatepass")
+    return sha256(value).hexdigest()

@@ -464,7 +464,8 @@ def send_mail(port: int) -> None:
         ({"end": "451 try later"}, True, False),
         ({"end": ""}, False, False),
         ({"rcpt": ""}, False, False),
-        ({"greeting": ""}, False, False),
+        ({"greeting": ""}, True, False),
+        ({"ehlo": ""}, True, False),
         ({"quit": "550 no"}, False, False),  # the mail itself was accepted
     ],
 )

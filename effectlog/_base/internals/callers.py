@@ -15,6 +15,8 @@ if TYPE_CHECKING:
     from types import CodeType, FrameType
 
 _PACKAGE = f"{Path(__file__).parents[2]}{os.sep}"
+_DJANGO_MAIL = {"django.core.mail", "django.core.mail.message", "django.utils.deprecation"}
+"""The modules between a user's ``send_mail`` and effectlog's backend."""
 _DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
 
 
@@ -26,7 +28,9 @@ def _users_frame() -> tuple[FrameType, int]:
     """
     level = 2
     frame = sys._getframe(2)  # noqa: SLF001
-    while frame.f_back is not None and frame.f_code.co_filename.startswith(_PACKAGE):
+    while frame.f_back is not None and (
+        frame.f_code.co_filename.startswith(_PACKAGE) or frame.f_globals.get("__name__") in _DJANGO_MAIL
+    ):
         frame, level = frame.f_back, level + 1
     return frame, level
 
@@ -50,6 +54,18 @@ def users_module() -> str:
 def users_code() -> CodeType:
     """Return that caller's code."""
     return _users_frame()[0].f_code
+
+
+def is_called_from(modules: tuple[str, ...]) -> bool:
+    """Whether one of these modules or packages is on this thread's stack.
+
+    Django doesn't say whether a thread serves a request. If it renames its modules, a view's mail gets a
+    needless warning. Tested in ``test_mail.py``.
+    """
+    frame: FrameType | None = sys._getframe(1)  # noqa: SLF001
+    while frame is not None and not str(frame.f_globals.get("__name__")).startswith(modules):
+        frame = frame.f_back
+    return frame is not None
 
 
 def is_being_decorated(function: object, code: CodeType) -> bool:

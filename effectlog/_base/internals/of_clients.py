@@ -133,6 +133,16 @@ def is_first(error: BaseException, client: str = "") -> bool:
     return known or not passed
 
 
+def raised_in(error: BaseException, package: str, *functions: str) -> bool:
+    """Whether the error came out of one of these functions of the package.
+
+    A client raises the same classes before and after it sends. If it renames the functions, the effect is in
+    doubt. Tested in ``test_unsent_requests.py``.
+    """
+    frames = (frame for frame in _frames(error) if frame.f_code.co_name in functions)
+    return any(_package_of(frame.f_globals.get("__name__", "")) == package for frame in frames)
+
+
 def _is_second_try(error: BaseException) -> bool:
     """Whether the error comes from a retry made inside an ``except`` block for a lost response.
 

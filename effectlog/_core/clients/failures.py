@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
-from effectlog._base.internals.of_clients import NEVER_CONNECTED, is_a, is_first, name_of
+from effectlog._base.internals.of_clients import NEVER_CONNECTED, is_a, is_first, name_of, raised_in
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -120,6 +120,10 @@ def _smtp_data_refused(error: BaseException) -> bool:
     return _code(error) >= _DATA_REFUSED and is_first(error)
 
 
+def _smtp_not_connected(error: BaseException) -> bool:
+    return raised_in(error, "smtplib", "connect", "ehlo", "helo", "starttls", "login") and is_first(error)
+
+
 def _code(error: BaseException) -> int:
     code = getattr(error, "smtp_code", getattr(error, "code", None))
     return code if isinstance(code, int) else 0
@@ -128,9 +132,10 @@ def _code(error: BaseException) -> int:
 NOT_SENT_SMTP: Final = _group(
     "NOT_SENT_SMTP",
     "The SMTP server refused the message, even temporarily, or was not reached (smtplib, aiosmtplib).\n\n"
-    "Matches if all recipients were refused; a partial refusal raises no exception. A disconnect does not\n"
-    "match, because the server may have accepted the message after the final dot.",
+    "Matches if all recipients were refused; a partial refusal raises no exception. A disconnect or a\n"
+    "timeout matches only up to smtplib's login, because later the server may have accepted the message.",
     {
+        "builtins.OSError": _smtp_not_connected,
         "smtplib.SMTPConnectError": is_first,
         "smtplib.SMTPHeloError": is_first,
         "smtplib.SMTPAuthenticationError": is_first,

@@ -91,6 +91,8 @@ class EffectCall(Struct, frozen=True):
     instance: Any = None
     arguments: dict[str, Any] = {}
     """The arguments by name, without ``self`` and ``cls``. An approval applies to these values."""
+    noted_contract: str | None = None
+    """The contract to store with each request of this call, if it has notes about the call."""
 
 
 class Undo(Struct, frozen=True):

@@ -37,7 +37,7 @@ def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
     """Prepare Stripe's SDK for a request. Return the contract to store, or None if it gets no note."""
     supplies = patch_sdk()  # Under any contract, so that a key of the caller's own is seen.
     if not supplies or not is_stripe(state.spec.destination):
-        return None
+        return state.call.noted_contract
     patch_on_import()  # The function itself may be the first to import the SDK.
     state.older_threads = [*threading.enumerate(), *unbound_writer]
     earlier = effect if effect is not None and effect.open_requests else None

@@ -24,6 +24,7 @@ OF_LANES = {f"pytest.mark.{need}" for need in NEEDS - {"long"}}
 ELSEWHERE = ("architecture", "benchmarks", "docs", "examples", "exploration", "released", "typing")
 """Folders about the project itself, and those whose programs run in the tests beside this one."""
 SINCE_SECOND = {
+    "test_a_mail_that_the_server_refused_was_not_sent": "a hang-up before the greeting is no doubt",
     "test_a_log_is_opened_and_closed_by_hand_as_often_as_one_likes": "open() may be repeated",
     "test_gevent_is_noticed_whatever_it_patched": "a log opens where sockets alone are patched",
     "test_a_hold_effect_in_doubt_holds_the_run_with_one_request": "what is called beside it gets another attempt",

@@ -1,0 +1,56 @@
+"""Reads django-anymail's errors, and records its ``anymail_status`` for replays."""
+
+from contextlib import suppress
+from importlib import import_module
+from typing import Any
+
+from effectlog._base.internals.of_clients import is_a, raised_in
+from effectlog._base.model import MarkKind
+from effectlog._core.attempt.attempt import Attempt, post_mark
+from effectlog.clients.failures import NOT_SENT
+from effectlog.destinations.responses import read_answer
+from effectlog.errors import EncodingError
+from effectlog.store import commands as c
+from effectlog.store.rows import MarkRow
+
+_REFUSALS = set(range(400, 500)) - {408, 409}
+"""A timeout or a conflict doesn't prove that the provider has no such mail."""
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Whether the error proves that the provider has not accepted the mail."""
+    if is_a(error, "anymail.AnymailAPIError"):
+        answer = read_answer(error.__cause__ or error)
+        return isinstance(error.__cause__, NOT_SENT) or (answer.status in _REFUSALS and not answer.retries)
+    before = ("run_pre_send", "build_message_payload", "get_request_params")
+    return is_a(error, "anymail.AnymailRecipientsRefused") or raised_in(error, "anymail", *before)
+
+
+def was_accepted(message: Any) -> bool:
+    statuses = getattr(message.anymail_status, "status", None) or ()
+    return bool(set(statuses) - {"invalid", "rejected"})
+
+
+def _mark_key(attempt: Attempt, key: str) -> str:
+    return f"mail_status/{attempt.journal[key].operation_id}/{attempt.journal[key].requests}"
+
+
+def keep_status(attempt: Attempt, key: str, status: Any) -> None:
+    """Store the status in a mark, because earlier builds need the effect's result to be a count."""
+    rows = [[str(address), one.message_id, one.status] for address, one in status.recipients.items()]
+    with suppress(EncodingError):  # The mail has gone, so a status that is too large must not fail it.
+        mark = attempt.run_id, MarkKind.DOUBT, _mark_key(attempt, key)
+        data = attempt.runtime.stored(rows, "the status takes", path="anymail_status")
+        post_mark(attempt, c.Mark(*mark, value=data, fence=attempt.fence))
+        attempt.waits.learn(MarkRow(*mark, data, 0.0))
+
+
+def recorded_status(attempt: Attempt, key: str, addresses: list[str]) -> Any:
+    """Return the recorded status. It is "unknown" if an operator or an earlier build settled the mail."""
+    anymail, rows = import_module("anymail.message"), [(address, None, "unknown") for address in addresses]
+    if mark := attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(attempt, key))):
+        rows = attempt.runtime.codec.decode(mark.value or b"")
+    status = anymail.AnymailStatus()
+    if rows:
+        status.set_recipient_status({to: anymail.AnymailRecipientStatus(*rest) for to, *rest in rows})
+    return status

@@ -1,0 +1,382 @@
+"""Tasks that mail through real sockets. ``tests/django/test_mail.py`` runs these in a process of their own.
+
+As a script, this executes one attempt of ``statements`` with whichever build is on the path.
+"""
+
+import asyncio
+import json
+import os
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager, suppress
+from email import message_from_bytes
+from html import escape
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from smtplib import SMTPDataError
+from uuid import uuid4
+
+import django
+import pytest
+from aiosmtpd.controller import Controller
+from anymail.message import AnymailMessage, attach_inline_image
+from anymail.signals import post_send
+from django.conf import settings
+from django.core.mail import EmailMessage, EmailMultiAlternatives, send_mail
+from django.http import HttpResponse
+from django.test import Client, override_settings
+from django.urls import path
+
+from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task
+from effectlog.ui.embedded import answer
+
+OURS = "effectlog.django.mail.EmailBackend"
+settings.configure(EMAIL_BACKEND=OURS, EMAIL_HOST="127.0.0.1", ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
+settings.SECRET_KEY = "for error reports"
+django.setup()
+urlpatterns = [path("", lambda _: HttpResponse(mail("of a view")))]
+bodies = []
+ANN = ["ann@example.com"]
+
+
+def mail(body, **headers):
+    return EmailMessage("Statement", body, "shop@example.com", ANN, headers=headers).send()
+
+
+@durable_task(name="statements", retry=Retry(max_attempts=1))
+def statements():
+    bodies[-1]()
+    raise LookupError("the end")
+
+
+def attempt(log, body):
+    """Execute the next attempt of the log's one run. In a text, each word is a mail."""
+
+    def each():
+        for word in body.split():
+            mail_quietly(word)
+
+    bodies.append(body if callable(body) else each)
+    for run in log.sync.list_runs(state="failed"):
+        log.sync.get_run(run.id).retry()
+    with pytest.raises((RunFailed, RunHeld)) as ended:
+        log.sync.run(statements.with_options(idempotency_key="one"))
+    return str(ended.value)
+
+
+class Server:
+    """A body asks for its answer: ``big`` for 552, and once ``busy`` for 451 or ``lost`` for none."""
+
+    def __init__(self):
+        self.tries, self.sent, self.ids, self.greeted = [], [], [], 0
+
+    async def handle_EHLO(self, _server, session, _envelope, name, answers):
+        session.host_name, self.greeted = name, self.greeted + 1
+        return answers
+
+    async def handle_DATA(self, server, _session, envelope):
+        message = message_from_bytes(envelope.content)
+        body = next(part for part in message.walk() if not part.is_multipart()).get_payload().strip()
+        first = body not in self.tries
+        self.tries.append(body)
+        if "big" in body or ("busy" in body and first):
+            return "552 Too large" if "big" in body else "451 Try again"
+        self.sent.append(body)
+        self.ids.append(message["Message-ID"].strip())
+        if "lost" in body and first:
+            server.transport.abort()
+        return "250 OK"
+
+
+@pytest.fixture
+def server():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    controller = Controller(box := Server(), hostname="127.0.0.1", port=port, server_hostname="localhost")
+    controller.start()
+    with override_settings(EMAIL_PORT=port):
+        yield box
+    controller.stop()
+
+
+@pytest.fixture
+def store(tmp_path):
+    return str(tmp_path / "runs.db")
+
+
+@pytest.fixture
+def log(store):
+    with EffectLog(store) as opened:
+        yield opened
+
+
+def warned(caught, text="X-Effect-Key"):
+    found = [one for one in caught if text in str(one.message)]
+    assert {one.filename for one in found} <= {__file__}
+    return len(found)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "sent", "guesses"),
+    [
+        ("a busy | busy", "a busy", 0),
+        ("a b busy | busy c d | d", "a b busy c d", 0),
+        ("a b | b c", "a b c", 0),
+        ("a b c | c a b", "a b c", 0),
+        ("a a | a a a", "a a a", 0),
+        ("a | b", "a", 1),
+        ("a b | c d e", "a b e", 2),
+        ("a | b a", "a", 1),
+        ("busy a | busy a", "a busy", 0),
+        ("busy busy | busy", "busy", 0),
+        ("busy a | b", "a", 1),
+        ("busy | a busy | a busy", "a busy", 0),
+        ("big small | big small", "small", 0),
+        ("big | small | small", "small", 0),
+        ("big small | other", "small", 1),
+        ("lost lost", "lost", 0),
+        ("lost again", "lost", 1),
+    ],
+)
+def test_a_mail_finds_its_record(log, server, recwarn, attempts, sent, guesses):
+    for words in attempts.split("|"):
+        assert ("held" if "lost" in words else "the end") in attempt(log, words)
+    assert (server.sent, warned(recwarn), warned(recwarn, "used again")) == (sent.split(), guesses, 0)
+    assert server.tries.count("big") <= 1
+    assert server.greeted == len(server.tries)  # A replay doesn't connect.
+
+
+def test_a_named_mail_gets_past_a_refusal_and_leaves_once(log, server, recwarn):
+    def body():
+        with pytest.raises(SMTPDataError):
+            mail("big", **{"X-Effect-Key": "report"})
+        mail(uuid4().hex, **{"X-Effect-Key": "report"})
+
+    assert all("the end" in attempt(log, body) for _ in range(2))
+    assert (len(server.tries), len(server.sent), warned(recwarn)) == (2, 1, 0)
+
+
+@pytest.mark.parametrize("part", ["html", "file", "image", "forwarded"])
+def test_every_part_counts_and_generated_ids_do_not(log, server, recwarn, part):
+    def send(text):
+        parts = dict.fromkeys(["html", "file", "image", "forwarded"], "same") | {part: text}
+        message = EmailMultiAlternatives("Statement", "See there.", to=ANN)
+        image = attach_inline_image(message, parts["image"].encode(), subtype="png")
+        message.attach_alternative(f'<img src="cid:{image}">{parts["html"]}', "text/html")
+        message.attach("a.pdf", parts["file"].encode())
+        message.attach("a.eml", EmailMessage("Old", parts["forwarded"]), "message/rfc822")
+        message.send()
+
+    attempt(log, lambda: [*map(send, "ab")])
+    attempt(log, lambda: [*map(send, "bc")])
+    assert (len(server.sent), warned(recwarn)) == (3, 0)
+
+
+def test_concurrent_mails_find_their_records_in_any_order(log, server, recwarn):
+    def body():
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(current_attempt().bind(mail_quietly), words))
+
+    words = [f"{word}{number}" for word in ("busy", "fine") for number in range(6)]
+    for _ in range(3):
+        attempt(log, body)
+        words.reverse()
+    assert (sorted(server.sent), warned(recwarn)) == (sorted(words), 0)
+
+
+def test_fingerprints_outlast_a_new_secret(store, server):
+    for secret, words in ((None, "a b"), ("old", "b c"), (("new", "old"), "c d")):
+        with EffectLog(store, fingerprint_secret=secret) as log:
+            attempt(log, words)
+    assert server.sent == list("abcd")
+
+
+def test_only_a_tasks_unbound_thread_gets_a_warning(log, server, recwarn):
+    def on_thread(function, *args):
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(function, *args).result()
+
+    mail("before")
+    attempt(log, lambda: on_thread(Client().get, "/"))
+    assert warned(recwarn, "bind(") == 0
+    attempt(log, lambda: on_thread(lambda: send_mail("Hello", "unbound", None, ANN)))
+    assert (server.sent, warned(recwarn, "bind(")) == (["before", "of a view", "unbound"], 1)
+
+
+@pytest.mark.parametrize("hangs_up", [True, False])
+def test_a_server_without_a_greeting_leaves_no_doubt(log, server, hangs_up):
+    attempt(log, "a")
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        if hangs_up:
+            threading.Thread(target=lambda: mute.accept()[0].close()).start()  # noqa: PLW0108 - it blocks
+        with override_settings(EMAIL_PORT=mute.getsockname()[1], EMAIL_TIMEOUT=None if hangs_up else 0.05):
+            assert "SMTPServerDisconnected" in attempt(log, lambda: [*map(mail, "ab")])
+    assert log.sync.list_doubts() == []
+    attempt(log, "b")
+    assert server.sent == ["a", "b"]
+
+
+def test_a_kill_before_the_greeting_neither_holds_nor_loses_the_mail(log, store, server):
+    attempt(log, "a")
+    with socket.create_server(("127.0.0.1", 0)) as mute, closing(sqlite3.connect(store)) as database:
+        child = subprocess.Popen([sys.executable, __file__, store, str(mute.getsockname()[1]), "a b"])
+        try:
+            mute.settimeout(60)
+            with mute.accept()[0]:
+                end = time.monotonic() + 60
+                while database.execute("SELECT count(*) FROM effectlog_marks").fetchone()[0] < 2:
+                    assert time.monotonic() < end
+                    time.sleep(0.01)
+                child.kill()
+        finally:
+            child.kill()
+            child.wait()
+    assert "WorkerLost" in attempt(log, "b")
+    assert "the end" in attempt(log, "b")
+    assert server.sent == ["a", "b"]
+
+
+@pytest.mark.parametrize("headers", [{}, {"message-id": "<own@example.com>"}])
+def test_a_doubt_shows_the_message_id(log, store, server, headers):
+    assert "is held" in attempt(log, lambda: [mail_quietly("lost", **headers) for _ in range(2)])
+    (doubt,), (sent,) = log.sync.list_doubts(), server.ids
+    assert sent == headers.get("message-id", f"<{doubt.effect.operation_id}@example.com>")
+    assert sent in doubt.how_to_ask
+    for rest in ("", f"runs/{doubt.run_id}/resolve"):
+        query, host = f"effect={doubt.effect.operation_id}" if rest else "", {"Host": "localhost"}
+        page = asyncio.run(answer(log, lambda *_: "ann", "GET", f"/{rest}", rest, query, host, b""))
+        assert escape(sent) in page["content"].decode()
+    if headers:
+        command = [sys.executable, "-m", "effectlog", "show", doubt.run_id, "--store", store]
+        assert sent in subprocess.run(command, capture_output=True, text=True, check=False).stdout
+
+
+def mail_quietly(body, **headers):
+    with suppress(OSError):
+        mail(body, **headers)
+
+
+@override_settings(EFFECTLOG={"EMAIL_IN_DOUBT": "resend"})
+def test_a_doubt_shows_the_id_of_each_resend(log, server):
+    for _ in range(2):
+        attempt(log, lambda: mail("lost", **{"Message-ID": f"<{uuid4()}@example.com>"}))
+        server.tries.clear()
+    assert len(server.ids) == 2
+    assert log.sync.list_doubts()[0].how_to_ask.endswith(" or ".join(server.ids))
+
+
+def test_an_earlier_build_shares_the_run(log, store, server, recwarn):
+    def earlier(words):
+        command = [sys.executable, __file__, store, str(settings.EMAIL_PORT), words]
+        subprocess.run(command, env=os.environ | {"PYTHONPATH": os.environ["EARLIER"]}, check=True)
+
+    earlier("a")
+    attempt(log, "a a b busy")
+    earlier("a a b busy big")
+    for _ in range(2):
+        attempt(log, "a a b busy big small")
+    assert (server.tries, warned(recwarn)) == (["a", "a", "b", "busy", "busy", "big", "small"], 0)
+
+
+# --- django-anymail -----------------------------------------------------------------------------------------
+
+ACCEPTED = {
+    "mailjet": {"Messages": [{"Status": "success", "To": [{"Email": ANN[0], "MessageID": 7}]}]},
+    "mailgun": {"id": "7", "message": "Queued. Thank you."},
+    "postmark": {"ErrorCode": 0, "Message": "OK", "MessageID": "7", "To": ANN[0]},
+}
+
+
+@contextmanager
+def provider(name, status=200):
+    """Yield the bodies of the requests. The status None refuses the connection, and 0 hangs up."""
+    requests = []
+
+    class Api(BaseHTTPRequestHandler):
+        def do_POST(self):
+            requests.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
+            if status:
+                self.send_response(status)
+                self.send_header("Content-Type", "application/json")
+                self.end_headers()
+                self.wfile.write(json.dumps(ACCEPTED[name] if status == 200 else {"ErrorCode": 1}).encode())
+
+    with HTTPServer(("127.0.0.1", 0), Api, bind_and_activate=False) as api, ExitStack() as stack:
+        api.server_bind()
+        if status is not None:
+            api.server_activate()
+            threading.Thread(target=api.serve_forever, args=(0.01,)).start()
+            stack.callback(api.shutdown)
+        options = dict.fromkeys(["API_KEY", "SECRET_KEY", "SERVER_TOKEN"], "local")
+        options["API_URL"] = f"http://127.0.0.1:{api.server_port}/"
+        with override_settings(
+            EFFECTLOG={"EMAIL_BACKEND": f"anymail.backends.{name}.EmailBackend"},
+            ANYMAIL={f"{name.upper()}_{option}": value for option, value in options.items()},
+        ):
+            yield requests
+
+
+def status_of(kind=EmailMessage, **options):
+    (message := kind("Statement", "", "shop@example.com", ANN, **options)).send()
+    status = message.anymail_status
+    return status.message_id, status.status, status.recipients[ANN[0]].message_id
+
+
+@pytest.mark.parametrize("name", ACCEPTED)
+def test_anymail_retries_refusals_and_replays_the_status(log, name):
+    for status in (None, 400, 401, 429):
+        with provider(name, status):
+            assert "AnymailRequestsAPIError" in attempt(log, status_of)
+        assert log.sync.list_doubts() == []
+    seen = []
+    with provider(name) as requests:
+        for _ in range(2):
+            attempt(log, lambda: seen.extend([status_of(), status_of(AnymailMessage)]))
+    assert seen == [("7", {"queued" if name == "mailgun" else "sent"}, "7")] * 4
+    assert ["Message-ID" in one or "Date" in one for one in requests] == [name == "mailgun"] * 2
+
+
+@pytest.mark.parametrize("status", [0, 408, 500])
+def test_anymail_holds_what_may_have_been_accepted(log, status):
+    seen = []
+    with provider("mailjet", status) as requests:
+        attempt(log, status_of)
+        (doubt,) = log.sync.list_doubts()
+        assert "Mailjet assigns" in doubt.how_to_ask
+        log.sync.resolve(doubt.run_id, doubt.effect.key, Applied(1), by="ann")
+        attempt(log, lambda: seen.append(status_of()))
+    assert (seen, len(requests)) == ([(None, {"unknown"}, None)], 1)
+
+
+def test_anymail_has_no_doubt_before_the_request_or_after_its_answer(log):
+    def receiver(**_):
+        raise ConnectionRefusedError
+
+    with provider("mailjet") as requests:
+        assert "Unsupported" in attempt(log, lambda: status_of(AnymailMessage, tags=["a", "b"]))
+        assert "Serialization" in attempt(log, lambda: status_of(AnymailMessage, esp_extra={"a": object()}))
+        post_send.connect(receiver)
+        ended = attempt(log, status_of)
+        post_send.disconnect(receiver)
+        assert "ConnectionRefusedError" in ended
+        assert "the end" in attempt(log, status_of)
+    assert len(requests) == 1
+
+
+def test_anymail_tells_templates_apart_by_their_data(log):
+    def send(row):
+        status_of(AnymailMessage, template_id=1, merge_global_data={"row": row})
+
+    with provider("mailjet") as requests:
+        attempt(log, lambda: [*map(send, "ab")])
+        attempt(log, lambda: [*map(send, "bc")])
+    assert len(requests) == 3
+
+
+if __name__ == "__main__":
+    with EffectLog(sys.argv[1]) as own, override_settings(EMAIL_PORT=int(sys.argv[2])):
+        assert "the end" in attempt(own, sys.argv[3])
