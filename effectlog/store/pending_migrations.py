@@ -22,11 +22,11 @@ async def lacks_migrations(address: str, name: str) -> bool:
         except sqlite3.Error as error:
             raise StoreRefused(f"{name} can't be read as a store: {error}") from error
     else:
-        from effectlog.store.postgres import connection, schema  # noqa: PLC0415 - an extra
+        from effectlog.store.postgres import connection, earlier_stores, schema  # noqa: PLC0415 - an extra
 
         url, sql = parse_url(address), schema.statements_for("effectlog")
         try:
-            async with connection.apart(url) as server:
+            async with earlier_stores.first_connection(url, sql) as server:
                 exists = await server.fetchval(sql["tables_exist"])
                 rows = await server.fetch(sql["applied_migrations"]) if exists else []
         except Exception as error:

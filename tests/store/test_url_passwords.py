@@ -73,7 +73,7 @@ def test_a_driver_in_the_scheme_is_refused_with_the_way_to_write_it() -> None:
         ("postgresql://shop:hunter@%2Frun%2Fpostgresql/shop", "postgresql://shop@%2Frun%2Fpostgresql/shop"),
         (
             "postgresql:///shop?host=/run/postgresql&user=a@b&password=hunter",
-            "postgresql:///run/postgresql/shop",
+            "postgresql://a%40b@%2Frun%2Fpostgresql/shop",
         ),
     ],
 )

@@ -23,9 +23,9 @@ from psycopg.rows import tuple_row
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import transaction_control_error
+from effectlog.store.postgres.address import CONNECT_TIMEOUT
 from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
 from effectlog.store.postgres.connection import (
-    CONNECT_TIMEOUT,
     EFFECT_APPLICATION,
     IDLE_LIFETIME,
     exhausted,

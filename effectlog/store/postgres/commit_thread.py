@@ -230,9 +230,9 @@ class CommitThread:
         pipeline = self._pipeline = Pipeline(self._pool.url)
         for setting in self._settings:
             pipeline.send(setting)
-        # libpq reads variables that asyncpg ignores. Only the store's own database has this writer's row.
+        # One address can lead to several servers. Only the store's own database has this writer's row.
         if without_waiting(pipeline.fetch(self._sql["read_batch"], writer.id)) != [(writer.batch,)]:
-            raise ConnectionError("it seems to reach another database; check PGHOSTADDR and PGSERVICE")
+            raise ConnectionError("it seems to reach another database; check the URL's hosts")
 
     def _make_room(self, _: Apply) -> None:
         """Give up the connection for a while, because the server has refused one that a pool needs."""

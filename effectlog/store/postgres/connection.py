@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import socket
 import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
@@ -14,12 +15,13 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.clock import SystemClock, utc
 from effectlog.errors import StoreClosed, StoreError, StoreRefused, StoreTrouble
+from effectlog.store.postgres.address import CONNECT_TIMEOUT, earlier_reading, resolved
 from effectlog.store.sql.statements import statements
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
 
-    from effectlog.store.postgres_url import PostgresUrl
+    from effectlog.store.postgres_url import Host, PostgresUrl
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")
@@ -164,8 +166,12 @@ EFFECT_APPLICATION = "effectlog effect"
 """The ``application_name`` of connections lent to effects, whose transactions may wait for user code."""
 SESSION_APPLICATION = "effectlog session"
 """The ``application_name`` of the session whose locks show that a process is alive, even if suspended."""
-CONNECT_TIMEOUT = 5.0
-"""Timeout in seconds for each try to connect."""
+_TCP_OPTIONS = {
+    "keepalives_idle": "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE",
+    "keepalives_interval": "TCP_KEEPINTVL",
+    "keepalives_count": "TCP_KEEPCNT",
+    "tcp_user_timeout": "TCP_USER_TIMEOUT",
+}
 IDLE_LIFETIME = 60.0
 """Seconds after which an idle connection above the pool's minimum is closed."""
 
@@ -192,21 +198,57 @@ class Connection(Querying, Protocol):
     async def close(self, *, timeout: float | None = None) -> None: ...
 
 
-def _options(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> dict[str, Any]:
-    options: dict[str, Any] = {"dsn": url.dsn, "timeout": CONNECT_TIMEOUT}
-    options["server_settings"] = {"application_name": application}
+async def _reach(url: PostgresUrl, pooled: bool, application: str, *_: Any, **options: Any) -> Connection:
+    """Connect to the first suitable host. As in libpq, each host has its own timeout and password."""
+    address = resolved(url)
     if pooled:
         # A transaction pooler switches server connections, so prepared statements can't be reused.
         options["statement_cache_size"] = 0
-    if url.several_hosts and "target_session_attrs" not in url.dsn:
-        options["target_session_attrs"] = "read-write"
-    return options
+    errors: list[Exception] = []
+    for host in address.hosts:
+        try:
+            connection = await _log_in(url, host, options | address.for_asyncpg(host, application))
+        except (OSError, asyncpg.CannotConnectNowError) as error:
+            errors.append(error)
+        except asyncpg.TargetServerAttributeNotMatched as error:
+            errors.insert(0, error)  # An unreachable primary explains more than a standby does.
+        else:
+            # Begin here next time, because a heartbeat can't wait for a silent host.
+            address.hosts = [host, *(other for other in address.hosts if other != host)]
+            _keep_alive(connection, address.options)
+            return cast("Connection", connection)
+    raise errors[-1]
+
+
+async def _log_in(url: PostgresUrl, host: Host, options: dict[str, Any]) -> Any:
+    """Use libpq's password, or else the one that earlier builds read, as with an unescaped colon."""
+    address = resolved(url)
+    own, earlier = address.password(host), earlier_reading(url).password
+    first, second = (earlier, own) if address.uses_earlier_password or not own else (own, earlier)
+    try:
+        connection = await asyncpg.connect(**options, password=(used := first) or "")
+    except (asyncpg.InvalidAuthorizationSpecificationError, asyncpg.ProtocolViolationError):
+        if second in (None, first):
+            raise
+        connection = await asyncpg.connect(**options, password=(used := second))
+    address.uses_earlier_password = used != own
+    return connection
+
+
+def _keep_alive(connection: Any, options: dict[str, str]) -> None:
+    """Apply libpq's TCP options, for which asyncpg has no parameters."""
+    if options.get("keepalives") != "0":
+        with contextlib.suppress(OSError, AttributeError):  # Unix sockets and some systems lack them.
+            tcp = connection._transport.get_extra_info("socket")  # noqa: SLF001
+            tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for key, name in _TCP_OPTIONS.items():
+                if options.get(key, "").lstrip("0").isdecimal():
+                    tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), int(options[key]))
 
 
 async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> Connection:
     """Open a connection that belongs to no pool."""
-    options = _options(url, pooled=pooled, application=application)
-    connection = cast("Connection", await asyncpg.connect(**options))
+    connection = await _reach(url, pooled, application)
     if not pooled:
         try:
             with time_limit(connection, CONNECT_TIMEOUT):
@@ -350,7 +392,7 @@ class Pool:
             max_inactive_connection_lifetime=IDLE_LIFETIME,
             init=functools.partial(self._begin, _prepare_shared if pooled or self._effects else _prepare),
             reset=None if self._effects else _keep_session,
-            **_options(self.url, pooled=pooled, application=self._application),
+            connect=functools.partial(_reach, self.url, pooled, self._application),
         )
 
     async def _begin(

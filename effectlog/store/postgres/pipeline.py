@@ -6,25 +6,22 @@ times as much CPU time as the rest of a commit.
 
 from __future__ import annotations
 
-import getpass
 import itertools
-import os
 import re
 import selectors
 import struct
 import time
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import parse_qsl
 
 import psycopg
 from psycopg import pq
 from psycopg.adapt import AdaptersMap, Transformer
-from psycopg.conninfo import conninfo_to_dict
 from psycopg.types.array import register_all_arrays
 
+from effectlog.store.postgres.address import CONNECT_TIMEOUT, resolved
 from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
-from effectlog.store.postgres.connection import APPLICATION, CONNECT_TIMEOUT
+from effectlog.store.postgres.connection import APPLICATION
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -216,28 +213,7 @@ def _adapters() -> AdaptersMap:
 
 
 def libpq_options(url: PostgresUrl, application: str = APPLICATION) -> dict[str, Any]:
-    """Return the connection parameters with which libpq reads the URL as asyncpg does."""
-    address, _, query = url.dsn.partition("?")
-    given = {"dbname" if key == "database" else key: value for key, value in parse_qsl(query)}
-    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
-    options: dict[str, Any] = {"target_session_attrs": "read-write"} if url.several_hosts else {}
-    options |= {key: value for key, value in given.items() if key in known}
-    if "host" in given and not given["host"].startswith("/"):  # asyncpg accepts ports in this list.
-        options |= conninfo_to_dict(f"postgresql://{given['host']}")
-    options |= conninfo_to_dict("postgresql://" + re.sub(r"^\w+:(//)?", "", address))
-    if "service" not in options:  # asyncpg's defaults; libpq would ignore USER, and PGPORT in a host list.
-        options["user"] = options.get("user") or os.environ.get("PGUSER") or getpass.getuser()
-        if not options.get("port", "").strip(","):
-            options.pop("port", None)
-    # asyncpg passes unknown options to the server as settings, and ignores PGOPTIONS.
-    settings = [re.sub(r"[\s\\]", r"\\\g<0>", f"-c{key}={given[key]}") for key in given if key not in known]
-    return options | {
-        "options": " ".join([given.get("options", ""), *settings]),
-        "application_name": application,
-        "client_encoding": "UTF8",
-        "connect_timeout": int(CONNECT_TIMEOUT),
-        "gssencmode": "disable",  # asyncpg doesn't try it, and the attempt can block or crash after a fork.
-    }
+    return resolved(url).for_libpq(application)
 
 
 # --- Parameters in PostgreSQL's binary format ---------------------------------------------------------------

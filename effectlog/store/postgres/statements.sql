@@ -107,6 +107,11 @@ NOT (pg_catalog.has_table_privilege(a.usesysid, '{schema}.owners', 'UPDATE')
                 WHERE pg_catalog.pg_has_role(a.usesysid, r.oid, 'MEMBER')
                   AND pg_catalog.has_table_privilege(r.oid, '{schema}.owners', 'UPDATE')))
 
+-- include: as_login
+-- An assumed role can neither see nor end its login's sessions. The server evaluates this before it reads any
+-- row. It lasts to the end of the transaction, so the statement must be the last one.
+(SELECT pg_catalog.set_config('role', 'none', true)) IS NOT NULL
+
 -- name: trust_catalog_alone
 SET search_path TO pg_catalog;
 
@@ -233,23 +238,23 @@ SELECT pg_catalog.current_setting('effectlog.effect', true) OPERATOR(pg_catalog.
 
 -- name: end_backend
 SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
-WHERE pid = $1::integer AND application_name = $2::text AND usename = current_user;
+WHERE pid = $1::integer AND application_name = $2::text AND usename = session_user AND {as_login};
 
 -- name: end_silent_backend
 -- A backend that has received only part of a commit keeps its locks, and no server timeout covers it.
 SELECT pg_catalog.pg_terminate_backend(pid) FROM pg_catalog.pg_stat_activity
-WHERE pid = $1::integer AND application_name = $2::text AND usename = current_user
+WHERE pid = $1::integer AND application_name = $2::text AND usename = session_user AND {as_login}
   AND xact_start IS NOT NULL AND wait_event = 'ClientRead';
 
 -- name: count_standby_waits
 SELECT pg_catalog.count(*) FROM pg_catalog.pg_stat_activity
-WHERE datname = pg_catalog.current_database() AND wait_event = 'SyncRep';
+WHERE datname = pg_catalog.current_database() AND wait_event = 'SyncRep' AND {as_login};
 
 -- name: end_stalled
 -- 'ClientRead' also matches a client that stalled after preparing a statement, which no server timeout
 -- covers.
 SELECT pg_catalog.pg_terminate_backend(a.pid) FROM pg_catalog.pg_stat_activity AS a
-WHERE a.datname = pg_catalog.current_database() AND a.usename = current_user
+WHERE a.datname = pg_catalog.current_database() AND a.usename = session_user AND {as_login}
   AND a.pid <> pg_catalog.pg_backend_pid()
   AND a.application_name = ANY($1::text[]) AND a.xact_start IS NOT NULL
   AND a.wait_event IN ('ClientRead', 'ClientWrite')
@@ -1143,11 +1148,11 @@ SELECT pg_catalog.pg_advisory_unlock($1::bigint);
 -- name: end_old_session
 SELECT pg_catalog.pg_terminate_backend(a.pid)
 FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = $1::integer
-  AND extract(epoch FROM a.backend_start)::float8 = $2::float8;
+  AND extract(epoch FROM a.backend_start)::float8 = $2::float8 AND {as_login};
 
 -- name: session_facts
 SELECT pg_catalog.pg_backend_pid(), extract(epoch FROM a.backend_start)::float8
-FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = pg_catalog.pg_backend_pid();
+FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = pg_catalog.pg_backend_pid() AND {as_login};
 
 -- name: save_owner
 INSERT INTO {schema}.owners (owner, lock_key, host, pid, process_start, server_start, held_at)

@@ -34,6 +34,7 @@ from effectlog.store.postgres.connection import (
     which_database,
 )
 from effectlog.store.postgres.contention import Applier
+from effectlog.store.postgres.earlier_stores import first_connection
 from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
@@ -248,7 +249,8 @@ class PostgresStore(SqlReads):
             await self._write_one("remove_old_owners", _LONG_AGO)
 
     async def _check(self) -> None:
-        async with apart(self._url) as connection:
+        self._url.address = None
+        async with first_connection(self._url, self._sql) as connection:
             begin, pooled = await postgres_schema.check_server(
                 connection, self._sql, self.name, writes=self._writes
             )
@@ -288,7 +290,7 @@ class PostgresStore(SqlReads):
     async def migrate(self) -> None:
         """Create or update the schema under a lock. Works without ``open``. Raises StoreRefused."""
         try:
-            async with apart(self._url) as connection:
+            async with first_connection(self._url, self._sql) as connection:
                 await postgres_schema.migrate(connection, self._sql, self._schema, self.name)
         except Exception as error:
             raise refused(error, self._url) from error

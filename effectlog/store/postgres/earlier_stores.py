@@ -1,0 +1,93 @@
+"""Finds a store that an earlier build created elsewhere, or under another role, for the same address."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import TYPE_CHECKING
+
+import asyncpg  # type: ignore[import-untyped]
+
+from effectlog.errors import StoreRefused
+from effectlog.store.postgres.address import earlier_reading, place, resolved
+from effectlog.store.postgres.connection import abandon, apart, is_crowded, logger, time_limit, which_database
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Mapping
+
+    from effectlog.store.postgres.connection import Connection, Database
+    from effectlog.store.postgres_url import PostgresUrl
+
+
+@contextlib.asynccontextmanager
+async def first_connection(url: PostgresUrl, sql: Mapping[str, str]) -> AsyncIterator[Connection]:
+    """Like ``apart``, but raise StoreRefused if the address used to lead to another store."""
+    address = resolved(url)
+    here, there = place(address.hosts, address.options["dbname"]), earlier_reading(url, password="").place
+    if "role" in address.settings and "role=" not in url.earlier:
+        await _keep_login_role(url, sql)
+    if there and there != here and (store := await _earlier_store(url, sql, there)):
+        refusal = (
+            f"{url.name}: this address means {here}, but earlier builds of effectlog read it as {there}, and "
+            "a store is there. A second store would repeat its effects, so nothing was opened. To keep that "
+            "store, write its host, port and database in this form (in Django, as EFFECTLOG['STORE']), or stop "
+            "all workers and move its schema. If it isn't yours, write the first address in this form "
+            "(in Django, as HOST, PORT and NAME)"
+        )
+        try:
+            async with apart(url) as connection:
+                same = store.is_same(await which_database(connection, sql))
+        except (OSError, asyncpg.PostgresError) as error:
+            raise StoreRefused(refusal) from error
+        if not same:
+            raise StoreRefused(refusal)
+    async with apart(url) as connection:
+        yield connection
+
+
+async def _earlier_store(url: PostgresUrl, sql: Mapping[str, str], there: str) -> Database | None:
+    timeout = resolved(url).timeout
+    attrs = "read-write" if "," in there else None
+    try:
+        connection = await asyncpg.connect(
+            url.earlier, timeout=timeout, statement_cache_size=0, target_session_attrs=attrs
+        )
+    except asyncpg.InvalidCatalogNameError:
+        return None
+    except Exception as error:
+        async with apart(url) as here:
+            if (await which_database(here, sql)).runs:
+                return None
+        unknown = (
+            f"{url.name}: earlier builds read this address as {there}, which can't be checked for a store "
+            f"({url.hide(str(error)) or type(error).__name__}). To skip this check, write the address as "
+            "postgresql://user@host:port/database (in Django, as HOST, PORT and NAME)"
+        )
+        if is_crowded(error) or isinstance(error, asyncpg.CannotConnectNowError):
+            raise StoreRefused(unknown, transient=True) from error
+        logger.warning("effectlog: %s", unknown)  # Usually no server was ever there.
+        return None
+    try:
+        with time_limit(connection, timeout):
+            found = await which_database(connection, sql)
+    finally:
+        abandon(connection)
+    return found if found.runs else None
+
+
+async def _keep_login_role(url: PostgresUrl, sql: Mapping[str, str]) -> None:
+    """Earlier builds ignored Django's ``assume_role``. Keep using a store that only the login can."""
+    try:
+        async with apart(url) as connection:
+            if await connection.fetchval(sql["tables_exist"]):
+                await connection.fetch(sql["applied_migrations"])
+    except (asyncpg.InsufficientPrivilegeError, asyncpg.ProtocolViolationError) as error:
+        role = resolved(url).settings.pop("role")
+        problem = (
+            f"{url.name}: assume_role={role!r} can't be used ({url.hide(str(error))}). Make that role the "
+            "owner of effectlog's schema and tables. Behind a pooler, set EFFECTLOG['STORE'] to a direct URL "
+            f"with ?role={role}"
+        )
+        async with apart(url) as connection:
+            if not (await which_database(connection, sql)).runs:
+                raise StoreRefused(problem) from error
+        logger.warning("effectlog: %s. Until then, effectlog uses the login role", problem)
