@@ -93,6 +93,8 @@ class _Mail:
         self.anymail = is_a(backend, "anymail.AnymailBaseBackend")
         # Mailgun keeps a sender's Message-ID. Other APIs may replace it, or refuse the mail.
         self.stamps = not self.anymail or backend.esp_name == "Mailgun"
+        # An error report must not hold the run in place of its error, and no user can name it.
+        self.is_report = is_called_from(("django.utils.log",))
         self.tried_connecting = self.requested = False
         self.connect_error: Exception | None = None
         self.receiver_error: Exception | None = None
@@ -101,7 +103,9 @@ class _Mail:
         message = self.message
         name = str(self.headers.pop("x-effect-key")[1]) if "x-effect-key" in self.headers else None
         identity = tuple(map(str, (message.subject, *sorted(message.recipients()))))
-        count = with_mail_key(self.attempt, name, identity, _digest(message), self._call_effect)
+        count = with_mail_key(
+            self.attempt, name, identity, _digest(message), self._call_effect, warns=not self.is_report
+        )
         if self.receiver_error is not None:
             raise self.receiver_error
         return count
@@ -109,7 +113,9 @@ class _Mail:
     def _call_effect(self, key: str, body: str) -> int:
         message, attempt, policy = self.message, self.attempt, setting("EMAIL_IN_DOUBT", "hold")
         record, request = attempt.journal.get(key), partial(self._request, key)
-        call = _declared(policy).call_with((key.removeprefix("mail:"), request), {}, None)
+        call = _declared("resend" if self.is_report else policy).call_with(
+            (key.removeprefix("mail:"), request), {}, None
+        )
         stored = json.dumps(SMTP.to_json() | {BODY: body} | self._identify(key, record))
         contract = dataclasses.replace(SMTP, classify=self._classify)
         call = replace(call, spec=replace(call.spec, destination=contract), noted_contract=stored)

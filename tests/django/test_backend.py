@@ -28,6 +28,15 @@ for alias, options in {
 package = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 TASKS["dummy"] = {"BACKEND": f"{package}.backends.dummy.DummyBackend"}
 """
+REPORTED = """
+import logging
+if django.VERSION < (6,):  # The backport's logger has no handler for ADMINS.
+    signals.task_finished.connect(lambda **_: logging.getLogger("django").exception("failed"), weak=False)
+result = fail.enqueue()
+run_tasks()
+result.refresh()
+print(result.status, *(error.exception_class.__name__ for error in result.errors))
+"""
 WORKER = ("manage.py", "effectlog_worker", "shop.backend_checks")
 
 
@@ -63,6 +72,19 @@ def test_a_takeover_goes_by_the_runs_alias(shop: Project) -> None:
     execute(shop, "crash_once.using(backend='patient').enqueue()")
     shop.run(*WORKER, status=-signal.SIGKILL)
     assert [run.state for run in finish(shop)] == ["succeeded"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("admin", "mails"), [("unknown@x", 0), ("lost@x", 2), ("ann@x", 1)])
+def test_the_mail_to_admins_never_replaces_the_tasks_error(
+    shop: Project, mailbox: Any, admin: str, mails: int
+) -> None:
+    shop.settings = {"DEBUG": False, "ADMINS": [admin if django.VERSION >= (6,) else ("Ann", admin)]}
+    output = execute(shop, REPORTED)
+    assert ("FAILED KeyError KeyError KeyError\n" in output, "X-Effect-Key" in output) == (True, False), (
+        output
+    )
+    assert len(mailbox.mails) == mails
 
 
 if django.VERSION >= (5, 1):

@@ -111,6 +111,8 @@ def with_mail_key(
     identity: tuple[str, ...],
     content: str,
     send: Callable[[str, str], int],
+    *,
+    warns: bool,
 ) -> int:
     """Call ``send`` with a mail's key and sealed fingerprint. If it raises, a repeat gets the same key."""
     with _lock:
@@ -132,7 +134,7 @@ def with_mail_key(
         series.in_doubt.discard(number)
         if not (guessed and record and record.settled_for_good):  # Else the mail that was sent may yet come.
             series.unused[known].pop(number, None)
-    if guessed:
+    if guessed and warns:
         _warn_of_guess(attempt, key)
     elif record is None and known not in same:
         attempt.check_way(key)
