@@ -113,9 +113,11 @@ class _Mail:
     def _call_effect(self, key: str, body: str) -> int:
         message, attempt, policy = self.message, self.attempt, setting("EMAIL_IN_DOUBT", "hold")
         record, request = attempt.journal.get(key), partial(self._request, key)
-        call = _declared("resend" if self.is_report else policy).call_with(
-            (key.removeprefix("mail:"), request), {}, None
-        )
+        if self.is_report:
+            policy = "resend"
+            if record is not None and record.unsettled:
+                return 0  # A resend would first park the run.
+        call = _declared(policy).call_with((key.removeprefix("mail:"), request), {}, None)
         stored = json.dumps(SMTP.to_json() | {BODY: body} | self._identify(key, record))
         contract = dataclasses.replace(SMTP, classify=self._classify)
         call = replace(call, spec=replace(call.spec, destination=contract), noted_contract=stored)

@@ -32,7 +32,7 @@ _CURE = (
 _LOOK_EVERY = 0.25
 """Seconds between two searches for blocked sessions. A shorter call makes none."""
 _TIME_TO_COMMIT = 1.0
-_SESSION = "effectlog run "
+_SESSION = "effectlog:run:"
 _FOREIGN_KEY_VIOLATION = "23503"
 
 _opened: weakref.WeakKeyDictionary[threading.Thread, weakref.WeakSet[Any]] = weakref.WeakKeyDictionary()

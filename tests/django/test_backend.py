@@ -75,7 +75,7 @@ def test_a_takeover_goes_by_the_runs_alias(shop: Project) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("admin", "mails"), [("unknown@x", 0), ("lost@x", 2), ("ann@x", 1)])
+@pytest.mark.parametrize(("admin", "mails"), [("unknown@x", 0), ("lost@x", 1), ("ann@x", 1)])
 def test_the_mail_to_admins_never_replaces_the_tasks_error(
     shop: Project, mailbox: Any, admin: str, mails: int
 ) -> None:
