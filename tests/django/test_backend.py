@@ -84,7 +84,8 @@ def test_the_mail_to_admins_never_replaces_the_tasks_error(
     assert ("FAILED KeyError KeyError KeyError\n" in output, "X-Effect-Key" in output) == (True, False), (
         output
     )
-    assert len(mailbox.mails) == mails
+    # Django 6.1 also reports that the receiver has failed.
+    assert len([one for one in mailbox.mails if "send_robust" not in one["Subject"]]) == mails
 
 
 if django.VERSION >= (5, 1):
