@@ -318,7 +318,7 @@ class Hooks:
     before_plain_call: Callable[[Any], None] = lambda _: None
     """Called with the function of a task with ``key=``, on the thread that has the caller's connections."""
     around_once: Callable[[Any, str], AbstractContextManager[CallersTransaction | None]] | None = None
-    """Called on the caller's thread with the ``Runtime`` and the task's name. Any thread enters the result."""
+    """Called on the caller's thread with the ``Runtime`` and the task's name; entered on any thread."""
     task_of_run: Callable[[Any, StoredRun, Any], Any] = lambda task, _run, _codec: task
     """Returns the ``TaskSpec`` with the options that were chosen for this run."""
 
