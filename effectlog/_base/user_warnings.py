@@ -34,11 +34,12 @@ HIDDEN = "(hidden)"
 _QUOTED = r"""(?:'(?:\\.|[^'\n])*+'?|"(?:\\.|[^"\n])*+"?)"""
 _NAMED_KEYS = (
     rf"(\b(?:effect|key|signal|fact|timer|doubt|tool call|under|sent as) ){_QUOTED}(?:, {_QUOTED})*",
-    rf"(\bkey (?:has|must|callable) [^'\"\n]*(?::|, not) ){_QUOTED}",
+    rf"(\bkey (?:has|must|callable) [^'\"\n]{{0,200}}(?::|, not) ){_QUOTED}",
     rf"(\w\(){_QUOTED}(?=\)(?:: \w| was called| would| in task| without)|, duration|, timeout)",
-    r"((?:is held:|;) effect )(?!\(hidden\)).+?(?= is in doubt and waits| waits for an approval)",
+    # The bounds keep the time linear. After a longer list of keys, the rest of the line is hidden too.
+    r"((?:is held:|;) effect )(?!\(hidden\))(?:.{1,512}?(?= is in doubt and| waits for an approval)|.{512,})",
     (
-        r"(effectlog (?:resolve|send|approve|reject) (?:--.*? -- )?[\w-]+ )"
+        r"(effectlog (?:resolve|send|approve|reject) (?:--.{0,999}? -- )?[\w-]+ )"
         rf"""(?:\${_QUOTED}|(?:'[^']*'(?:"'")?)+|'?[^\s']+)"""
     ),
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import time
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +28,7 @@ from effectlog import (
     sleep,
     telemetry,
 )
+from effectlog._base import user_warnings
 
 if TYPE_CHECKING:
     from support.telemetry_seen import Seen
@@ -200,3 +202,12 @@ async def test_keys_stay_out_of_the_texts_of_errors(store: str, seen: Seen, capl
     for kept in ("is not undone", "100% refused", "supply the value", "IdempotencyConflict"):
         assert kept in caplog.text
     assert "%%" not in caplog.text
+
+
+def test_hiding_keys_is_fast_on_any_text(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(user_warnings, "show_effect_keys", False)
+    began = time.thread_time()
+    for words in ("; effect ", "key has ", "effectlog send --"):
+        user_warnings.without_keys(words * 10_000)
+    assert time.thread_time() - began < 4  # Unbounded patterns need about 10 s each.
+    assert "ann" not in user_warnings.without_keys(f"is held: effect {'ann, ' * 999} waits for an approval")

@@ -194,3 +194,13 @@ async def test_arguments_past_a_limit_are_the_clients_fault_and_others_are_not(l
     for case in [("usual", "unstorable"), ("usual?second=1", deep)]:
         with pytest.raises(EncodingError):
             await post(*case)
+
+
+async def test_a_repeat_does_not_create_a_purged_child_again(log: EffectLog) -> None:
+    await post(how="child")
+    (child,) = await log.list_runs(state="pending")
+    await (await log.get_run(child.id)).cancel()
+    await log.purge(0, "cancelled")
+    bank["up"] = 1
+    answer = await post(how="child")
+    assert (answer.status_code, "in part" in answer.text, await log.purge(0)) == (500, True, 2)

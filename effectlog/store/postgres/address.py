@@ -9,7 +9,7 @@ import re
 import ssl
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlencode
+from urllib.parse import urlencode, urlsplit
 
 from effectlog.errors import StoreRefused
 from effectlog.store.postgres_url import ASYNCPG, KEYWORDS, UNSUPPORTED, Host, PostgresUrl, hosts_of, shown
@@ -110,6 +110,8 @@ def _read(url: PostgresUrl, stop_at: str, **changes: str) -> dict[str, str]:
     validates ``stop_at``, so an invalid value there stops it before it opens a socket.
     """
     given = url.given | changes
+    if not (given.keys() & {"user", "service"} or os.environ.get("PGUSER") or os.environ.get("PGSERVICE")):
+        given["user"] = getpass.getuser()  # Existing stores belong to $USER, which libpq ignores.
     try:
         from psycopg import conninfo, pq  # noqa: PLC0415 - it may be missing
     except ImportError:
@@ -181,7 +183,8 @@ def earlier_reading(url: PostgresUrl, **known: str) -> EarlierReading:
         hosts = [
             Host(*map(str, each.split("/.s.PGSQL.") if isinstance(each, str) else each)) for each in found
         ]
-        if "," in hosts[0].host:  # Django's list of hosts was taken for one name.
+        # Django's list of hosts, or the rest of a password with an "@", was taken for a host's name.
+        if "," in hosts[0].host or urlsplit(url.earlier).netloc.count("@") > 1:
             return EarlierReading()
         if tuple(each.host for each in hosts[:-1]) == _SOCKET_FOLDERS:
             hosts = [Host(_local_host(hosts[0].port), hosts[0].port)]

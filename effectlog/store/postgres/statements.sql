@@ -1018,13 +1018,16 @@ SELECT owner, worker, host, pid, concurrency, beat_at, claimed_at, tasks FROM {s
 ORDER BY beat_at DESC;
 
 -- name: purgeable
+-- A request's failed run keeps its children, or a repeat would restart it and create them again.
 SELECT id, scope, idempotency_key FROM {schema}.runs
 WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND ($4::text[] IS NULL OR id = ANY($4::text[]))
   AND NOT EXISTS (SELECT 1 FROM {schema}.effects WHERE run_id = {schema}.runs.id AND {schema}.effects.state = 'started')
   AND NOT EXISTS (SELECT 1 FROM {schema}.waits WHERE awaited = {schema}.runs.id)
   AND NOT EXISTS (SELECT 1 FROM {schema}.runs AS parent
-                  WHERE parent.id = {schema}.runs.parent_id AND parent.finished_at IS NULL)
+                  WHERE parent.id = {schema}.runs.parent_id AND (parent.finished_at IS NULL
+                    OR parent.state = 'failed' AND parent.idempotency_key LIKE '%effectlog:http:%'
+                       AND NOT (parent.finished_at <= $1::float8 AND 'failed' = ANY($2::text[]))))
   AND (state = 'succeeded' OR NOT EXISTS (
       SELECT 1 FROM {schema}.runs AS undo
       WHERE undo.idempotency_key = 'dead:' || {schema}.runs.id || ':undo' AND undo.state <> 'succeeded'))
@@ -1127,7 +1130,7 @@ SELECT DISTINCT a.pid, coalesce(a.application_name, ''),
        extract(epoch FROM pg_catalog.clock_timestamp() - a.xact_start)::float8
 FROM pg_catalog.pg_stat_activity AS a JOIN pg_catalog.pg_locks AS l ON l.pid = a.pid
 WHERE l.relation = '{schema}.runs'::regclass AND l.mode = 'RowShareLock' AND a.state LIKE 'idle in transaction%'
-  AND a.xact_start < pg_catalog.clock_timestamp() - interval '5 seconds';
+  AND a.xact_start < pg_catalog.clock_timestamp() - interval '5 seconds' AND {as_login};
 
 -- name: turns_of_strangers
 SELECT asked.task, a.pid::bigint, a.usename::text

@@ -542,11 +542,13 @@ class PostgresStore(SqlReads):
 
 async def _health_facts(fetch: Fetch) -> dict[str, object]:
     """Return the server's version, the store's counts and size, and old transactions that may block runs."""
-    old = await fetch("open_transactions")
     return {
         "postgresql": (await fetch("SHOW server_version"))[0][0],
         **await health_counts(fetch),
         "bytes": (await fetch("table_bytes"))[0][0],
-        "open_transactions": [{"pid": row[0], "application": row[1], "seconds": row[2]} for row in old],
+        "open_transactions": [  # Last, because it gives up an assumed role.
+            {"pid": row[0], "application": row[1], "seconds": row[2]}
+            for row in await fetch("open_transactions")
+        ],
         "clock": LEASE_CLOCK,
     }

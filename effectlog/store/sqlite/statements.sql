@@ -504,6 +504,7 @@ SELECT owner, worker, host, pid, concurrency, beat_at, claimed_at, tasks
 FROM effectlog_workers ORDER BY beat_at DESC;
 
 -- name: purgeable
+-- A request's failed run keeps its children, or a repeat would restart it and create them again.
 -- If a run sent a request since this boot, its age is also checked on the boot clock, which can't be set.
 -- Otherwise a forward jump of the wall clock could purge idempotency keys that still prevent duplicates. Only
 -- the oldest runs are checked: if they must be kept, so must the newer runs.
@@ -516,7 +517,9 @@ JOIN effectlog_runs AS r ON r.seq IN (
       AND NOT EXISTS (SELECT 1 FROM effectlog_effects AS e WHERE e.run_id = ended.id AND e.state = 'started')
       AND NOT EXISTS (SELECT 1 FROM effectlog_waits AS w WHERE w.awaited = ended.id)
       AND NOT EXISTS (
-          SELECT 1 FROM effectlog_runs AS parent WHERE parent.id = ended.parent_id AND parent.finished_at IS NULL
+          SELECT 1 FROM effectlog_runs AS parent WHERE parent.id = ended.parent_id AND (parent.finished_at IS NULL
+            OR parent.state = 'failed' AND instr(parent.idempotency_key, 'effectlog:http:')
+               AND NOT (parent.finished_at <= :ended_by AND instr(:states, '"failed"')))
       )
       AND (wanted.value = 'succeeded' OR NOT EXISTS (
           SELECT 1 FROM effectlog_runs AS undo INDEXED BY effectlog_runs_by_idempotency_key

@@ -23,7 +23,7 @@ from support.postgres_server import Server, free_port, run_as, scratch_folder
 
 from effectlog.errors import StoreRefused
 from effectlog.store.postgres import PostgresStore
-from effectlog.store.postgres.address import resolved
+from effectlog.store.postgres.address import earlier_reading, resolved
 from effectlog.store.postgres.connection import APPLICATION, apart
 from effectlog.store.postgres.pipeline import libpq_options
 from effectlog.store.postgres.schema import statements_for
@@ -365,3 +365,26 @@ async def test_an_assumed_role_still_ends_its_stalled_sessions(postgres_schema: 
             while not await ours.fetch(sql[name], *special.get(name, (pid, APPLICATION))):
                 pass  # The session isn't waiting for its client yet.
             assert await ours.fetchval("SELECT current_user") == "owners"
+
+
+@pytest.mark.usefixtures("fill")
+async def test_an_assumed_role_sees_its_logins_open_transactions(postgres_schema: str) -> None:
+    await opens(text := "postgresql://ann@/shop?role=owners", postgres_schema)
+    of_any_age = statements_for(postgres_schema)["open_transactions"].replace("5 seconds", "0")
+    async with apart(url := parse_url(text)) as ours, apart(url) as idle:
+        await idle.execute(f"BEGIN; LOCK {postgres_schema}.runs IN ROW SHARE MODE")
+        for _ in range(2):  # The second time, the statement is prepared.
+            assert len(await ours.fetch(of_any_age)) == 1
+
+
+async def test_a_store_keeps_the_login_that_the_environment_named(
+    fill: Fill, postgres_schema: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await opens("postgresql://ann@/shop", postgres_schema)
+    monkeypatch.delenv("PGUSER")
+    await opens(url := fill("postgresql:///shop LOGNAME=ann"), postgres_schema)
+    assert (await both_drivers(url))[3] == "ann"
+
+
+def test_no_part_of_a_password_is_taken_for_an_earlier_host() -> None:
+    assert earlier_reading(parse_url("postgresql://ann:hun@ter@127.0.0.1/shop")).place is None
