@@ -152,6 +152,15 @@ class ToolCall:
         call = self.before_effect(EffectCall(spec, key, {}, dict, lambda: None, (), {}))
         await ask_first(CallState(self.attempt, call, in_time=True))
 
+    def after_enqueue(self) -> None:
+        if self.suspicion and in_task_body():  # Inside an effect, that effect's approval covers the run.
+            warn(
+                f"tool call {self.key!r} of run {self.attempt.run_id} has created a run without approval. "
+                f"{self.suspicion} Check for a duplicate, and give the tool the rule 'hold', which asks first",
+                self.function or self.attempt.task.function,
+                **self.attempt.extra,
+            )
+
 
 class AgentRun:
     """One run of an agent, in one attempt.

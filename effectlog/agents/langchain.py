@@ -104,7 +104,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         policy = self._tools.model_policy(
             attempt, servers_in([request.tools, request.model_settings, own]), model
         )
-        return record(attempt, "agent.model", key, partial(handler, request), policy)
+        return record(attempt, "agent.model", key, partial(handler, request), policy, model)
 
     def wrap_tool_call(self, request: ToolCallRequest, handler: Callable[..., Any]) -> Any:
         """Call the tool by its rule, and report a refusal to the model."""

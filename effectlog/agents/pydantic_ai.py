@@ -252,7 +252,7 @@ class _Operation:
                 return self.operation.result_codec.dump(await self.operation.handler(params))
 
         with keyed as key:
-            value = await record(attempt, f"agent.{name}", key, request, policy)
+            value = await record(attempt, f"agent.{name}", key, request, policy, ctx.model)
             if name == "model" and not (isinstance(value, dict) and value.keys() & {"parts", "response"}):
                 return ModelResponse([TextPart(as_text(value))])  # It comes from a person.
             return self.operation.result_codec.load(value)

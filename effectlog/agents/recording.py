@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeAlias, cast
 
 from effectlog._base.model import Policy
 from effectlog._base.user_warnings import warn
+from effectlog._core.clients.failures import WRAPS_NOT_SENT
 from effectlog._core.context import current_attempt, current_request
 from effectlog._core.decorators.effect import is_effect
 from effectlog._core.decorators.spec import EffectCall, EffectSpec, TaskSpec
@@ -29,19 +30,17 @@ ToolRule: TypeAlias = "Literal['hold', 'resend', 'unrecorded'] | Callable[[Any],
 _request: ContextVar[Callable[[], Any]] = ContextVar("effectlog_tool_request")
 
 
-def record(attempt: Attempt, name: str, key: str, request: Callable[[], Any], policy: str) -> Any:
+def record(
+    attempt: Attempt, name: str, key: str, request: Callable[[], Any], policy: str, model: object
+) -> Any:
     """Call ``request`` as an effect. Return its result, or a coroutine if the function is async."""
-    return attempt.call_effect(_effect_call(name, key, request, policy))
+    unsent = (WRAPS_NOT_SENT,) if policy == "hold" and not _resends(model) else ()
+    return attempt.call_effect(_effect_call(name, key, request, policy, not_applied=unsent))
 
 
-def _effect_call(name: str, key: str, request: Any, policy: str, advice: str | None = None) -> EffectCall:
+def _effect_call(name: str, key: str, request: Any, policy: str, **options: Any) -> EffectCall:
     spec = EffectSpec(
-        name,
-        inspect.iscoroutinefunction(request),
-        ANYTHING,
-        Policy(policy),
-        declared_doubt=True,
-        advice_for_nested=advice,
+        name, inspect.iscoroutinefunction(request), ANYTHING, Policy(policy), declared_doubt=True, **options
     )
     return EffectCall(spec, key, {}, dict, request, (), {})
 
@@ -151,7 +150,7 @@ def record_tool(
         call.suspicion = ""
     if isinstance(rule, str):
         advice = f"to keep them, give the tool the rule tools={{{name!r}: 'unrecorded'}}"
-        effect = _effect_call(f"tool.{name}", call.key, request, rule, advice)
+        effect = _effect_call(f"tool.{name}", call.key, request, rule, advice_for_nested=advice)
         return attempt.call_effect(call.before_effect(effect))
     _request.set(request)
     values = _as_declared(schema(), arguments)

@@ -12,6 +12,7 @@ from functools import cache, partial
 from hashlib import sha256
 from typing import Any
 
+from asgiref.sync import SyncToAsync
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
 from msgspec.structs import replace
@@ -36,7 +37,7 @@ from effectlog.django.project import setting, under_test
 _CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", "merge_global_data")
 """The last three are django-anymail's, for a body that the provider renders."""
 _INLINE_ID = re.compile(r"cid:[^\s\"'<>)@]+@")
-_NO_TASKS = ("django.core.handlers", "django.utils.log", "asgiref.sync")
+_NO_TASKS = ("django.core.handlers", "django.utils.log")
 """The callers of views and of error reports, whose mail belongs to no task."""
 
 
@@ -62,7 +63,8 @@ class EmailBackend(BaseEmailBackend):
         if in_task_body():
             return sum(self._record(message) for message in email_messages if message.recipients())
         beside_task = context.place.get() is None and (context.running_attempts or started_by())
-        if beside_task and not is_called_from(_NO_TASKS):
+        in_asgi_view = SyncToAsync.thread_sensitive_context.get(None)  # Its handler is on another thread.
+        if beside_task and not in_asgi_view and not is_called_from(_NO_TASKS):
             warn(
                 "a mail is sent outside any attempt while a task is running, so nothing is recorded. If it "
                 "belongs to that task, a retry sends it again: start its thread with "
@@ -91,6 +93,9 @@ class _Mail:
         self.attempt: Any = context.attempt_or_none()
         self.headers = {name.lower(): (name, value) for name, value in message.extra_headers.items()}
         self.anymail = is_a(backend, "anymail.AnymailBaseBackend")
+        if self.anymail and backend.esp_name == "Amazon SES":
+            # boto3 resends after a lost response. anymail makes this Config anew for each backend.
+            backend.client_params["config"].retries = {"total_max_attempts": 1}
         # Mailgun keeps a sender's Message-ID. Other APIs may replace it, or refuse the mail.
         self.stamps = not self.anymail or backend.esp_name == "Mailgun"
         # An error report must not hold the run in place of its error, and no user can name it.

@@ -96,3 +96,13 @@ async def test_the_next_call_needs_approval_if_a_call_that_was_made_is_blocked_n
     with pytest.warns(EffectLogWarning, match="did not call effects"):
         await resumed(log)
     assert SENT == ["A"]
+
+
+async def test_a_new_run_in_a_passed_step_causes_a_warning_and_a_replayed_one_does_not(kind, log):
+    def queues(order: str) -> str:
+        return log.sync.enqueue(task.with_options(idempotency_key=tool_call_key()), order).id
+
+    guarded(kind, queues, {(1, "A"): None}, {"queues": "unrecorded"})
+    with pytest.warns(EffectLogWarning, match="/1.1/queues.* without approval") as caught:
+        await log.run(twice, "help")
+    assert [one.filename for one in caught] == [__file__]

@@ -1,5 +1,6 @@
 """Danger: a model request is resent, and the provider calls an MCP server's tool again."""
 
+import socket
 from types import SimpleNamespace
 
 import pytest
@@ -50,6 +51,21 @@ async def test_a_model_that_resends_by_itself_causes_a_warning(log):
     offering("pydantic-ai").agent.model.client = SimpleNamespace(max_retries=2)  # As OpenAI's SDK has it.
     with pytest.warns(EffectLogWarning, match="max_retries=0"):
         await held(log)
+
+
+async def test_a_refused_connection_is_no_doubt(kind, log):
+    def refused(*_):
+        del agent.answer
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            try:
+                socket.create_connection(closed.getsockname())
+            except OSError as error:
+                raise RuntimeError("Connection error.") from error  # As providers' SDKs wrap it.
+
+    agent = offering(kind)
+    agent.fails_at, agent.answer = set(), refused
+    assert await log.run(talk, "help") == "done"
 
 
 def test_servers_are_found_in_settings_but_not_in_a_tools_schema():

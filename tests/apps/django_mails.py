@@ -25,7 +25,10 @@ import pytest
 from aiosmtpd.controller import Controller
 from anymail.message import AnymailMessage, attach_inline_image
 from anymail.signals import post_send
+from asgiref.sync import sync_to_async
+from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
+from django.core.handlers.asgi import ASGIHandler
 from django.core.mail import EmailMessage, EmailMultiAlternatives, send_mail
 from django.http import HttpResponse
 from django.test import Client, override_settings
@@ -200,11 +203,19 @@ def test_only_a_tasks_unbound_thread_gets_a_warning(log, server, recwarn):
         with ThreadPoolExecutor(1) as pool:
             pool.submit(function, *args).result()
 
+    async def by_asgi():
+        view = ApplicationCommunicator(ASGIHandler(), {"type": "http", "method": "GET", "path": "/"})
+        await view.send_input({"type": "http.request"})
+        await view.wait(60)
+
     mail("before")
+    attempt(log, lambda: on_thread(asyncio.run, by_asgi()))
     attempt(log, lambda: on_thread(Client().get, "/"))
     assert warned(recwarn, "bind(") == 0
     attempt(log, lambda: on_thread(lambda: send_mail("Hello", "unbound", None, ANN)))
-    assert (server.sent, warned(recwarn, "bind(")) == (["before", "of a view", "unbound"], 1)
+    assert (server.sent, warned(recwarn, "bind(")) == (["before", "of a view", "of a view", "unbound"], 1)
+    attempt(log, lambda: on_thread(asyncio.run, sync_to_async(mail)("by asgiref")))
+    assert warned(recwarn, "bind(") == 2
 
 
 @pytest.mark.parametrize("hangs_up", [True, False])
@@ -242,16 +253,17 @@ def test_a_kill_before_the_greeting_neither_holds_nor_loses_the_mail(log, store,
 
 @pytest.mark.parametrize("headers", [{}, {"message-id": "<own@example.com>"}])
 def test_a_doubt_shows_the_message_id(log, store, server, headers):
-    assert "is held" in attempt(log, lambda: [mail_quietly("lost", **headers) for _ in range(2)])
+    held = attempt(log, lambda: [mail_quietly("lost", **headers) for _ in range(2)])
     (doubt,), (sent,) = log.sync.list_doubts(), server.ids
     assert sent == headers.get("message-id", f"<{doubt.effect.operation_id}@example.com>")
     assert sent in doubt.how_to_ask
+    assert sent in held
     for rest in ("", f"runs/{doubt.run_id}/resolve"):
         query, host = f"effect={doubt.effect.operation_id}" if rest else "", {"Host": "localhost"}
         page = asyncio.run(answer(log, lambda *_: "ann", "GET", f"/{rest}", rest, query, host, b""))
         assert escape(sent) in page["content"].decode()
     if headers:
-        command = [sys.executable, "-m", "effectlog", "show", doubt.run_id, "--store", store]
+        command = [sys.executable, "-m", "effectlog", "doubts", "--store", store]
         assert sent in subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
 
@@ -285,6 +297,8 @@ def test_an_earlier_build_shares_the_run(log, store, server, recwarn):
 # --- django-anymail -----------------------------------------------------------------------------------------
 
 ACCEPTED = {
+    "brevo": {"messageId": "7"},
+    "resend": {"id": "7"},
     "mailjet": {"Messages": [{"Status": "success", "To": [{"Email": ANN[0], "MessageID": 7}]}]},
     "mailgun": {"id": "7", "message": "Queued. Thank you."},
     "postmark": {"ErrorCode": 0, "Message": "OK", "MessageID": "7", "To": ANN[0]},
@@ -313,6 +327,8 @@ def provider(name, status=200):
             stack.callback(api.shutdown)
         options = dict.fromkeys(["API_KEY", "SECRET_KEY", "SERVER_TOKEN"], "local")
         options["API_URL"] = f"http://127.0.0.1:{api.server_port}/"
+        keys = dict.fromkeys(["aws_access_key_id", "aws_secret_access_key", "region_name"], "local")
+        options["CLIENT_PARAMS"] = keys | {"endpoint_url": options["API_URL"]}
         with override_settings(
             EFFECTLOG={"EMAIL_BACKEND": f"anymail.backends.{name}.EmailBackend"},
             ANYMAIL={f"{name.upper()}_{option}": value for option, value in options.items()},
@@ -336,7 +352,7 @@ def test_anymail_retries_refusals_and_replays_the_status(log, name):
     with provider(name) as requests:
         for _ in range(2):
             attempt(log, lambda: seen.extend([status_of(), status_of(AnymailMessage)]))
-    assert seen == [("7", {"queued" if name == "mailgun" else "sent"}, "7")] * 4
+    assert seen == [("7", {"sent" if name in ("mailjet", "postmark") else "queued"}, "7")] * 4
     assert ["Message-ID" in one or "Date" in one for one in requests] == [name == "mailgun"] * 2
 
 
@@ -350,6 +366,14 @@ def test_anymail_holds_what_may_have_been_accepted(log, status):
         log.sync.resolve(doubt.run_id, doubt.effect.key, Applied(1), by="ann")
         attempt(log, lambda: seen.append(status_of()))
     assert (seen, len(requests)) == ([(None, {"unknown"}, None)], 1)
+
+
+def test_ses_does_not_resend_inside_one_record(log):
+    pytest.importorskip("boto3")
+    for status, count, doubts in ((400, 1, 0), (429, 1, 0), (None, 0, 0), (0, 1, 1)):
+        with provider("amazon_ses", status) as requests:
+            attempt(log, status_of)
+        assert (len(requests), len(log.sync.list_doubts())) == (count, doubts)
 
 
 def test_anymail_has_no_doubt_before_the_request_or_after_its_answer(log):

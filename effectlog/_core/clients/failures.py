@@ -255,3 +255,14 @@ NOT_SENT: Final = _group(
         for name, proof in cast("_Group", group).proofs.items()
     },
 )
+
+
+def _wraps_unsent(error: BaseException) -> bool:
+    # The outermost error of a client decides, because only its traceback shows redirects.
+    known = (one for one in (error, *_causes(error)) if issubclass(type(one), NOT_SENT))
+    return is_first(error) and isinstance(next(known, None), NOT_SENT)
+
+
+WRAPS_NOT_SENT: Final = _group(
+    "WRAPS_NOT_SENT", "``NOT_SENT`` under the errors of an SDK.", {"builtins.Exception": _wraps_unsent}
+)

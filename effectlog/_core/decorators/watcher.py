@@ -16,5 +16,8 @@ class Watcher(Protocol):
     async def before_once(self, task: str, key: str) -> None:
         """Return once the run may be created. Awaits only the operations of ``sync_or_async``."""
 
+    def after_enqueue(self) -> None:
+        """Note that ``enqueue`` or ``emit`` has created a run."""
+
 
 current_watcher: ContextVar[Watcher | None] = ContextVar("effectlog_watcher", default=None)

@@ -30,6 +30,7 @@ from effectlog._core.decorators.task import (
     spec_of,
     with_key,
 )
+from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
 from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.moved_tasks import MovedTasks
@@ -109,7 +110,7 @@ class Enqueuer:
             await self.check_moved(spec, command, into)
             (outcome,) = await (into or self._by_engine).apply(command, attempt=attempt)
             run = self.handle(spec, command, outcome, attempt)
-            producer.made([run.id], created=run.created)
+            _report(producer, [run])
         return run
 
     async def enqueue_many(
@@ -130,7 +131,7 @@ class Enqueuer:
                 await self.check_moved(spec, commands[0])
                 outcomes = await self._by_engine.apply(*commands, attempt=attempt)
                 runs += self._chunk_handles(spec, commands, outcomes, attempt, before=runs)
-            producer.made([run.id for run in runs], created=any(run.created for run in runs))
+            _report(producer, runs)
         return runs
 
     async def emit(
@@ -178,7 +179,7 @@ class Enqueuer:
                 await on_callers_thread(check, queries=True)
             (outcome,) = await target.apply(command, attempt=attempt)
             runs = self._event_handles(command, _created(outcome, attempt))
-            producer.made([run.id for run in runs], created=any(run.created for run in runs))
+            _report(producer, runs)
         return runs
 
     # --- Building commands ----------------------------------------------------------------------------------
@@ -378,6 +379,13 @@ class Enqueuer:
                 raise _conflict(command, made, names)
         # A repeated key returns the original runs, even if the subscribers have changed since.
         return [Run(self.service, run_id, created=made.created) for run_id in made.run_ids]
+
+
+def _report(producer: Any, runs: list[Run[Any]]) -> None:
+    created = any(run.created for run in runs)
+    producer.made([run.id for run in runs], created=created)
+    if created and (watcher := current_watcher.get()) is not None:
+        watcher.after_enqueue()
 
 
 def _keyed_task(task: Any, key: str | None) -> Any:

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import RunRecord, RunState
-from effectlog._base.printable import ONLY_REPLAYED, effect_command
+from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
@@ -34,6 +34,7 @@ from effectlog._core.features.undo.request import (
     state_in_words,
     until_cancelled,
 )
+from effectlog._core.runs.doubts import contract_of
 from effectlog._core.runs.find import RUN_ID
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.maintenance import SILENT_AFTER
@@ -321,6 +322,10 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
             f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
             f"'{effect_command('resolve', run_id, doubts[0], options)}'"
         )
+        mails = (
+            contract_of(one) for one in run.effects if one.key in doubts and one.name == "effectlog.mail"
+        )
+        why += [one_line(mail.look_up) for mail in mails if mail and mail.look_up]  # Its key is only a hash.
     if asked:
         why.append(
             f"effect {', '.join(asked)} waits for an approval; {show} shows the question and the "
