@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import smtplib
+import socket
 import subprocess
 import sys
 import urllib.error
@@ -333,6 +334,15 @@ def test_a_second_try_after_a_lost_answer_proves_nothing(
         refused, vanished = f"http://127.0.0.1:{closed}", f"http://127.0.0.1:{lost}"
         assert not isinstance(raised(lambda: once_more(client, vanished, refused)), group)
         assert isinstance(raised(lambda: once_more(client, refused, refused)), group)
+
+
+def test_a_second_try_after_urllibs_bare_timeout_proves_nothing() -> None:
+    def post(url: str) -> Any:
+        return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, b"{}", timeout=0.2)
+
+    with peers.refusing() as closed, socket.create_server(("127.0.0.1", 0)) as mute:
+        urls = [f"http://127.0.0.1:{port}" for port in (mute.getsockname()[1], closed)]
+        assert not isinstance(raised(lambda: once_more(post, *urls)), NOT_SENT)
 
 
 @pytest.mark.parametrize("library", [httpx, requests])

@@ -172,6 +172,7 @@ def _may_have_arrived(error: BaseException) -> bool:
     lost = name_of(type(error)) in _MAY_HAVE_ARRIVED or (
         is_a(error, "requests.ConnectionError") and is_a(wrapped, "urllib3.ProtocolError")
     )
+    lost = lost or raised_in(error, "http", "getresponse")  # urllib passes a reset or a timeout on as it is.
     return lost and not _methods(error) <= _READ_ONLY
 
 
