@@ -347,7 +347,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
 _ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
 """Matches the start of a RunFailed or RunCancelled message."""
 _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
-_MOST_LINKS = 20
+_MOST_LINKS = 40
 
 
 def _links(kind: str, message: str) -> list[re.Match[str]]:
