@@ -44,9 +44,9 @@ def looks(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> asyncio.Queue[Any]
 async def test_one_of_twenty_polls_and_another_when_it_leaves(looks: asyncio.Queue[Any], key: str) -> None:
     first = await begin()
     callers = {asyncio.ensure_future(watched.once(key)) for _ in range(20)}
-    for _ in range(2):
+    for arriving in (callers.copy(), set()):
         counts = Counter[Any]()
-        while callers - counts.keys() or max(counts.values()) < 5:
+        while arriving - counts.keys() or max(counts.values(), default=0) < 5:
             counts[await looks.get()] += 1
         (watcher,) = [caller for caller in callers if counts[caller] > 2]
         callers.remove(watcher)
