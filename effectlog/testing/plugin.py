@@ -22,27 +22,27 @@ if TYPE_CHECKING:
     from effectlog.testing import CountingDestination, MovableClock
 
 
-_DJANGO = "effectlog.django.store_per_test"
-"""Loaded only in a Django project, whose tests each get an empty store."""
+def _django_store(action: str, holder: object = None) -> None:
+    """Keep or clear the tests' store of a Django project. Any fixture may be the one to set Django up."""
+    if stores := sys.modules.get("effectlog.django.store_per_test"):
+        getattr(stores, action)(holder)
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_protocol() -> Iterator[None]:
-    if stores := sys.modules.get(_DJANGO):
-        stores.keep()
+    _django_store("keep")
     yield
-    if stores := sys.modules.get(_DJANGO):
-        stores.clear()
+    _django_store("clear")
 
 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Iterator[None]:
-    stores = sys.modules.get(_DJANGO) if fixturedef.scope != "function" else None
-    if stores:  # Added first, so that it runs after the fixture's own teardown.
-        request.addfinalizer(lambda: stores.clear(fixturedef))
+    outlives_test = fixturedef.scope != "function"
+    if outlives_test:  # Added first, so that it runs after the fixture's own teardown.
+        request.addfinalizer(lambda: _django_store("clear", fixturedef))
     yield
-    if stores:
-        stores.keep(fixturedef)
+    if outlives_test:
+        _django_store("keep", fixturedef)
 
 
 @pytest.fixture

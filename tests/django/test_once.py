@@ -38,6 +38,21 @@ def test_a_fixture_of_the_module(of_module, db, cents):
     assert (get_log(), keys()) == (of_module, ["module"])
     assert cents_of.once("order 1", Order.objects.create(pk=1, cents=cents).pk) == cents
 """
+WITH_A_LATE_SETUP = """
+import django, pytest
+from django.test.utils import setup_test_environment
+from effectlog.django import get_log
+
+@pytest.fixture(scope="session")
+def log():
+    django.setup()
+    setup_test_environment()
+    return get_log()
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_it_stays(log, number):
+    assert log is get_log()
+"""
 WITH_A_LATE_IMPORT = """
 from shop import own_tests
 
@@ -84,6 +99,12 @@ def test_under_pytest_django_too(project: Project) -> None:
     words = ["-m", "pytest", "-p", "django", "test_fixtures.py"]
     assert "19 passed" in project.run(*words, "shop/own_tests.py", "-p", "effectlog.testing.plugin")
     assert "2 passed" in project.run(*words, "-k", "before_the_database")
+
+
+def test_a_fixture_that_sets_django_up_keeps_its_log(project: Project) -> None:
+    (project.folder / "test_late.py").write_text(WITH_A_LATE_SETUP)
+    words = ["-m", "pytest", "-p", "effectlog.testing.plugin", "test_late.py"]
+    assert "2 passed" in project.run(*words, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
 
 def test_a_module_that_a_test_imports_may_keep_the_log(project: Project) -> None:
