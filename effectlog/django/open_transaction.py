@@ -19,16 +19,12 @@ from effectlog._base.error_info import with_causes
 from effectlog._core.context import attempt_or_none
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.features.once.marks import joined_runs
+from effectlog._core.runs.plain_call import AFTER_ATOMIC
 from effectlog.store import caller_locks
 
 if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
 
-_CURE = (
-    "Call it after the atomic() block, or have a worker execute it after the commit with "
-    "effectlog.django.enqueue(task, ...). Under ATOMIC_REQUESTS, decorate the view with "
-    "django.db.transaction.non_atomic_requests"
-)
 _LOOK_EVERY = 0.25
 """Seconds between two searches for blocked sessions. A shorter call makes none."""
 _TIME_TO_COMMIT = 1.0
@@ -89,7 +85,7 @@ def open_transaction(runtime: Runtime, task: str) -> "OpenTransaction | None":
         if one.vendor == "sqlite" and store == f"sqlite:///{Path(one.settings_dict['NAME']).resolve()}":
             raise ConfigurationError(
                 f"task {task} was not executed, because its caller's transaction on database {one.alias!r} "
-                f"holds SQLite's write lock, which the run would wait for. {_CURE}"
+                f"holds SQLite's write lock, which the run would wait for. {AFTER_ATOMIC}"
             )
     return OpenTransaction(runtime, task, found) if found else None
 
@@ -122,7 +118,7 @@ class OpenTransaction:
             self.warning = (
                 f"task {task} is executed while its caller's transaction on database {one.alias!r} has "
                 "written. The run is no part of that transaction: it may not see those changes, and it stays "
-                f"after a rollback. {_CURE}"
+                f"after a rollback. {AFTER_ATOMIC}"
             )
 
     def note_error(self, error: BaseException) -> None:
@@ -161,7 +157,7 @@ class OpenTransaction:
         if self._problem:
             raise ConfigurationError(
                 f"run {run_id} of task {self._task} {self._problem}. The run is released, also if this "
-                f"transaction rolls back: a worker or the next call with its key continues it. {_CURE}"
+                f"transaction rolls back: a worker or the next call with its key continues it. {AFTER_ATOMIC}"
             )
 
     def _release_if_blocked(self, blocked: dict[int, str], run_id: str) -> None:

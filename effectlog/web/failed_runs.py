@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from effectlog._base.model import EffectState, RunState
+from effectlog._core.features.children.tree import handles_failure
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.runs.run import is_caused_by, results_of
 from effectlog.errors import RunFailed
@@ -55,7 +56,7 @@ class RequestRuns:
             results_of([run], [RunEnd(row.state, None, stored.row.error, stored.error_fields)])
         except RunFailed as error:
             failed = error
-        handlers = [one for one in children if (one.idempotency_key or "").startswith(f"dead:{run.id}:")]
+        handlers = [one for one in children if handles_failure(one)]
         created = len(children) > min(len(handlers), 1) or joined_runs(stored.marks, service.codec)
         if not created and _failed_on_not_applied(stored):
             self.without_effect.add(run.id)

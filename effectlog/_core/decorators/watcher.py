@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from effectlog._core.decorators.spec import EffectCall
 
 
-class Watcher(Protocol):
+class CallWatcher(Protocol):
     def before_effect(self, call: EffectCall) -> EffectCall:
         """Return the call to make in place of this one."""
 
@@ -20,4 +20,4 @@ class Watcher(Protocol):
         """Note that ``enqueue`` or ``emit`` has created a run."""
 
 
-current_watcher: ContextVar[Watcher | None] = ContextVar("effectlog_watcher", default=None)
+current_watcher: ContextVar[CallWatcher | None] = ContextVar("effectlog_watcher", default=None)

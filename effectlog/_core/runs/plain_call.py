@@ -28,6 +28,12 @@ if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.engine.engine import Runtime
 
+AFTER_ATOMIC = (
+    "Call it after the atomic() block, or have a worker execute it after the commit with "
+    "effectlog.django.enqueue(task, ...). Under ATOMIC_REQUESTS, decorate the view with "
+    "django.db.transaction.non_atomic_requests"
+)
+
 
 class PlainCall:
     """One call. ``task`` has the key among its options, and ``once`` executes its run."""
@@ -130,9 +136,7 @@ class PlainCall:
             raise ConfigurationError(
                 f"{self._what} was called inside a transaction on database {connection.alias!r}, so no run "
                 "was made. The task has its own connection: it wouldn't see your changes, and could wait for "
-                "your locks for ever. Call it after the atomic() block, or have a worker execute it after "
-                "the commit with effectlog.django.enqueue(task, ...). Under ATOMIC_REQUESTS, decorate the "
-                "view with django.db.transaction.non_atomic_requests"
+                f"your locks for ever. {AFTER_ATOMIC}"
             )
 
 

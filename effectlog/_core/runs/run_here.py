@@ -12,7 +12,7 @@ import logging
 import math
 import time
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
@@ -121,19 +121,23 @@ class RunHere:
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
+        while isinstance(found := await self._claim_next(run), tuple):
+            await self._execute(*found)
+        return found
+
+    async def _claim_next(self, run: _Next) -> tuple[StoredRun, TaskSpec, float] | RunState:
+        """Return a claimed run with its task and the claim's time, or this run's settled state."""
         check = partial(self._check_transaction, run.run_id)
-        while True:
-            claimed = None
-            with contextlib.closing(Watcher(self._engine, run.run_id, check)) as watcher:
-                while claimed is None:
-                    if not isinstance(found := await self._wait_until_claimable(run, watcher), _Next):
-                        return found
-                    if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
-                        _, claimed, sent = await self._claim(found)
-                    # A task limit may have blocked the claim, or another worker claimed the run first.
-                    if claimed is None and not await self._follow(watcher):
-                        await asyncio.sleep(min(LOOK_INTERVAL, self._patience.left()))
-            await self._execute(claimed, cast("_Next", found).task, sent)
+        with contextlib.closing(Watcher(self._engine, run.run_id, check)) as watcher:
+            while isinstance(found := await self._wait_until_claimable(run, watcher), _Next):
+                if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
+                    _, claimed, sent = await self._claim(found)
+                    if claimed is not None:
+                        return claimed, found.task, sent
+                # A task limit blocked the claim, or another worker claimed the run first.
+                if not await self._follow(watcher):
+                    await asyncio.sleep(min(LOOK_INTERVAL, self._patience.left()))
+            return found
 
     async def _follow(self, watcher: Watcher) -> bool:
         """Leave the polling to another caller, unless this one has a time limit."""

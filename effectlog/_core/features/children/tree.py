@@ -69,7 +69,7 @@ async def cancel_tree(log: RunService, run_id: str, *, force: bool) -> dict[str,
     """
     moved = {run_id: await log.cancel(run_id, force=force)}
     while True:
-        found = [run for _, run in await below(log, run_id) if not _handles_failure(run)]
+        found = [run for _, run in await below(log, run_id) if not handles_failure(run)]
         new = [run.row.id for run in found if run.row.id not in moved]
         if not new:
             return moved
@@ -86,7 +86,7 @@ async def _cancelled(log: RunService, run_id: str, *, force: bool) -> c.RunMoved
         return c.RunMoved(RunState.SUCCEEDED, changed=False)
 
 
-def _handles_failure(run: StoredSummary) -> bool:
+def handles_failure(run: StoredSummary) -> bool:
     """Whether this run undoes its parent, or ``on_dead=`` created it for its parent's failure."""
     return (run.idempotency_key or "").startswith(f"dead:{run.parent_id}:")
 
@@ -128,7 +128,7 @@ class Aftermath(Struct, frozen=True):
 async def aftermath(log: RunService, run_id: str) -> list[Aftermath]:
     """Return the ``on_dead=`` runs of a run, except those that ended without making an effect."""
     made = await log.find(RunFilter(limit=_NEWEST, parent_id=run_id))
-    handlers = [run for run in made if _handles_failure(run) and not is_child(run_id, run.idempotency_key)]
+    handlers = [run for run in made if handles_failure(run) and not is_child(run_id, run.idempotency_key)]
     found = [await _done_by(log, run_id, handler) for handler in handlers]
     return [one for one in found if one.effects or not one.state.ended]
 
