@@ -26,7 +26,7 @@ from effectlog._core.decorators.task import argument_fingerprints, bound, option
 from effectlog._core.engine.engine import Engine, Runtime, Unclosed
 from effectlog._core.features.approvals.answers import answer_command, commit_answer, open_questions
 from effectlog._core.features.children.tree import aftermath_among
-from effectlog._core.features.limits.upkeep import list_limits
+from effectlog._core.features.limits.upkeep import list_limits, pause_destination, resume_destination
 from effectlog._core.features.once.call import OnceCall
 from effectlog._core.features.schedules.ticker import list_schedules, set_paused
 from effectlog._core.keys import seals_of
@@ -745,8 +745,29 @@ class EffectLog:
     # --- Rate limits and schedules --------------------------------------------------------------------------
 
     async def list_limits(self) -> list[LimitRecord]:
-        """Return the rate limits, sorted by name, of destinations that have a rate or requested a pause."""
+        """Return the rate limits, sorted by name, of destinations with a worker, a rate or a pause."""
         return await list_limits(self._engine)
+
+    async def pause_destination(self, destination: Destination | str, *, by: str) -> None:
+        """Stop all requests and look-ups to a destination until it is resumed; durable on return.
+
+        Requests in flight finish. Runs that need the destination wait, and use no attempt.
+
+        Args:
+            destination: a contract, or the name of its rate limit, as in ``list_limits``.
+            by: the operator's name, which is stored with the pause.
+
+        Raises:
+            ConfigurationError: ``by`` is empty, or the name is neither stored nor declared by an effect.
+        """
+        await pause_destination(self._engine, destination, by)
+
+    async def resume_destination(self, destination: Destination | str) -> None:
+        """End an operator's or an outage's pause, and wake the waiting runs; durable on return.
+
+        A pause that the destination requested goes on. Raises ConfigurationError for an unknown name.
+        """
+        await resume_destination(self._engine, destination)
 
     async def list_schedules(self) -> list[ScheduleRecord]:
         """Return every schedule that workers have declared with ``every=``, sorted by task."""
@@ -793,6 +814,8 @@ class SyncLog:
     list_schedules = blocking(EffectLog.list_schedules)
     pause = blocking(EffectLog.pause)
     resume = blocking(EffectLog.resume)
+    pause_destination = blocking(EffectLog.pause_destination)
+    resume_destination = blocking(EffectLog.resume_destination)
 
     def close(self) -> None:
         """Close the log and stop the background event loop."""

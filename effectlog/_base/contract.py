@@ -167,6 +167,8 @@ class Destination:
         rate: the destination's rate limit, enforced across all workers. Not stored.
         concerns_all: returns whether a pause that an error requests applies to the whole account. If the
             pause concerns only one object, only the failed call is delayed. Not stored.
+        pause_after: pause the destination once the requests of this many runs in a row (at least 2) got no
+            response or a 5xx. Single requests then probe it, and an answer ends the pause. Not stored.
 
     Raises:
         ConfigurationError: a value is invalid. The message names the contract and the field.
@@ -197,6 +199,7 @@ class Destination:
     concerns_all: Callable[[BaseException], bool] = dataclasses.field(
         default=means_all, compare=False, repr=False
     )
+    pause_after: int | None = None
 
     if TYPE_CHECKING:  # Durations accept seconds or a timedelta, and are stored as a timedelta.
 
@@ -223,6 +226,7 @@ class Destination:
             existing: Callable[[BaseException], Any] = names_nothing,
             rate: Rate | None = None,
             concerns_all: Callable[[BaseException], bool] = means_all,
+            pause_after: int | None = None,
         ) -> None: ...
 
     def __post_init__(self) -> None:
@@ -329,9 +333,10 @@ _CHOICES: Final = {
 }
 _FUNCTIONS: Final = ("classify", "existing", "concerns_all")
 # Functions can't be serialized, so a process that reads the record uses the functions declared in its own
-# code. The rate limit is not stored because it is irrelevant to a request that was already sent.
+# code. Rates and pauses are not stored because they are irrelevant to a request that was already sent.
+_NOT_STORED: Final = {*_FUNCTIONS, "rate", "pause_after"}
 _STORED: Final = tuple(
-    field.name for field in dataclasses.fields(Destination) if field.name not in {*_FUNCTIONS, "rate"}
+    field.name for field in dataclasses.fields(Destination) if field.name not in _NOT_STORED
 )
 
 
@@ -358,6 +363,9 @@ def _check_texts(contract: Destination) -> None:
         raise _refused(contract, "key_pattern", f"is not a regular expression ({error})") from None
     if contract.rate is not None and not isinstance(contract.rate, Rate):
         raise _refused(contract, "rate", f"must be a Rate such as Rate(100, per=1), not {contract.rate!r}")
+    if (runs := contract.pause_after) is not None and (not isinstance(runs, int) or runs <= 1):
+        why = "one run that always fails must not stop all others"
+        raise _refused(contract, "pause_after", f"must be a number of runs from 2 up, not {runs!r}: {why}")
     check_name("Destination(name=, account=)", contract.limit_name)
     for field in _FUNCTIONS:
         if not callable(getattr(contract, field)):

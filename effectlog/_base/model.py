@@ -226,9 +226,13 @@ class LimitRecord:
     burst: int
     free_at: datetime
     paused_until: datetime | None
-    """The end of a pause that the destination requested."""
+    """The end of a pause that the destination requested, or the time of an outage's next probe."""
     queue_until: datetime | None
     """The time at which the last call in the queue may try again."""
+    paused_by: str | None = None
+    """The operator who paused the destination. That pause has no end, whatever the times above say."""
+    down_since: datetime | None = None
+    """When ``pause_after=`` paused the destination, if no probe has been answered since."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -110,6 +110,8 @@ class Wait(Struct, frozen=True):
     delay: float = 0.0
     lane: int | None = None
     enough: int | None = None
+    stopped: bool = False
+    """For a rate wait: ``Turn.stopped``. The run is not parked if that pause has ended meanwhile."""
 
 
 class EndAttempt(Struct, frozen=True):
@@ -455,6 +457,8 @@ class Turn(Struct, frozen=True):
 
     delay: float
     lane: int
+    stopped: bool = False
+    """Whether an operator or an outage has paused the destination. Such a pause may end at any time."""
 
 
 class CountLookUp(Struct, frozen=True):
@@ -470,10 +474,31 @@ class SlowDownAll(Struct, frozen=True):
     seconds: float
 
 
-class DealPlaces(Struct, frozen=True):
-    """Reassign the slots of parked runs if the rate limit is idle while they wait."""
+class KeepLimit(Struct, frozen=True):
+    """Store a rate limit without counting a request, and extend an operator's pause for earlier builds."""
+
+    limit: Limit
+
+
+class PauseLimit(Struct, frozen=True):
+    """Pause all requests in the name of the operator ``by``. None ends that pause, and an outage's too."""
 
     name: str
+    by: str | None
+
+
+class NoteOutage(Struct, frozen=True):
+    """Record that a destination is down, so that only probes are sent, or that it answers again."""
+
+    name: str
+    down: bool
+
+
+class DealPlaces(Struct, frozen=True):
+    """Reassign the slots of parked runs if the rate limit is idle while they wait, or has just resumed."""
+
+    name: str
+    resumed: bool = False
 
 
 class ForgetLimit(Struct, frozen=True):
@@ -508,6 +533,9 @@ Command: TypeAlias = (
     | PauseSchedule
     | CountLookUp
     | SlowDownAll
+    | KeepLimit
+    | PauseLimit
+    | NoteOutage
     | DealPlaces
     | ForgetLimit
     | ReportWorker
@@ -568,6 +596,10 @@ class Done(Struct, frozen=True):
     """The command was applied and returns no data."""
 
 
+class Probing(Done, frozen=True):
+    """The look-up may start, as the probe of a destination that is down."""
+
+
 class Created(Struct, frozen=True):
     """The runs that now have the idempotency key, and the argument fingerprints stored with the key."""
 
@@ -599,6 +631,8 @@ class EffectStored(Struct, frozen=True):
 
     effect: EffectRow
     late: bool = False
+    probe: bool = False
+    """Whether the request that now starts is the probe of a destination that is down."""
 
 
 class MarkStored(Struct, frozen=True):

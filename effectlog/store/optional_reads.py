@@ -102,6 +102,19 @@ def check_carries(store: Store, names: Iterable[str]) -> None:
         )
 
 
+def can_pause(store: Store) -> bool:
+    return getattr(store, "pauses_destinations", False)
+
+
+def check_pauses(store: Store, option: str, name: str) -> None:
+    """Raise ConfigurationError if the store would drop a pause of this destination."""
+    if not can_pause(store):
+        raise ConfigurationError(
+            f"{store.name} can't pause a destination, so {option} is refused for {name!r}. Give the store "
+            "the capability PausesDestinations (see 'Write a store')"
+        )
+
+
 def _failure(run: StoredSummary) -> FailureRow:
     row, error = run.row, run.row.error or ErrorInfo("", "")
     return FailureRow(row.id, row.task, error.type, error.message, run.created_at, row.finished_at or 0.0)

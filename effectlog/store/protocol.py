@@ -476,6 +476,16 @@ class KeepsContext(Protocol):
 
 
 @runtime_checkable
+class PausesDestinations(Protocol):
+    """A store that keeps all of a ``LimitRow``, and applies ``KeepLimit``, ``PauseLimit`` and ``NoteOutage``.
+
+    On any other store, effectlog refuses ``pause_after=`` and ``pause_destination``.
+    """
+
+    pauses_destinations: bool
+
+
+@runtime_checkable
 class TellsMigrations(Protocol):
     """A store that lists the names of the migrations that its ``open`` applied, in order."""
 

@@ -184,7 +184,19 @@ class LimitRow(Struct):
     clock: str = ""
     full_at: float = 0.0
     paused_until: float = 0.0
+    """The later of ``stopped_until`` and ``asked_until``. Earlier builds know only this time."""
     places: list[float] = field(default_factory=lambda: [0.0, 0.0, 0.0])
+    paused_by: str | None = None
+    down_since: float | None = None
+    stopped_until: float = 0.0
+    """The end of an operator's or an outage's pause."""
+    asked_until: float = 0.0
+    """The end of the pause that the destination requested."""
+
+    @property
+    def stopped(self) -> bool:
+        """Whether an operator or an outage has paused the destination."""
+        return self.paused_by is not None or self.down_since is not None
 
 
 class NewRun(Struct):

@@ -24,7 +24,8 @@ run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
 task, expression, timezone, missed, overlap, next_at, last_at, last_run, skipped, paused, aliases
 
 -- include: limit_columns
-name, interval, burst, since, clock, full_at, paused_until, urgent_at, again_at, new_at
+name, interval, burst, since, clock, full_at, paused_until, urgent_at, again_at, new_at,
+paused_by, down_since, stopped_until, asked_until
 
 -- include: new_effects
 -- In a FROM clause, unnest would first copy each array to a temporary table.
@@ -573,11 +574,12 @@ counted AS (
 )
 
 -- include: lets_go
--- True if no request is queued for this rate limit, and either it has no rate, or its rate matches the
+-- True if this rate limit has no pause and no queue, and either it has no rate, or its rate matches the
 -- declared one ($11 to $13) and allows these requests immediately.
 (greatest(l.paused_until, l.urgent_at, l.again_at, l.new_at,
           greatest(l.full_at, extract(epoch FROM pg_catalog.clock_timestamp())::float8) + $14::float8 - $15::float8)
      <= extract(epoch FROM pg_catalog.clock_timestamp())::float8
+ AND l.paused_by IS NULL AND l.down_since IS NULL
  AND l.interval = CASE l.name WHEN $11::text THEN $12::float8 ELSE 0 END
  AND l.burst = CASE l.name WHEN $11::text THEN $13::bigint ELSE 1 END)
 
@@ -940,25 +942,32 @@ WHERE s.task = new.task;
 SELECT {limit_columns} FROM {schema}.limits ORDER BY name COLLATE pg_catalog."C";
 
 -- name: lock_limit_rows
+-- Leaves out a row that delays nothing, unless the batch will change it ($2). Otherwise all workers that send
+-- to one destination would commit one by one.
 SELECT locked.*, extract(epoch FROM pg_catalog.clock_timestamp())::float8
 FROM (
-    SELECT {limit_columns} FROM {schema}.limits WHERE name = ANY($1::text[])
+    SELECT {limit_columns} FROM {schema}.limits WHERE name = ANY($1::text[]) AND (
+        name = ANY($2::text[]) OR interval > 0 OR paused_by IS NOT NULL OR down_since IS NOT NULL
+        OR greatest(paused_until, urgent_at, again_at, new_at) > extract(epoch FROM pg_catalog.clock_timestamp())::float8)
     ORDER BY name COLLATE pg_catalog."C" FOR UPDATE
 ) AS locked;
 
 -- name: make_limits
 -- Creates missing rate limit rows, so that two concurrent first requests have a row to lock.
 INSERT INTO {schema}.limits ({limit_columns})
-SELECT made, 0, 1, 0, '', 0, 0, 0, 0, 0 FROM pg_catalog.unnest($1::text[]) AS made ORDER BY made COLLATE pg_catalog."C"
+SELECT made, 0, 1, 0, '', 0, 0, 0, 0, 0, NULL, NULL, 0, 0
+FROM pg_catalog.unnest($1::text[]) AS made ORDER BY made COLLATE pg_catalog."C"
 ON CONFLICT (name) DO NOTHING;
 
 -- name: save_limit
 UPDATE {schema}.limits AS l SET
     interval = new.interval, burst = new.burst, since = new.since, clock = new.clock, full_at = new.full_at,
-    paused_until = new.paused_until, urgent_at = new.urgent_at, again_at = new.again_at, new_at = new.new_at
+    paused_until = new.paused_until, urgent_at = new.urgent_at, again_at = new.again_at, new_at = new.new_at,
+    paused_by = new.paused_by, down_since = new.down_since, stopped_until = new.stopped_until,
+    asked_until = new.asked_until
 FROM unnest(
     $1::text[], $2::float8[], $3::bigint[], $4::float8[], $5::text[], $6::float8[], $7::float8[], $8::float8[],
-    $9::float8[], $10::float8[])
+    $9::float8[], $10::float8[], $11::text[], $12::float8[], $13::float8[], $14::float8[])
     AS new({limit_columns})
 WHERE l.name = new.name;
 

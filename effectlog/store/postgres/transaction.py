@@ -238,11 +238,11 @@ class Batch(SqlBatch):
         return await self.fetch("try_schedules", sorted(wanted.ticks))
 
     async def limit_rows(self, wanted: Mapping[str, bool]) -> list[Any]:
-        rows = await self.fetch("lock_limit_rows", list(wanted))
-        missing = {name for name, made in wanted.items() if made} - {row[0] for row in rows}
-        if missing:
+        needed = [name for name, made in wanted.items() if made]
+        rows = await self.fetch("lock_limit_rows", list(wanted), needed)
+        if missing := set(needed) - {row[0] for row in rows}:
             await self.write("make_limits", sorted(missing))
-            rows = await self.fetch("lock_limit_rows", list(wanted))
+            rows = await self.fetch("lock_limit_rows", list(wanted), needed)
         if rows:  # Locking may have taken a while, so each row ends with the server's time.
             self.working_set.now = self.working_set.lease_now = rows[-1][-1]
         return [row[:-1] for row in rows]

@@ -28,7 +28,7 @@ from effectlog.store.rules.late_outcomes import (
     shortened,
     succeed,
 )
-from effectlog.store.rules.rate_limits import count
+from effectlog.store.rules.rate_limits import count, is_stopped
 from effectlog.store.rules.undo import keep_arguments
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     - ``CANCELLING``: the run is being cancelled, so it starts no new requests.
     - ``CHANGED``: the caller read an outdated row, or the effect is permanently settled.
     - ``UNAPPROVED``: a person must approve the request first.
-    - ``LATER``: the rate limit is reached. This is checked last, so that refused requests aren't counted.
+    - ``LATER``: a rate or a pause defers it. This is checked last, so that refused requests aren't counted.
 
     A refusal includes the effect's current row, which saves the caller a read.
     """
@@ -104,7 +104,8 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     effect.finished_at = None
     effect.error = None
     working_set.change_effect(effect)
-    return c.EffectStored(effect.copy())
+    probe = command.limit is not None and is_stopped(working_set, command.limit.name)
+    return c.EffectStored(effect.copy(), probe=probe)
 
 
 def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:

@@ -42,6 +42,9 @@ _RULES: Mapping[type, Callable[[WorkingSet, Any], c.Outcome]] = {
     c.Wake: children.wake_parent,
     c.CountLookUp: rate_limits.count_look_up,
     c.SlowDownAll: rate_limits.slow_down,
+    c.KeepLimit: rate_limits.keep,
+    c.PauseLimit: rate_limits.pause,
+    c.NoteOutage: rate_limits.note_outage,
     c.ForgetLimit: rate_limits.forget,
     c.Tick: schedules.tick,
     c.PutSchedules: schedules.put,
@@ -105,9 +108,11 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - a cas
                 found.awaited_by.add(command.run_id)
             case c.CountLookUp(limit):
                 rate_limits.need(found, limit)
-            case c.SlowDownAll(name):
-                found.limits[name] = True
-            case c.DealPlaces(name) | c.ForgetLimit(name):
+            case c.SlowDownAll() | c.PauseLimit() | c.NoteOutage() | c.ForgetLimit():
+                found.limits[command.name] = True
+            case c.KeepLimit(limit):
+                found.limits[limit.name] = True
+            case c.DealPlaces(name):
                 found.limits.setdefault(name, False)
             case c.Tick():
                 found.ticks.add(command.task)
@@ -132,6 +137,8 @@ def _need_to_end(found: RowsNeeded, command: c.EndAttempt) -> None:
     if command.wait is not None:
         found.ends.update(command.wait.runs)
         found.marks.update(_awaited_marks(run_id, command.wait))
+        if command.wait.stopped:
+            found.limits.setdefault(command.wait.key, False)
     if command.on_dead is not None:
         found.keys.add((command.on_dead.scope or "", command.on_dead.idempotency_key or ""))
         found.marks.add(undo.begun_id(run_id))

@@ -5,7 +5,7 @@
     waiting   TIMER: a sleep            its due time
     waiting   SIGNAL                    the signal (``mark``), or the deadline
     waiting   RESULT: other runs        the end of enough of them (``wake_parent``), or its due time
-    waiting   RATE: a rate limit        its slot
+    waiting   RATE: a rate limit        its slot, which the end of a pause brings forward
     waiting   DOUBT: a look-up          its due time, or the effect's resolution
 
 ``rest`` decides under the run's lock, so no wake-up is lost, whether it comes before, during or after
@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, WaitRow
+from effectlog.store.rules.rate_limits import is_stopped
 from effectlog.store.working_set import move_run
 
 if TYPE_CHECKING:
@@ -155,7 +156,8 @@ def _parked(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | Non
         return _parked_for_runs(working_set, run_id, wait)
     if wait.kind is MarkKind.RATE:
         turn = (working_set.now + wait.delay) // TOGETHER * TOGETHER
-        return WaitRow(wait.kind, wait.key, working_set.now, turn, lane=wait.lane)
+        resumed = wait.stopped and not is_stopped(working_set, wait.key)
+        return None if resumed else WaitRow(wait.kind, wait.key, working_set.now, turn, lane=wait.lane)
     if wait.kind is MarkKind.DOUBT:
         next_look_up = WaitRow(wait.kind, wait.key, working_set.now, working_set.now + wait.delay)
         return next_look_up if _is_unsettled(working_set, run_id, wait.key) else None

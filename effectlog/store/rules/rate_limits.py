@@ -6,6 +6,9 @@ slots have passed.
 
 The queue has lanes, and lower-numbered lanes go first. Times use the store's lease clock, which can't be
 adjusted in a single-machine store.
+
+A destination can request a pause, which nothing shortens. An operator or an outage *stops* it, which can end
+at any time. During an outage, one request is admitted after each pause: the *probe*.
 """
 
 from __future__ import annotations
@@ -24,6 +27,10 @@ URGENT, AGAIN, NEW = range(3)
 """The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others."""
 LONGEST_PAUSE = 3600.0
 """The longest pause, in seconds, that is honoured when a destination requests one."""
+FIRST_PROBE, RAREST_PROBE = 5.0, 300.0
+"""Bounds on the seconds between probes. Between them, a pause lasts half as long as the outage so far."""
+_WHILE_STOPPED = 1.0
+"""Seconds between slots during a stop. With closer slots, every parked run would wake for every probe."""
 _AFTER_A_PAUSE = 0.001
 """Seconds between slots if no rate is set."""
 _SOON = 1.0
@@ -42,14 +49,17 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     row = limits.get(limit.name)
     if row is None and not limit.interval:
         return None
-    row = _current(working_set, row or LimitRow(limit.name), limit)
+    was_stopped = row is not None and row.stopped
+    row = _current(working_set, limit)
     free = free_at(row)
     lane = URGENT if urgent else NEW
     ahead = row.places[: lane + 1] if limit.lane is None else row.places[: limit.lane]
     # If slot holders don't return, admit the current caller rather than waste capacity.
     wasted = now >= free + max(1, row.burst // 2) * row.interval
     if now >= free and (wasted or now >= max(ahead, default=0.0)):
-        if row.interval:
+        if row.down_since is not None:
+            _stop_until(row, now + min(max(FIRST_PROBE, (now - row.down_since) / 2), RAREST_PROBE))
+        if row.interval or was_stopped:
             row.full_at = max(row.full_at, now) + row.interval
             working_set.change_limit(row)
         return None
@@ -58,11 +68,15 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     at = _next_slot(row, lane)
     row.places[lane] = at
     working_set.change_limit(row)
-    return c.Turn(max(0.0, at - now), lane)
+    return c.Turn(max(0.0, at - now), lane, row.stopped)
 
 
 def _next_slot(row: LimitRow, lane: int) -> float:
-    return max(free_at(row), max(row.places[: lane + 1]) + (row.interval or _AFTER_A_PAUSE))
+    return max(free_at(row), max(row.places[: lane + 1]) + _between_slots(row))
+
+
+def _between_slots(row: LimitRow) -> float:
+    return max(row.interval, _WHILE_STOPPED) if row.stopped else row.interval or _AFTER_A_PAUSE
 
 
 def free_at(row: LimitRow) -> float:
@@ -70,31 +84,89 @@ def free_at(row: LimitRow) -> float:
     return max(row.full_at - (row.burst - 1) * row.interval - _ROUNDING, row.paused_until)
 
 
-def _current(working_set: WorkingSet, row: LimitRow, limit: c.Limit) -> LimitRow:
-    """Refresh the row: reset it after a reboot, and use the rate of the last process to open the store."""
-    now = working_set.lease_now
+def _current(working_set: WorkingSet, limit: c.Limit) -> LimitRow:
+    """Return the row, reset after a reboot, and with the rate of the last process to open the store."""
+    row, now = working_set.limits.get(limit.name) or LimitRow(limit.name), working_set.lease_now
     if row.clock != working_set.lease_clock:
         row.clock = working_set.lease_clock
-        row.full_at, row.paused_until, row.places = 0.0, 0.0, [0.0, 0.0, 0.0]
+        row.full_at, row.paused_until, row.places, row.down_since = 0.0, 0.0, [0.0, 0.0, 0.0], None
     if limit.interval and limit.since >= row.since:
         row.interval, row.burst, row.since = limit.interval, limit.burst, limit.since
     # Cap times that are impossibly far ahead: they were written before the clock was set back.
     row.full_at = min(row.full_at, now + row.burst * row.interval)
-    row.paused_until = min(row.paused_until, now + LONGEST_PAUSE)
+    # An earlier build changes only ``paused_until``: it raises it on request, and resets it after a reboot.
+    asked_until = row.paused_until if row.paused_until != row.stopped_until else row.asked_until
+    row.asked_until = min(asked_until, row.paused_until, now + LONGEST_PAUSE)
+    if row.paused_by is not None:
+        _stop_until(row, now + LONGEST_PAUSE)
+    else:
+        _stop_until(row, min(row.stopped_until, row.paused_until, now + RAREST_PROBE))
+    if not is_down(row, now):
+        row.down_since = None
     return row
+
+
+def _stop_until(row: LimitRow, until: float) -> None:
+    row.stopped_until, row.paused_until = until, max(until, row.asked_until)
+
+
+def is_down(row: LimitRow, now: float) -> bool:
+    """Whether the destination has an outage. An outage expires if no request comes to probe it."""
+    return row.down_since is not None and now < row.paused_until + RAREST_PROBE
+
+
+def is_stopped(working_set: WorkingSet, name: str) -> bool:
+    """Whether an operator or an outage stops the destination. A request that is admitted then is a probe."""
+    row = working_set.limits.get(name)
+    return row is not None and row.stopped
 
 
 def count_look_up(working_set: WorkingSet, command: c.CountLookUp) -> c.Outcome:
     """Count a look-up against the rate limit, or refuse it as ``LATER`` with a slot."""
-    turn = count(working_set, command.limit, urgent=True)
-    return c.Done() if turn is None else c.Refused(c.Refusal.LATER, turn=turn)
+    if (turn := count(working_set, command.limit, urgent=True)) is not None:
+        return c.Refused(c.Refusal.LATER, turn=turn)
+    return c.Probing() if is_stopped(working_set, command.limit.name) else c.Done()
 
 
 def slow_down(working_set: WorkingSet, command: c.SlowDownAll) -> c.Outcome:
     """Block new requests until the pause ends. If pauses overlap, the later end applies."""
-    limit = c.Limit(command.name)
-    row = _current(working_set, working_set.limits.get(command.name) or LimitRow(command.name), limit)
-    row.paused_until = max(row.paused_until, working_set.lease_now + min(command.seconds, LONGEST_PAUSE))
+    row = _current(working_set, c.Limit(command.name))
+    row.asked_until = max(row.asked_until, working_set.lease_now + min(command.seconds, LONGEST_PAUSE))
+    row.paused_until = max(row.paused_until, row.asked_until)
+    working_set.change_limit(row)
+    return c.Done()
+
+
+def pause(working_set: WorkingSet, command: c.PauseLimit) -> c.Outcome:
+    """Stop the destination for an operator, or resume it. Either replaces an outage's pause."""
+    row = _current(working_set, c.Limit(command.name))
+    row.paused_by, row.down_since = command.by, None
+    _stop_until(row, 0.0 if command.by is None else working_set.lease_now + LONGEST_PAUSE)
+    return _used(working_set, row)
+
+
+def note_outage(working_set: WorkingSet, command: c.NoteOutage) -> c.Outcome:
+    """Begin or end an outage's pause.
+
+    Refused as ``WRONG_STATE`` during an operator's pause, and if the store knows it already: requests that
+    were in flight fail late, and must not postpone the probe.
+    """
+    row, now = _current(working_set, c.Limit(command.name)), working_set.lease_now
+    if row.paused_by is not None or command.down == row.stopped:
+        return c.Refused(c.Refusal.WRONG_STATE)
+    row.down_since = now if command.down else None
+    _stop_until(row, now + FIRST_PROBE if command.down else 0.0)
+    return _used(working_set, row)
+
+
+def keep(working_set: WorkingSet, command: c.KeepLimit) -> c.Outcome:
+    """Store the rate limit as of now, so that operators see it and earlier builds keep obeying its pause."""
+    return _used(working_set, _current(working_set, command.limit))
+
+
+def _used(working_set: WorkingSet, row: LimitRow) -> c.Outcome:
+    """Store the row so that ``forget`` spares it. A ``full_at`` that has passed delays no request."""
+    row.full_at = max(row.full_at, working_set.lease_now)
     working_set.change_limit(row)
     return c.Done()
 
@@ -102,9 +174,9 @@ def slow_down(working_set: WorkingSet, command: c.SlowDownAll) -> c.Outcome:
 def forget(working_set: WorkingSet, command: c.ForgetLimit) -> c.Outcome:
     """Delete a long-unused rate limit, whose stored state would no longer delay any request."""
     row, now = working_set.limits.get(command.name), working_set.lease_now
-    if row is not None and (
-        row.clock != working_set.lease_clock or last_use(row) <= now - command.unused_for
-    ):
+    if row is None or row.paused_by is not None:
+        return c.Done()
+    if row.clock != working_set.lease_clock or last_use(row) <= now - command.unused_for:
         working_set.remove_limit(command.name)
     return c.Done()
 
@@ -123,11 +195,12 @@ def is_idle(row: LimitRow, now: float) -> bool:
 
 
 def dealt_at(working_set: WorkingSet, command: c.DealPlaces) -> float:
-    """Return the seconds between reassigned slots, or 0 if the rate limit is not idle."""
+    """Return the seconds between reassigned slots, or 0 if the parked runs keep theirs."""
     row = working_set.limits.get(command.name)
-    if row is None or row.clock != working_set.lease_clock or not is_idle(row, working_set.lease_now):
+    if row is None or row.clock != working_set.lease_clock:
         return 0.0
-    return row.interval or _AFTER_A_PAUSE
+    is_due = not row.stopped if command.resumed else is_idle(row, working_set.lease_now)
+    return _between_slots(row) if is_due else 0.0
 
 
 def put_last_places(

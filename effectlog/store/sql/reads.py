@@ -38,6 +38,7 @@ class SqlReads:
     """A SQL store's read methods. The store provides the attributes and the first four methods."""
 
     keeps_context = True
+    pauses_destinations = True
     _sql: Mapping[str, str]
     _placeholder: str
     """The format of a statement's nth parameter."""

@@ -380,12 +380,13 @@ def _error_columns(error: ErrorInfo | None) -> Columns:
 
 def _limit_columns(limit: LimitRow) -> Columns:
     rate = (limit.name, limit.interval, limit.burst, limit.since)
-    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places)
+    pauses = (limit.paused_by, limit.down_since, limit.stopped_until, limit.asked_until)
+    return (*rate, limit.clock, limit.full_at, limit.paused_until, *limit.places, *pauses)
 
 
 def limit_from(row: Sequence[Any]) -> LimitRow:
-    name, interval, burst, since, clock, full_at, paused_until, *places = row
-    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, places)
+    name, interval, burst, since, clock, full_at, paused_until, urgent, again, new, *pauses = row
+    return LimitRow(name, interval, burst, since, clock, full_at, paused_until, [urgent, again, new], *pauses)
 
 
 def _schedule_columns(s: ScheduleRow) -> Columns:

@@ -54,6 +54,7 @@ class SqlBatch(ABC):
                 return await self._purge(command)
             case c.DealPlaces():
                 if interval := limits.dealt_at(self.working_set, command):
+                    await self.flush()  # This batch may have parked a run.
                     await self.write("deal_places", name=command.name, now=now, interval=interval)
                     last = await self.fetch("last_places", name=command.name)
                     limits.put_last_places(self.working_set, command, last)

@@ -14,7 +14,8 @@ run_id, effect_key, name, operation_id, fingerprints, policy, state, version,
 task, expression, timezone, missed, overlap, next_at, last_at, last_run, skipped, paused, aliases
 
 -- include: limit_columns
-name, interval, burst, since, clock, full_at, paused_until, urgent_at, again_at, new_at
+name, interval, burst, since, clock, full_at, paused_until, urgent_at, again_at, new_at,
+paused_by, down_since, stopped_until, asked_until
 
 -- name: load_runs
 SELECT {run_columns}
@@ -453,11 +454,12 @@ SELECT {limit_columns} FROM effectlog_limits ORDER BY name;
 SELECT {limit_columns} FROM effectlog_limits WHERE name IN (SELECT value FROM json_each(?));
 
 -- name: save_limit
-INSERT INTO effectlog_limits ({limit_columns}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+INSERT INTO effectlog_limits ({limit_columns}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)
 ON CONFLICT (name) DO UPDATE SET
     interval = excluded.interval, burst = excluded.burst, since = excluded.since, clock = excluded.clock,
     full_at = excluded.full_at, paused_until = excluded.paused_until, urgent_at = excluded.urgent_at,
-    again_at = excluded.again_at, new_at = excluded.new_at;
+    again_at = excluded.again_at, new_at = excluded.new_at, paused_by = excluded.paused_by,
+    down_since = excluded.down_since, stopped_until = excluded.stopped_until, asked_until = excluded.asked_until;
 
 -- name: remove_limit
 DELETE FROM effectlog_limits WHERE name IN (VALUES (?));

@@ -32,14 +32,18 @@ HONOURED_FOR = 86_400.0
 
 def limit_of(state: CallState, contract: Destination) -> c.Limit:
     """Return the rate limit that the call's next request counts against."""
-    name, rate = contract.limit_name, contract.rate
     waited = state.attempt.run.row.waited
-    if waited is not None and waited.key == name:
+    if waited is not None and waited.key == contract.limit_name:
         state.attempt.run.row.waited = None  # A slot covers only one request.
         state.lane = waited.lane
-    if rate is None:
-        return c.Limit(name, lane=state.lane)
-    return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane)
+    return declared_limit(contract, state.lane)
+
+
+def declared_limit(contract: Destination, lane: int | None = None) -> c.Limit:
+    name, rate = contract.limit_name, contract.rate
+    return (
+        c.Limit(name, lane=lane) if rate is None else c.Limit(name, rate.interval, rate.burst, _SINCE, lane)
+    )
 
 
 async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
