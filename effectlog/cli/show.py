@@ -15,7 +15,6 @@ from effectlog._base.error_info import is_final
 from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog._base.printable import (
     ago,
-    awaited,
     effect_command,
     effect_state,
     error_text,
@@ -37,7 +36,7 @@ from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps, jsonable, run_summary
 from effectlog._core.runs.run import failed_runs
 from effectlog._core.telemetry import trace_id_of
-from effectlog._tools.doctor.run_notes import notes_about
+from effectlog._tools.doctor.run_notes import notes_about, wait_of
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
 from effectlog.cli.options import module_option, watch_option
@@ -45,7 +44,7 @@ from effectlog.cli.output import Column, short_id, table, width
 from effectlog.store.rows import StoredDoubt
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from effectlog._base.model import (
         AttemptRecord,
@@ -94,17 +93,17 @@ def show(
         rows = {row.key: StoredDoubt(stored.row, row) for row in stored.effects}
         open_ones = [rows[effect.key] for effect in record.effects if effect.in_doubt]
         doubts = [doubt_record(doubt, service) for doubt in open_ones]
-        held = await service.held_among(stored.awaited)
+        wait = await wait_of(service, record, short_id)
         failed = [named, *failed_runs(record.error)] if record.dead_letter else []
         now = await _now(service, named, record)
         undo = await progress_of(service, stored)
         since = None if undo else await aftermath_of(service, failed)
-        around = _RunContext(held, now, trace_id_of(stored), since, undo)
+        around = _RunContext(wait, now, trace_id_of(stored), since, undo)
         open_to_answers = [row for row in stored.effects if row.unsettled or row.value_missing]
         effects = [(record.task, row.name) for row in open_to_answers]
         commands = await suggested(log, effects, cli.pasteable_store(), modules)
         text = _described(record, stored, doubts, commands, around, whole=whole)
-        return View(text, (stored, held, undo), final=ended)
+        return View(text, (stored, wait, undo), final=ended)
 
     cli.show(look, watch=watch)
 
@@ -138,8 +137,8 @@ _TRACEBACK_LINES = 20
 class _RunContext(Struct, frozen=True):
     """Information about a run that is not part of its record."""
 
-    held: Mapping[str, Sequence[str]]
-    """The held runs that this run awaits, each mapped to its effects in doubt."""
+    wait: str
+    """What the run waits for, if it is parked."""
     now: str
     """The reason the run is not executing, or the worker executing it. Empty if neither applies."""
     trace: str | None
@@ -179,6 +178,7 @@ def _described(
             f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
         )
     elif record.dead_letter and not doubts and around.undo is None:
+        parts.append(f"to dismiss it, which deletes it:\n    effectlog erase {record.id}{commands.store}")
         parts.append(_another_round(record, commands.store))
     return "\n\n".join(parts)
 
@@ -238,11 +238,7 @@ def _head(record: RunRecord, around: _RunContext) -> Iterator[str]:
         ("created", f"{moment(record.created_at)} ({ago(record.created_at)})"),
         ("due", f"{moment(record.due_at)} ({ago(record.due_at)})" if record.state == "pending" else None),
         ("now", around.now),
-        (
-            "waits for",
-            record.waiting
-            and f"{awaited(record.waiting, around.held, short_id)} (since {ago(record.waiting.since)})",
-        ),
+        ("waits for", record.waiting and f"{around.wait} (since {ago(record.waiting.since)})"),
         ("finished", record.finished_at and f"{moment(record.finished_at)} ({ago(record.finished_at)})"),
     ]
     for name, fact in facts:

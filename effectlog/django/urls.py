@@ -12,6 +12,7 @@ from django.views.decorators.csrf import csrf_exempt
 
 from effectlog.django.project import get_log, setting
 from effectlog.ui.access import awaited
+from effectlog.ui.app import asgi
 from effectlog.ui.embedded import answer
 
 
@@ -28,7 +29,8 @@ def _page(request: Any, rest: str) -> HttpResponse:
     user = request.user.get_username()
     headers = {**request.headers, "Host": request.get_host()}
     sent = request.method, request.path, rest, request.GET.urlencode(), headers, request.body
-    return HttpResponse(**async_to_sync(answer)(get_log(), who, *sent))
+    page = asgi(get_log(), who, extra_actions=setting("EXTRA_ACTIONS", ()))
+    return HttpResponse(**async_to_sync(answer)(page, *sent))
 
 
 app_name = "effectlog"  # ATOMIC_REQUESTS would lock the page's decisions out of a shared SQLite file.

@@ -123,9 +123,11 @@ name                              instrument    unit        attributes          
 ``effectlog.doubt.oldest_age``    gauge         s           store                            age of the oldest doubt
 ``effectlog.questions.open``      gauge         {question}  store                            open approval questions
 ``effectlog.question.oldest_age`` gauge         s           store                            age of the oldest question
+``effectlog.destinations.paused`` gauge         {pause}     store, destination, reason       1 if paused, otherwise 0
 ================================= ============= =========== ================================ ==========================
 
 Attribute names have the prefix ``effectlog.``, as in ``effectlog.task``; state is ``effectlog.run.state``.
+A pause's reason is ``manual`` or ``automatic``, and its destination is the name of the rate limit.
 
 A takeover's reason is ``expired`` (the lease expired), ``process dead`` (the operating system reported the
 owner dead before that) or ``released`` (the owner shut down). The time of a process's death is unknown, so

@@ -44,12 +44,17 @@ class Action(StrEnum):
     RETRY = "retry"
     CANCEL = "cancel"
     PAUSE = "pause"
+    PAUSE_DESTINATION = "pause_destination"
+    ERASE = "erase"
 
+
+EXTRA_ACTIONS = frozenset({Action.PAUSE_DESTINATION, Action.ERASE})
+"""Actions that are off by default, because an ``authorize`` written before them may allow everything."""
 
 Authorize: TypeAlias = "Callable[[Request, str, str], str | Awaitable[str | None] | None]"
 """``authorize(request, action, name)`` returns the user name to store with decisions, or None to deny.
 
-``name`` is the name of the effect or task, or empty if the action applies to all effects or tasks.
+``name`` is the name of the effect, task or rate limit, or empty if the action applies to all of them.
 """
 
 
@@ -66,9 +71,12 @@ class Visitor:
     def __init__(self, request: Request) -> None:
         self._request = request
         self._authorize: Authorize = request.app.state.authorize
+        self._off: frozenset[Action] = request.app.state.switched_off
 
     async def name_for(self, action: Action, name: str = "") -> str | None:
         """Return the visitor's name if the action is allowed, otherwise None."""
+        if action in self._off:
+            return None
         who: str | None = await awaited(self._authorize(self._request, action.value, name))
         return who
 
@@ -84,7 +92,7 @@ class Visitor:
         """Return the visitor's name, or raise HTTPException 403 if the action is not allowed."""
         if who := await self.name_for(action, name):
             return who
-        raise _refusal(action, name)
+        raise self._refusal(action, name)
 
     async def run(self, run_id: str) -> StoredRun:
         """Load a run. The caller must still check the visitor's permissions for that run.
@@ -105,12 +113,14 @@ class Visitor:
         if not await self.may(Action.LOOK, run.row.task):
             await self.require(Action.LOOK)
             raise not_found(run.row.id)
-        raise _refusal(action, name)
+        raise self._refusal(action, name)
 
-
-def _refusal(action: Action, name: str) -> HTTPException:
-    what = f" {name}" if name else ""
-    return HTTPException(403, f"You may not {action.value}{what} here.")
+    def _refusal(self, action: Action, name: str) -> HTTPException:
+        if action in self._off:
+            how = "extra_actions= of asgi(), or EXTRA_ACTIONS in Django's settings.EFFECTLOG"
+            return HTTPException(403, f"The action {action.value} is off. To offer it, add it to {how}.")
+        what = f" {name}" if name else ""
+        return HTTPException(403, f"You may not {action.value.replace('_', ' ')}{what} here.")
 
 
 # --- Headers and origin -------------------------------------------------------------------------------------

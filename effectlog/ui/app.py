@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -11,9 +12,9 @@ from starlette.middleware import Middleware
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 
-from effectlog.errors import EffectLogError, RunNotFound
+from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.ui import decisions, one_run, overview, runs
-from effectlog.ui.access import Action, Guard
+from effectlog.ui.access import EXTRA_ACTIONS, Action, Guard
 from effectlog.ui.render import page
 
 if TYPE_CHECKING:
@@ -30,6 +31,8 @@ _ROUTES = [
     Route("/doubts", decisions.doubts),
     Route("/workers", overview.workers),
     Route("/limits", overview.limits),
+    Route("/limits/pause", overview.switch_destination, methods=_FORM),
+    Route("/limits/resume", overview.switch_destination, methods=_FORM),
     Route("/schedules", overview.schedules),
     Route("/schedules/pause/{task:path}", partial(overview.switch, act="pause"), methods=_FORM, name="pause"),
     Route(
@@ -46,7 +49,7 @@ _ROUTES = [
 ]
 
 
-def asgi(log: EffectLog, authorize: Authorize) -> Starlette:
+def asgi(log: EffectLog, authorize: Authorize, *, extra_actions: Collection[str] = ()) -> Starlette:
     """Return an ASGI application that serves the web page for this log.
 
     Mount it in an application that has opened the log: ``app.mount("/effectlog", asgi(log, authorize=who))``.
@@ -56,8 +59,15 @@ def asgi(log: EffectLog, authorize: Authorize) -> Starlette:
     ``resolve``, ``retry``, ``cancel`` and ``pause``. ``name`` is the name of the effect or task, or empty if
     the action applies to all of them.
 
+    The actions ``erase`` and ``pause_destination`` (``name`` is the rate limit's) are off, whatever ``who``
+    returns, unless ``extra_actions`` lists them. Any other entry raises ConfigurationError.
+
     The application never opens or migrates the store. It has no sessions, so several processes can serve it.
     """
+    if not isinstance(extra_actions, Collection) or not EXTRA_ACTIONS.issuperset(extra_actions):
+        raise ConfigurationError(
+            f"the page's extra actions must be a list of 'erase' or 'pause_destination', not {extra_actions!r}"
+        )
     app = Starlette(
         routes=_ROUTES,
         middleware=[Middleware(Guard)],
@@ -65,6 +75,7 @@ def asgi(log: EffectLog, authorize: Authorize) -> Starlette:
     )
     app.state.log = log
     app.state.authorize = authorize
+    app.state.switched_off = EXTRA_ACTIONS.difference(extra_actions)
     return app
 
 

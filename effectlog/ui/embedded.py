@@ -7,26 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 from starlette.datastructures import Headers
 
-from effectlog.ui.app import asgi
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from starlette.types import Message
-
-    from effectlog.log import EffectLog
-    from effectlog.ui.access import Authorize
+    from starlette.types import ASGIApp, Message
 
 
 async def answer(
-    log: EffectLog,
-    authorize: Authorize,
-    method: str,
-    path: str,
-    rest: str,
-    query: str,
-    headers: Mapping[str, str],
-    body: bytes,
+    page: ASGIApp, method: str, path: str, rest: str, query: str, headers: Mapping[str, str], body: bytes
 ) -> dict[str, Any]:
     """Return ``content``, ``status`` and ``headers``. ``rest`` is the part of ``path`` below the mount."""
     incoming: asyncio.Queue[Message] = asyncio.Queue()
@@ -44,7 +32,7 @@ async def answer(
         "query_string": query.encode(),
         "headers": [(name.lower().encode(), value.encode()) for name, value in headers.items()],
     }
-    await asgi(log, authorize)(scope, incoming.get, send)
+    await page(scope, incoming.get, send)
     start, *chunks = sent
     content = b"".join(chunk.get("body", b"") for chunk in chunks)
     return {"content": content, "status": start["status"], "headers": dict(Headers(raw=start["headers"]))}

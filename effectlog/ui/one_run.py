@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog._base.error_info import is_final
 from effectlog._base.model import MarkKind, RunState
-from effectlog._base.printable import ONLY_REPLAYED, ago, awaited, effect_state, listed, totals
+from effectlog._base.printable import ONLY_REPLAYED, ago, effect_state, listed, totals
 from effectlog._core.features.children.tree import above, below
 from effectlog._core.features.undo.request import progress_of
 from effectlog._tools.doctor.examination import known_tasks, workers_of
-from effectlog._tools.doctor.run_notes import notes_about
+from effectlog._tools.doctor.run_notes import notes_about, wait_of
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.render import page
 
@@ -70,8 +70,7 @@ async def one_run(request: Request) -> Response:
 async def _why_it_waits(log: RunService, run: RunRecord) -> str:
     """Explain why no worker is executing the run. Return an empty string if it is running or has ended."""
     if run.state is RunState.WAITING and run.waiting is not None:
-        held = await log.held_among(run.waiting.run_ids)
-        text = f"It waits for {awaited(run.waiting, held)}. No worker executes it meanwhile."
+        text = f"It waits for {await wait_of(log, run)}. No worker executes it meanwhile."
         if run.waiting.kind is not MarkKind.SIGNAL:
             return text
         return f"{text} Your application sends that signal; if it got lost, 'effectlog show' has the command."

@@ -11,10 +11,10 @@ from starlette.exceptions import HTTPException
 from effectlog._base.error_info import is_final
 from effectlog._base.model import RunState, error_path
 from effectlog._core.runs.records import folded
-from effectlog._tools.doctor.examination import about_unreadable, known_tasks, unreadable, workers_of
+from effectlog._tools.doctor.examination import about_unreadable, known_tasks, pauses, unreadable, workers_of
 from effectlog.clock import utc
 from effectlog.store.protocol import FailureRow, RunFilter
-from effectlog.ui.access import Action, Visitor, digest
+from effectlog.ui.access import Action, Visitor, digest, fields
 from effectlog.ui.render import page, redirect
 
 if TYPE_CHECKING:
@@ -60,6 +60,7 @@ async def needs_you(request: Request) -> Response:
         permanent={cause.id for cause in dead[:_CAUSES] if await _is_permanent(log.run_service, cause)},
         more_causes=len(dead) - _CAUSES,
         unserved=unserved,
+        paused=await pauses(log.run_service),
         states=counts,
         most=MOST,
         may_resolve=await visitor.may_each(Action.RESOLVE, [d.effect.name for d in doubts[:_DOUBTS]]),
@@ -77,9 +78,33 @@ async def workers(request: Request) -> Response:
 
 async def limits(request: Request) -> Response:
     """List each destination's rate limit and the time at which its next request may start."""
-    await Visitor(request).require(Action.LOOK)
+    visitor = Visitor(request)
+    await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log
-    return page(request, "limits.html", limits=await log.list_limits())
+    found = await log.list_limits()
+    may_pause = await visitor.may_each(Action.PAUSE_DESTINATION, [limit.name for limit in found])
+    return page(request, "limits.html", limits=found, may_pause=may_pause)
+
+
+async def switch_destination(request: Request) -> Response:
+    """Ask for confirmation on GET. On POST, pause or resume the destination if it is still as shown."""
+    log: EffectLog = request.app.state.log
+    visitor, act = Visitor(request), request.url.path.rpartition("/")[2]
+    await visitor.require(Action.LOOK)
+    limit = {digest(one.name): one for one in await log.list_limits()}.get(request.query_params.get("id", ""))
+    if limit is None:
+        raise HTTPException(404, "The store has no such destination. Choose one on the page Limits.")
+    who = await visitor.require(Action.PAUSE_DESTINATION, limit.name)
+    seen = digest(limit.paused_by or "")
+    if request.method != "POST":
+        return page(request, "act_on_limit.html", act=act, limit=limit, seen=seen)
+    if (await fields(request)).get("seen") != seen:
+        change = f"paused by {limit.paused_by}" if limit.paused_by else "resumed"
+        raise HTTPException(409, f"{limit.name} was {change} since you looked. Nothing was done.")
+    await (
+        log.pause_destination(limit.name, by=who) if act == "pause" else log.resume_destination(limit.name)
+    )
+    return redirect(request, "/limits")
 
 
 async def schedules(request: Request) -> Response:

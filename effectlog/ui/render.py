@@ -12,7 +12,6 @@ from starlette.responses import HTMLResponse, RedirectResponse
 
 from effectlog._base.printable import (
     ago,
-    awaited,
     counted,
     effect_state,
     error_text,
@@ -23,6 +22,7 @@ from effectlog._base.printable import (
 )
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
+from effectlog.ui.access import digest
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -62,7 +62,7 @@ _PAGES.filters |= {
     "pace": pace,
     "span": span,
     "value": _value,
-    "awaited": awaited,
+    "digest": digest,
     "effect_state": effect_state,
     "error_text": error_text,
     "counted": counted,

@@ -18,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse
 
 from effectlog.ui import _lacks_extra
-from effectlog.ui.access import Action
+from effectlog.ui.access import EXTRA_ACTIONS, Action
 from effectlog.ui.app import asgi
 
 try:
@@ -103,7 +103,9 @@ async def serve(
     if not read_only:
         allowed |= set(Action) - {Action.VALUES}
     with socket.create_server(("127.0.0.1", port)) as listening:
-        page = asgi(log, lambda _, action, __: who if action in allowed else None)
+        page = asgi(
+            log, lambda _, action, __: who if action in allowed else None, extra_actions=EXTRA_ACTIONS
+        )
         login = _Login(page, listening.getsockname()[1])
         config = uvicorn.Config(login, access_log=False, log_level="warning", lifespan="off")
         ready(login.address)

@@ -35,6 +35,7 @@ from django.test import Client, override_settings
 from django.urls import path
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task
+from effectlog.ui import asgi
 from effectlog.ui.embedded import answer
 
 OURS = "effectlog.django.mail.EmailBackend"
@@ -260,7 +261,7 @@ def test_a_doubt_shows_the_message_id(log, store, server, headers):
     assert sent in held
     for rest in ("", f"runs/{doubt.run_id}/resolve"):
         query, host = f"effect={doubt.effect.operation_id}" if rest else "", {"Host": "localhost"}
-        page = asyncio.run(answer(log, lambda *_: "ann", "GET", f"/{rest}", rest, query, host, b""))
+        page = asyncio.run(answer(asgi(log, lambda *_: "ann"), "GET", f"/{rest}", rest, query, host, b""))
         assert escape(sent) in page["content"].decode()
     if headers:
         command = [sys.executable, "-m", "effectlog", "doubts", "--store", store]

@@ -83,6 +83,7 @@ async def shown(folder: Path) -> dict[str, set[str]]:
                 await log.run(sells, "a")
             with pytest.raises(RunHeld):
                 await log.run(mails, "b")
+            await log.pause_destination(STRIPE, by="ann")
             text = counts.text("")[1].decode()
         finally:
             counts.end()
@@ -125,7 +126,13 @@ async def test_nothing_that_is_counted_is_left_off_the_board(tmp_path: Path) -> 
 DEPLOYMENT = Path(__file__).parents[2] / "docs" / "deployment.md"
 PROMTOOL = shutil.which("promtool")
 BY = 'instance="a",job="shop-worker"'
+DOWN, PAUSED = (
+    f'effectlog_destinations_paused{{{BY},destination="bank",reason="{reason}"}}'
+    for reason in ("automatic", "manual")
+)
 QUIET = {
+    DOWN: "0x200",
+    PAUSED: "0x200",
     f"up{{{BY}}}": "1x200",
     f"effectlog_worker_ready{{{BY}}}": "1x200",
     f'effectlog_attempts_total{{{BY},task="mail",outcome="succeeded"}}': "0x200",
@@ -201,6 +208,10 @@ NIGHTS: dict[str, tuple[dict[str, str], int, set[str]]] = {
     "a question for ten minutes": (but(effectlog_question=GROWS), 41, set()),
     "a question that nobody reads": (but(effectlog_question=GROWS), 95, {"QuestionsWait"}),
     "a doubt that needs a person": (but(effectlog_doubts="0x30 1x170"), 33, {"DoubtsNeedAPerson"}),
+    "an outage without dead letters": (QUIET | {DOWN: "0x30 1x170"}, 34, {"DestinationIsDown"}),
+    "an outage of a minute": (QUIET | {DOWN: "0x30 1 1 0x160"}, 32, set()),
+    "a pause for maintenance": (QUIET | {PAUSED: "0x30 1x170"}, 60, set()),
+    "a forgotten pause": (QUIET | {PAUSED: "0x30 1x170"}, 95, {"DestinationStaysPaused"}),
     "a worker of two is gone": (
         QUIET | {'up{instance="b",job="shop-worker"}': "1x30 0x170"},
         45,

@@ -83,8 +83,8 @@ async def desk(log: EffectLog) -> AsyncIterator[Callable[..., httpx.AsyncClient]
     """Opens the page without a browser; ``who`` is asked as an application's own ``authorize`` is."""
     async with AsyncExitStack() as stack:
 
-        def opened(who: Any = lambda *_: "ann", **headers: str) -> httpx.AsyncClient:
-            transport = httpx.ASGITransport(asgi(log, who))
+        def opened(who: Any = lambda *_: "ann", extra_actions: Any = (), **headers: str) -> httpx.AsyncClient:
+            transport = httpx.ASGITransport(asgi(log, who, extra_actions=extra_actions))
             sent = {"Sec-Fetch-Site": "same-origin"} | headers
             client = httpx.AsyncClient(transport=transport, base_url="http://shop", headers=sent)
             stack.push_async_callback(client.aclose)

@@ -89,6 +89,13 @@ def _oldest_question(store: OpenStore, fresh: float) -> Values:
         yield found.oldest, {}
 
 
+def _paused(store: OpenStore, fresh: float) -> Values:
+    """Yield 1 or 0 for each destination and each reason to pause it."""
+    for name, found in (store.pauses(fresh) or {}).items():
+        for reason in ("manual", "automatic"):
+            yield int(found == reason), {"destination": name, "reason": reason}
+
+
 def _callback(gauge: Gauge) -> Callable[[CallbackOptions], Iterable[Observation]]:
     """Return an OpenTelemetry callback that reads the gauge for every open store."""
 
@@ -143,6 +150,7 @@ GAUGES = {
     "effectlog.doubt.oldest_age": ("s", "Age of the oldest effect in doubt", _oldest_doubt),
     "effectlog.questions.open": ("{question}", "Questions that a person can answer", _open_questions),
     "effectlog.question.oldest_age": ("s", "Age of the oldest open question", _oldest_question),
+    "effectlog.destinations.paused": ("{pause}", "Whether a destination is paused", _paused),
 }
 _PROCESSING = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5, 10)
 """The histogram buckets that the semantic conventions specify for ``messaging.process.duration``."""

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from effectlog.errors import EffectLogError
 from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.rules.approvals import is_open
+from effectlog.store.rules.rate_limits import is_down
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -72,6 +73,7 @@ class OpenStore:
         self._backlog = SharedRead(lambda: call(_backlog(reads)))
         self._parked = SharedRead(lambda: call(reads.parked()))
         self._questions = SharedRead(lambda: call(_questions(reads)))
+        self._pauses = SharedRead(lambda: call(_pauses(store)))
 
     def backlog(self, fresh: float) -> Backlog | None:
         """Return counts and ages, cached for at least ``fresh`` seconds, or None if the read fails."""
@@ -84,9 +86,13 @@ class OpenStore:
     def questions(self, fresh: float) -> Questions | None:
         return self._result_of(self._questions, fresh)
 
+    def pauses(self, fresh: float) -> dict[str, str] | None:
+        """Return why each destination is paused: ``manual``, ``automatic``, or "" if it is not."""
+        return self._result_of(self._pauses, fresh)
+
     def _result_of(self, wanted: SharedRead[T], fresh: float) -> T | None:
-        # Start all three reads together, so that a hanging store costs one timeout instead of three.
-        for read in (self._backlog, self._parked, self._questions):
+        # Start all reads together, so that a hanging store costs only one timeout.
+        for read in (self._backlog, self._parked, self._questions, self._pauses):
             read.latest(_kept_for(read, fresh))
         left = wanted.began_at + PATIENCE - time.monotonic()
         with suppress(EffectLogError, TimeoutError, CancelledError):
@@ -106,6 +112,14 @@ async def _backlog(reads: OptionalReads) -> Backlog:
         if not schedule.paused:
             due[schedule.task] = max(due.get(schedule.task, 0.0), now - schedule.next_at)
     return replace(found, due=due)
+
+
+async def _pauses(store: Store) -> dict[str, str]:
+    found = {}
+    for row in await store.limits():
+        now = store.clock.monotonic() if row.clock == store.clock.identity else store.clock.wall()
+        found[row.name] = "manual" if row.paused_by else "automatic" if is_down(row, now) else ""
+    return found
 
 
 async def _questions(reads: OptionalReads) -> Questions | None:

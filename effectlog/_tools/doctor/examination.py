@@ -12,6 +12,7 @@ from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_re
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog._core.features.children.tree import aftermath_among
 from effectlog._core.features.children.wait import any_ring
+from effectlog._core.features.limits.upkeep import list_limits
 from effectlog._core.features.undo.request import undos_of
 from effectlog._core.runs.records import run_summary
 from effectlog._core.worker.maintenance import SILENT_AFTER
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator, Sequence
     from datetime import datetime, timedelta
 
-    from effectlog._base.model import RunSummary
+    from effectlog._base.model import LimitRecord, RunSummary
     from effectlog._core.runs.service import RunService
     from effectlog.store.rows import StoredDoubt
 
@@ -122,6 +123,7 @@ class Health:
     """The number of the newest dead letters whose undo has begun."""
     aftermath: str | None = None
     """Describes the effects of ``on_dead=`` runs for recent dead letters. A retry ignores these effects."""
+    paused_destinations: tuple[LimitRecord, ...] = ()
     problems: list[str] = field(default_factory=list)
 
     @property
@@ -193,10 +195,16 @@ async def examine(log: RunService, since: timedelta) -> Health:
         unserved_schedules=tuple(row.task for row in schedules if row.task not in known),
         paused=tuple(row.task for row in all_schedules if row.paused),
         schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
+        paused_destinations=await pauses(log),
     )
     final = await _count_final(log, failed_after) if dead_letters else 0
     found.problems.extend(problems(found, now, _since_option(since), final))
     return found
+
+
+async def pauses(log: RunService) -> tuple[LimitRecord, ...]:
+    """Return the destinations that an operator or an outage has paused. A ``Retry-After`` needs no person."""
+    return tuple(limit for limit in await list_limits(log.engine) if limit.paused_by or limit.down_since)
 
 
 async def _count_undone(log: RunService, failed_after: float) -> int:
@@ -377,6 +385,7 @@ def problems(found: Health, now: float, since: str = "7d", final: int = 0) -> li
     ``now`` is the store's wall-clock time. ``since`` is the maximum age of dead letters, such as ``7d``.
     """
     noted = [
+        *map(_pause, found.paused_destinations),
         _held(found),
         _stuck(found),
         about_unreadable(found.unreadable),
@@ -394,6 +403,17 @@ def problems(found: Health, now: float, since: str = "7d", final: int = 0) -> li
     noted += [_foreign_lock(row) for row in found.store.get("turns_of_strangers", [])]
     noted += [_transaction(row) for row in found.store.get("open_transactions", [])]
     return [problem for problem in noted if problem]
+
+
+def _pause(limit: LimitRecord) -> str:
+    runs = "runs that need it wait ('effectlog runs --state waiting')"
+    if limit.paused_by:
+        resume = f"effectlog resume --destination {shell_word(limit.name)}"
+        return f"destination {limit.name} is paused by {limit.paused_by}: {runs} until '{resume}'"
+    return (
+        f"destination {limit.name} is paused automatically, down since {moment(limit.down_since)}: {runs} "
+        "until it answers a probe. Check the provider and the network, and leave the workers running"
+    )
 
 
 def _held(found: Health) -> str:
@@ -416,7 +436,8 @@ def _dead_letters(found: Health, since: str, final: int) -> str:
         return ""
     tasks = ", ".join(f"{task} ({number})" for task, number in found.dead_letters.items())
     text = (
-        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why; fix the "
+        f"{counted(count, 'dead letter')}: {tasks}: 'effectlog runs --state failed' shows why, and "
+        "'effectlog erase RUN' dismisses one; fix the "
         f"cause, then 'effectlog retry --state failed --since {since}' tries them again: "
         f"{sent_by_retry(found.dead_in_doubt)}"
     )

@@ -5,16 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from effectlog._base.model import UNREADABLE_HERE, RunState
-from effectlog._base.printable import ago, awaited, counted, error_text
+from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
+from effectlog._base.printable import ago, awaited, counted, error_text, moment
 from effectlog._core.features.undo.request import state_in_words, undos_of
 from effectlog._core.runs.records import doubts, run_summary
-from effectlog._tools.doctor.examination import known_tasks, slot_usage, workers_of
+from effectlog._tools.doctor.examination import known_tasks, pauses, slot_usage, workers_of
 from effectlog.clock import utc
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from effectlog._base.model import LimitRecord, RunRecord, Waiting
     from effectlog._core.runs.service import RunService
     from effectlog._tools.doctor.examination import SlotUsage
     from effectlog.store.rows import StoredSummary
@@ -32,7 +33,20 @@ async def notes_about(
     slots = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
     undos = await undos_of(service, (run.row for run in runs))
     undone = {run_id: state_in_words(undo.row.state) for run_id, undo in undos.items()}
-    return Notes(gone, held, known, slots, undone, now, short)
+    parked = any(run.row.waiting and run.row.waiting.kind is MarkKind.RATE for run in runs)
+    paused = {limit.name: _pause(limit) for limit in await pauses(service)} if parked else {}
+    return Notes(gone, held, known, slots, undone, paused, now, short)
+
+
+async def wait_of(service: RunService, run: RunRecord, short: Callable[[str], str] = str) -> str:
+    """Describe what one run waits for, or return "" if it is not parked."""
+    if run.waiting is None:
+        return ""
+    return (await notes_about(service, [await service.summary(run.id)], short)).awaited(run.waiting)
+
+
+def _pause(limit: LimitRecord) -> str:
+    return f"paused by {limit.paused_by}" if limit.paused_by else f"down since {moment(limit.down_since)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +63,8 @@ class Notes:
     """The slot usage of each task that has a due run in the list."""
     undone: Mapping[str, str]
     """How far the undo is, for each listed run that has one."""
+    paused: Mapping[str, str]
+    """Why each paused destination is paused."""
     now: float = field(compare=False)
     """The wall-clock time at which this data was read."""
     short: Callable[[str], str]
@@ -69,8 +85,14 @@ class Notes:
             return self.why_not_begun(run) + (f", after {error}" if error else "")
         if summary.waiting is not None:
             served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
-            return f"waits for {awaited(summary.waiting, self.held, self.short)}{served}"
+            return f"waits for {self.awaited(summary.waiting)}{served}"
         return "; ".join(filter(None, (self.undone.get(run.row.id), error)))
+
+    def awaited(self, waiting: Waiting) -> str:
+        """Describe a wait. During a pause, the run's slot is not when its request will go out."""
+        if waiting.kind is MarkKind.RATE and waiting.key in self.paused:
+            return f"the paused destination {waiting.key}, {self.paused[waiting.key]}"
+        return awaited(waiting, self.held, self.short)
 
     def why_not_begun(self, run: StoredSummary) -> str:
         """Describe whether a pending run is waiting for a worker, its due time, or a slot."""
