@@ -744,9 +744,12 @@ class EffectLog:
 
     # --- Rate limits and schedules --------------------------------------------------------------------------
 
-    async def list_limits(self) -> list[LimitRecord]:
-        """Return the rate limits, sorted by name, of destinations with a worker, a rate or a pause."""
-        return await list_limits(self._engine)
+    async def list_limits(self, *, unused: bool = False) -> list[LimitRecord]:
+        """Return the rate limits, sorted by name, of destinations with a rate, a pause or ``pause_after=``.
+
+        ``unused`` adds all other destinations that workers declare. A rate is stored with its first request.
+        """
+        return await list_limits(self._engine, unused=unused)
 
     async def pause_destination(self, destination: Destination | str, *, by: str) -> None:
         """Stop all requests and look-ups to a destination until it is resumed; durable on return.
@@ -754,7 +757,7 @@ class EffectLog:
         Requests in flight finish. Runs that need the destination wait, and use no attempt.
 
         Args:
-            destination: a contract, or the name of its rate limit, as in ``list_limits``.
+            destination: a contract, or the name of its rate limit, as ``effectlog limits`` prints it.
             by: the operator's name, which is stored with the pause.
 
         Raises:

@@ -1,12 +1,10 @@
-"""The commands ``schedules``, ``pause`` and ``resume``."""
+"""The command ``schedules``."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-import click
-
-from effectlog._base.printable import ago, counted, moment, one_line
+from effectlog._base.printable import ago, counted, moment
 from effectlog._core.runs.records import dumps
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.output import Column, echo, short_id, table
@@ -49,25 +47,3 @@ def _last_run(schedule: ScheduleRecord) -> str:
         return ""
     skipped = f", {counted(schedule.skipped, 'tick')} skipped for it" if schedule.skipped else ""
     return f"{short_id(schedule.last_run)} {schedule.last_state or 'purged'}{skipped}"
-
-
-@command
-@click.argument("task", metavar="TASK")
-def pause(cli: Invocation, task: str) -> None:
-    """Pause a task's schedule, so that it creates no runs until it is resumed.
-
-    The schedule stays paused across deployments. Existing runs are not affected.
-    """
-    cli.write(lambda log: log.pause(task))
-    cli.report({"task": task, "paused": True}, f"the schedule of {one_line(task)} is paused")
-
-
-@command
-@click.argument("task", metavar="TASK")
-def resume(cli: Invocation, task: str) -> None:
-    """Resume a task's schedule from the current time.
-
-    Ticks that were missed during the pause are skipped.
-    """
-    cli.write(lambda log: log.resume(task))
-    cli.report({"task": task, "paused": False}, f"the schedule of {one_line(task)} resumes from now")

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts
 
 
-_COMMAND = re.compile(r"'(effectlog [^']+)'")
+_COMMAND = re.compile(r"""'(effectlog(?: (?:\$'(?:\\.|[^'\\])*'|'[^']*'(?:"'"'[^']*')*|[^' ]+))+)'""")
+"""A command in quotes, whose words may have the quotes of ``shell_word``."""
 _PENDING = (
     Column("PENDING TASK", flexible=True),
     Column("RUNS", right=True),
@@ -147,22 +148,23 @@ _LIMITS = (
 
 @command
 def limits(cli: Invocation) -> None:
-    """List the rate limits of destinations, any pauses they requested, and when a new request may start."""
-    found = cli.read(lambda log: log.list_limits())
+    """List the rate limits of destinations, any pauses, and when a new request may start."""
+    found = cli.read(lambda log: log.list_limits(unused=True))
     if cli.as_json:
         echo(dumps(found))
     elif found:
         echo(table(_LIMITS, [_limit(limit) for limit in found]))
     else:
-        echo(
-            "no limits: only effects with destination= have a rate limit. It is stored on the first "
-            "request to a destination with rate=, or when the destination asks for a pause"
-        )
+        echo("no limits: only effects with destination= have a rate limit. A worker stores it when it starts")
 
 
 def _limit(limit: LimitRecord) -> tuple[object, ...]:
     paused = "" if limit.paused_until is None else moment(limit.paused_until)
     goes = "now" if limit.queue_until is None and limit.paused_until is None else ago(limit.free_at)
+    if limit.paused_by is not None:
+        paused, goes = f"resumed (paused by {limit.paused_by})", "after 'effectlog resume'"
+    elif limit.down_since is not None:
+        paused, goes = f"it answers (down since {moment(limit.down_since)})", "only as a probe"
     return limit.name, pace(limit.per_second), limit.burst, paused, goes
 
 

@@ -477,7 +477,9 @@ class SlowDownAll(Struct, frozen=True):
 class KeepLimit(Struct, frozen=True):
     """Store a rate limit without counting a request, and extend an operator's pause for earlier builds."""
 
-    limit: Limit
+    name: str
+    unused: bool = False
+    """Whether a new row only tells operators the name, until a rate or a pause applies to it."""
 
 
 class PauseLimit(Struct, frozen=True):

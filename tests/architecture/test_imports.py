@@ -60,7 +60,7 @@ FLOORS = {
 
 FEATURE_FLOORS = {
     "decorators": r"\w+\.declared",
-    "effects": r"approvals\.ask|children\.wait|limits\.slots",
+    "effects": r"approvals\.ask|children\.wait|limits\.(outages|slots)",
     "worker": r"limits\.upkeep|schedules\.ticker|undo\.task",
     "runs": r"approvals\.answers|children\.tree|once\.call|once\.guest|undo\.request",
 }

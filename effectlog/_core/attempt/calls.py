@@ -90,6 +90,10 @@ async def contained(function: Coroutine[Any, Any, Any], what: str) -> Any:
         raise RuntimeError(f"the {what} called sys.exit({error.code!r})") from error
 
 
+def running_task() -> asyncio.Task[Any] | None:
+    return None if (loop := running_loop()) is None else asyncio.current_task(loop)
+
+
 def running_loop() -> asyncio.AbstractEventLoop | None:
     try:
         return asyncio.get_running_loop()
@@ -134,6 +138,8 @@ class Resting:
         """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
         """The effects that need an approval. Entries remain if the call ends unanswered."""
+        self.paused: dict[str, asyncio.Task[Any] | None] = {}
+        """The callers that wait for a paused destination, by effect key. They are idle, and bind no one."""
         self.at_work: Callable[[], asyncio.Task[Any] | None] = lambda: None
         """A weak reference to the asyncio task last found running alongside the waiting calls."""
         self._looked_at = 0.0
@@ -148,9 +154,7 @@ class Resting:
         awaited: Awaited | None = None,
     ) -> None:
         """Register or update a waiting call."""
-        loop = running_loop()
-        caller = None if loop is None else asyncio.current_task(loop)
-        self._calls[key] = _RestingCall(caller, until, rests, binds, awaited)
+        self._calls[key] = _RestingCall(running_task(), until, rests, binds, awaited)
 
     def until(self, key: str) -> float:
         """Return the monotonic time at which the run should resume for this call."""
@@ -193,7 +197,8 @@ class Resting:
 
     def callers(self) -> list[asyncio.Task[Any] | None]:
         """Return the asyncio task of each idle call, or None for a call made from a thread."""
-        return [call.caller for call in list(self._calls.values()) if call.rests]
+        waiting = {key: call.caller for key, call in list(self._calls.items()) if call.rests}
+        return list((waiting | self.paused).values())
 
     def is_time_to_look(self) -> bool:
         """Whether the caller should reread the run now, on behalf of all waiting calls."""

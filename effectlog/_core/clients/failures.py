@@ -155,7 +155,7 @@ NOT_SENT_SMTP: Final = _group(
 )
 
 
-def _smtp_codes(error: BaseException) -> Iterator[int]:
+def smtp_codes(error: BaseException) -> Iterator[int]:
     if is_a(error, "smtplib.SMTPRecipientsRefused") and isinstance(error.args[0], dict):
         yield from (answer[0] for answer in error.args[0].values())
     else:
@@ -163,7 +163,7 @@ def _smtp_codes(error: BaseException) -> Iterator[int]:
 
 
 def _smtp_permanent(error: BaseException) -> bool:
-    codes = list(_smtp_codes(error))
+    codes = list(smtp_codes(error))
     return bool(codes) and all(code >= _PERMANENT for code in codes)
 
 

@@ -1,7 +1,8 @@
-"""Reads a client's exception: any 5xx response, and ``Retry-After``."""
+"""Reads a client's exception: any 5xx response, an outage, and ``Retry-After``."""
 
 from __future__ import annotations
 
+import errno
 import math
 import time
 from contextlib import suppress
@@ -10,6 +11,7 @@ from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, Final
 
 from effectlog._base.internals.of_clients import is_a
+from effectlog._core.clients.failures import smtp_codes
 from effectlog.errors import SlowDown
 
 if TYPE_CHECKING:
@@ -38,17 +40,65 @@ def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
         return True
     if not isinstance(error, Exception):
         return False  # The request was interrupted.
-    cause: BaseException | None = error
-    for _ in range(_CHAIN):
-        if cause is None:
-            break
+    for cause in _chain(error):
         status = status_of(cause)
         if status is not None:
             return status >= _SERVER_ERROR
         if isinstance(cause, ConnectionError | TimeoutError) or is_a(cause, *_NO_RESPONSE):
             return False
-        cause = cause.__cause__ or cause.__context__
     return seen is None
+
+
+def _chain(error: BaseException | None) -> Iterator[BaseException]:
+    for _ in range(_CHAIN):
+        if error is None:
+            return
+        yield error
+        error = error.__cause__ or error.__context__
+
+
+# --- Outages ------------------------------------------------------------------------------------------------
+# A wrong guess here only pauses a destination, so more errors count than those that rule out a response.
+
+_UNREACHABLE: Final = (
+    *_NO_RESPONSE,
+    "builtins.ConnectionError",
+    "builtins.TimeoutError",
+    "socket.gaierror",
+    "ssl.SSLError",
+    "asyncio.IncompleteReadError",
+    "requests.ConnectionError",
+    "requests.Timeout",
+    "urllib3.MaxRetryError",
+    "urllib3.ProtocolError",
+    "botocore.ConnectionError",
+    "botocore.HTTPClientError",
+    "stripe.APIConnectionError",
+    "smtplib.SMTPServerDisconnected",
+    "smtplib.SMTPConnectError",
+)
+_NO_ROUTE: Final = (errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH)
+_SMTP_REPLIES: Final = (
+    "smtplib.SMTPResponseException",
+    "smtplib.SMTPRecipientsRefused",
+    "aiosmtplib.SMTPResponseException",
+    "aiosmtplib.SMTPRecipientsRefused",
+)
+_SMTP_DOWN: Final = (421, 451)  # RFC 5321: service not available, local error. A 5xx refuses one mail.
+
+
+def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
+    """Return True after a 5xx or no response, False after another response, None if the error doesn't tell."""
+    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
+
+    for cause in (*_chain(error), *_parts(error, _CHAIN)):
+        if is_a(cause, *_UNREACHABLE) or (isinstance(cause, OSError) and cause.errno in _NO_ROUTE):
+            return True
+        if is_a(cause, *_SMTP_REPLIES):
+            return all(code in _SMTP_DOWN for code in smtp_codes(cause))
+        if (status := status_of(cause)) is not None:
+            return status >= _SERVER_ERROR
+    return None if seen is None else seen >= _SERVER_ERROR
 
 
 # --- Retry delays -------------------------------------------------------------------------------------------

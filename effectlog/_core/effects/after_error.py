@@ -21,6 +21,7 @@ from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.doubt import park_for
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.sync_or_async import Sleep
+from effectlog._core.features.limits.outages import note_response
 from effectlog._core.features.limits.slots import note_slow_down
 from effectlog._core.keys import shown
 from effectlog.codec import convert
@@ -48,6 +49,9 @@ async def after_error(
     state: CallState, error: BaseException, request: Request | None = None
 ) -> tuple[bool, Any]:
     """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
+    final = _is_final(state.spec, error)
+    if request is not None:
+        note_response(state, request, None if final else error)
     if request is not None and request.refused is not None and isinstance(error, _AFTER_REFUSAL):
         # An earlier request may have been applied, and a client refused the next. A retry would end alike.
         state.finish(c.RequestOutcome.UNKNOWN, request.refused, hold=True)
@@ -61,7 +65,7 @@ async def after_error(
     if verdict is Verdict.KEY_MISUSED:
         state.finish(c.RequestOutcome.UNKNOWN, error)
         state.hold(_misused(state, error))
-    if _is_final(state.spec, error):
+    if final:
         runtime, info = state.attempt.runtime, describe(error)
         wraps = not isinstance(error, by_class(state.spec.final))
         fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)

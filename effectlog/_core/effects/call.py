@@ -46,6 +46,7 @@ from effectlog._core.effects.sync_or_async import (
 )
 from effectlog._core.effects.transactional import InvokeWithin, after_rollback, check_fits
 from effectlog._core.features.approvals.ask import ask_first, check_unchanged
+from effectlog._core.features.limits.outages import held_back, note_request, note_response
 from effectlog._core.features.limits.slots import is_stale, limit_of, wait_for_slot
 from effectlog._core.keys import OtherSecretError, operation_id
 from effectlog.errors import EncodingError, StoreError, StoreTrouble
@@ -183,6 +184,8 @@ class Call(CallState):
                         again = True
             if spec.destination is not None:
                 check_task(attempt.task, spec)
+                if await held_back(self, spec.destination):
+                    continue
             if spec.transactional:
                 check_fits(spec, attempt.engine.store)
             attempt.check_way(key)
@@ -273,7 +276,7 @@ class Call(CallState):
             raise
         if isinstance(outcome, c.EffectStored):
             self.attempt.learn(outcome.effect)
-            self.lane = None
+            self.lane, self.parking, self.probes = None, None, outcome.probe
             return True
         if isinstance(outcome, c.Refused):
             self.attempt.relearn(self.call.key, outcome.effect)
@@ -357,6 +360,7 @@ class Call(CallState):
         attempt.resting.close(key)
         scope = self.request_scope(effect)
         attempt.begin_request(key, spec.timeout)
+        note_request(self)
         try:
             invoke = Invoke(
                 attempt,
@@ -377,6 +381,7 @@ class Call(CallState):
                 return await after_rollback(self, error)
             return await after_error(self, error, scope)
         else:
+            note_response(self, scope)
             sent_keys.check_return(self, keyed=scope.keyed, resent=effect.open_requests > 1)
             return True, value if spec.transactional else self.complete(value)
         finally:

@@ -34,6 +34,7 @@ from effectlog._core.effects.sync_or_async import (
     returned,
 )
 from effectlog._core.effects.waits import store_now
+from effectlog._core.features.limits.outages import note_response
 from effectlog._core.features.limits.slots import count_look_up, note_slow_down
 from effectlog.codec import convert
 from effectlog.errors import ConfigurationError, DecodingError, EffectHeld, StoreError
@@ -275,6 +276,7 @@ async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApp
         found = returned(await CallLookUp(request, state.spec.look_up, args, kwargs, timeout))
     except Exception as error:
         note_slow_down(state, error)
+        note_response(state, request, error)
         state.look_up_error = problem = describe(error)
         logger.warning(
             "effectlog: the look-up for effect %r of run %s failed, so the effect stays in doubt: %s: %s",
@@ -285,6 +287,7 @@ async def _call_look_up(state: CallState, effect: EffectRow) -> Applied | NotApp
             extra=state.extra,
         )
         return Unknown(retry_delay_of(error) or None)
+    note_response(state, request)
     if not isinstance(found, Applied | NotApplied | Unknown):
         state.attempt.warn(
             f"look-up {state.spec.name}",

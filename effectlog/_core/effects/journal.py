@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.attempt.concurrent_work import Parking
     from effectlog._core.decorators.spec import EffectCall, EffectSpec
     from effectlog.errors import EffectFailed, EffectLogControl
     from effectlog.store.rows import EffectRow, Question
@@ -257,6 +258,10 @@ class CallState:
     """Whether the store requires an approval, even if the running code declares none."""
     lane: int | None = None
     """The lane of the rate limit's queue in which this call waited for its slot."""
+    probes = False
+    """Whether the store admitted the latest request or look-up as the probe of a destination that is down."""
+    parking: Parking | None = None
+    """Kept while the call waits in the worker for a paused destination, which it checks repeatedly."""
     stale = 0
     """How many rate limit slots this call was granted but could not use in time."""
     older_threads: Sequence[object] | None = None

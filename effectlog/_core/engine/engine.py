@@ -541,6 +541,8 @@ class Runtime:
 
     warned: set[object] = field(default_factory=set, compare=False)
     """What this log has warned about. Each mistake in the user's code causes one warning."""
+    failures: dict[str, Any] = field(default_factory=dict, compare=False)
+    """The counts of ``features/limits/outages.py``, by the name of the rate limit."""
     use: Use = field(default_factory=Use, compare=False)
     """Once this token is garbage-collected, no code can close the log any more."""
 

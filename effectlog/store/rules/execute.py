@@ -108,10 +108,8 @@ def needs(commands: Iterable[c.Command]) -> RowsNeeded:  # noqa: PLR0915 - a cas
                 found.awaited_by.add(command.run_id)
             case c.CountLookUp(limit):
                 rate_limits.need(found, limit)
-            case c.SlowDownAll() | c.PauseLimit() | c.NoteOutage() | c.ForgetLimit():
+            case c.SlowDownAll() | c.PauseLimit() | c.NoteOutage() | c.KeepLimit() | c.ForgetLimit():
                 found.limits[command.name] = True
-            case c.KeepLimit(limit):
-                found.limits[limit.name] = True
             case c.DealPlaces(name):
                 found.limits.setdefault(name, False)
             case c.Tick():

@@ -39,6 +39,8 @@ _SOON = 1.0
 Without this bound, every waiting caller would be postponed again after an outage.
 """
 _IDLE_BEFORE = 1.0
+_UNUSED = -1.0
+"""The ``since`` of a row that no request has used. The first rate replaces it, also in earlier builds."""
 _ROUNDING = 1e-5
 """The tolerance, in seconds, for floating-point error in sums of large timestamps."""
 
@@ -161,12 +163,22 @@ def note_outage(working_set: WorkingSet, command: c.NoteOutage) -> c.Outcome:
 
 def keep(working_set: WorkingSet, command: c.KeepLimit) -> c.Outcome:
     """Store the rate limit as of now, so that operators see it and earlier builds keep obeying its pause."""
-    return _used(working_set, _current(working_set, command.limit))
+    row = _current(working_set, c.Limit(command.name))
+    is_new = not last_use(row) and not row.interval
+    outcome = _used(working_set, row)
+    if is_new and command.unused:
+        row.since = _UNUSED
+    return outcome
+
+
+def is_unused(row: LimitRow) -> bool:
+    """Whether the row only tells operators that a worker declares the destination."""
+    return row.since == _UNUSED and not row.paused_until
 
 
 def _used(working_set: WorkingSet, row: LimitRow) -> c.Outcome:
     """Store the row so that ``forget`` spares it. A ``full_at`` that has passed delays no request."""
-    row.full_at = max(row.full_at, working_set.lease_now)
+    row.full_at, row.since = max(row.full_at, working_set.lease_now), max(row.since, 0.0)
     working_set.change_limit(row)
     return c.Done()
 

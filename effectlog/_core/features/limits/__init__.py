@@ -1,5 +1,6 @@
-"""Rate limits: all workers together keep to the ``rate=`` of a ``Destination``.
+"""Rate limits and pauses: all workers together keep to what a ``Destination`` can take.
 
-``slots`` makes an effect call wait for its slot, and ``upkeep`` lists and maintains the stored rate limits.
-``store/rules/rate_limits.py`` counts requests and assigns slots.
+``slots`` makes an effect call wait for its slot, ``outages`` notices that a destination is down, and
+``upkeep`` lists, pauses and maintains the stored rate limits. ``store/rules/rate_limits.py`` counts requests
+and assigns slots.
 """

@@ -11,6 +11,7 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind
+from effectlog._core.attempt.calls import running_task
 from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.clients.read_errors import slow_down_delay_of
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park
@@ -26,24 +27,22 @@ _SINCE = time.time()
 """Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""
 EARLY = 0.5
 """Seconds before its slot at which a parked run resumes. Resuming late would waste rate limit capacity."""
+_CHECK_STOP, _CHECK_OTHERS = 3.0, 0.1
+"""Seconds between a stopped call's checks whether the stop has ended, and whether it can park its run."""
 HONOURED_FOR = 86_400.0
 """Slow-down responses use up no attempts for this many seconds after an effect's first request."""
 
 
 def limit_of(state: CallState, contract: Destination) -> c.Limit:
     """Return the rate limit that the call's next request counts against."""
+    name, rate = contract.limit_name, contract.rate
     waited = state.attempt.run.row.waited
-    if waited is not None and waited.key == contract.limit_name:
+    if waited is not None and waited.key == name:
         state.attempt.run.row.waited = None  # A slot covers only one request.
         state.lane = waited.lane
-    return declared_limit(contract, state.lane)
-
-
-def declared_limit(contract: Destination, lane: int | None = None) -> c.Limit:
-    name, rate = contract.limit_name, contract.rate
-    return (
-        c.Limit(name, lane=lane) if rate is None else c.Limit(name, rate.interval, rate.burst, _SINCE, lane)
-    )
+    if rate is None:
+        return c.Limit(name, lane=state.lane)
+    return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane)
 
 
 async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
@@ -51,14 +50,26 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
     attempt, contract = state.attempt, state.spec.destination
     assert contract is not None  # noqa: S101 - only a contract has a rate limit
     state.lane = turn.lane
-    parking, end = Parking(attempt, own_calls=1), time.monotonic() + turn.delay
-    what = f"the rate of {contract.limit_name}"
-    while (left := end - time.monotonic()) > 0:
-        if left > PARK_AFTER and not blocked(attempt, what, parking):
-            wait = c.Wait(MarkKind.RATE, contract.limit_name, delay=left - EARLY, lane=turn.lane)
-            park(attempt, wait, parking)
-        await Sleep(attempt, min(left, PARK_AFTER))
-        attempt.check_open()
+    name, parking = contract.limit_name, state.parking or Parking(attempt, own_calls=1)
+    slot = end = time.monotonic() + turn.delay
+    if turn.stopped:
+        # A stop may last for hours, so concurrent calls must not keep each other in the worker.
+        attempt.resting.paused[state.call.key], state.parking = running_task(), parking
+        end = min(slot, time.monotonic() + _CHECK_STOP)
+    what = f"the {'pause' if turn.stopped else 'rate'} of {name}"
+    try:
+        while (now := time.monotonic()) < end:
+            # A call that waits for something else parks the run itself, because it may be due much sooner.
+            defers = turn.stopped and len(attempt.resting.callers()) > len(attempt.resting.paused)
+            if slot - now > PARK_AFTER and not defers and not blocked(attempt, what, parking):
+                wait = c.Wait(
+                    MarkKind.RATE, name, delay=slot - now - EARLY, lane=turn.lane, stopped=turn.stopped
+                )
+                park(attempt, wait, parking)
+            await Sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
+            attempt.check_open()
+    finally:
+        attempt.resting.paused.pop(state.call.key, None)
 
 
 async def count_look_up(state: CallState) -> bool:
@@ -69,7 +80,7 @@ async def count_look_up(state: CallState) -> bool:
     if isinstance(outcome, c.Refused) and outcome.turn is not None:
         await wait_for_slot(state, outcome.turn)
         return False
-    state.lane = None
+    state.lane, state.parking, state.probes = None, None, isinstance(outcome, c.Probing)
     return True
 
 

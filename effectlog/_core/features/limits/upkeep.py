@@ -8,12 +8,11 @@ from effectlog._base.contract import Destination
 from effectlog._base.model import LimitRecord
 from effectlog._base.validation import check_name, is_name
 from effectlog._core.decorators.registry import declared_effects
-from effectlog._core.features.limits.slots import declared_limit
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import can_pause, check_pauses
-from effectlog.store.rules.rate_limits import LONGEST_PAUSE, free_at, is_down, is_idle, last_use
+from effectlog.store.rules.rate_limits import LONGEST_PAUSE, free_at, is_down, is_idle, is_unused, last_use
 
 if TYPE_CHECKING:
     from effectlog._core.engine.engine import Engine
@@ -25,7 +24,7 @@ _EXTEND_AFTER = 60.0
 """Seconds after which a worker extends an operator's pause for earlier builds."""
 
 
-async def list_limits(engine: Engine) -> list[LimitRecord]:
+async def list_limits(engine: Engine, *, unused: bool = False) -> list[LimitRecord]:
     store = engine.store
     rows = await engine.read(store.limits())
     # Rate limits use the same clock as leases: the server's wall clock if several machines share the store.
@@ -34,7 +33,7 @@ async def list_limits(engine: Engine) -> list[LimitRecord]:
         row.name: now - (store.clock.monotonic() if row.clock == store.clock.identity else now)
         for row in rows
     }
-    return [_record(row, now, ahead[row.name]) for row in rows]
+    return [_record(row, now, ahead[row.name]) for row in rows if unused or not is_unused(row)]
 
 
 def _record(row: LimitRow, now: float, to_wall: float) -> LimitRecord:
@@ -53,10 +52,11 @@ def _record(row: LimitRow, now: float, to_wall: float) -> LimitRecord:
     )
 
 
-def _declared() -> dict[str, c.Limit]:
-    """Return the rate limits of this process's effects by name. A contract with a rate outranks one without."""
-    limits = [declared_limit(spec.destination) for spec in declared_effects() if spec.destination is not None]
-    return {limit.name: limit for limit in sorted(limits, key=lambda limit: limit.interval)}
+def _declared() -> dict[str, c.KeepLimit]:
+    """Return the commands that store the destinations of this process's effects, by name."""
+    contracts = [spec.destination for spec in declared_effects() if spec.destination is not None]
+    watched = {one.limit_name for one in contracts if one.pause_after is not None}
+    return {one.limit_name: c.KeepLimit(one.limit_name, one.limit_name not in watched) for one in contracts}
 
 
 async def pause_destination(engine: Engine, destination: Destination | str, by: str) -> None:
@@ -94,15 +94,15 @@ async def tidy_limits(engine: Engine) -> None:
         now = store.clock.monotonic() if limit.clock == store.clock.identity else store.clock.wall()
         if limit.paused_by is not None:
             if limit.paused_until < now + LONGEST_PAUSE - _EXTEND_AFTER:
-                await engine.commit(c.KeepLimit(c.Limit(limit.name)))
+                await engine.commit(c.KeepLimit(limit.name))
         elif is_idle(limit, now):
             await engine.commit(c.DealPlaces(limit.name))
         elif last_use(limit) < now - _UNUSED_FOR:
             # After a reboot in an outage, the row has lost track of its parked runs.
             if limit.stopped:
-                await engine.commit(c.KeepLimit(c.Limit(limit.name)), c.DealPlaces(limit.name, resumed=True))
+                await engine.commit(c.KeepLimit(limit.name), c.DealPlaces(limit.name, resumed=True))
             await engine.commit(c.ForgetLimit(limit.name, _UNUSED_FOR))
             continue
         missing.pop(limit.name, None)
     if missing:
-        await engine.commit(*map(c.KeepLimit, missing.values()))
+        await engine.commit(*missing.values())

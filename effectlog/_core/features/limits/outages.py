@@ -1,0 +1,123 @@
+"""Notices from a log's requests that a destination is down, and that it answers again.
+
+Each log counts failures in memory. The pause is in the store, which chooses the probes for all processes.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.clients.read_errors import is_down
+from effectlog._core.effects.sync_or_async import Sleep
+from effectlog.errors import StoreClosed
+from effectlog.store import commands as c
+from effectlog.store.optional_reads import check_pauses
+
+if TYPE_CHECKING:
+    from effectlog._base.contract import Destination
+    from effectlog._core.context import Request
+    from effectlog._core.effects.journal import CallState
+
+logger = logging.getLogger("effectlog")
+
+_HOLD_BACK, _POLL = 1.0, 0.02
+"""The most seconds after a failure that a request waits for those in flight, and between its checks."""
+
+
+class _Count:
+    """What one log has seen of a destination. Calls on several threads share it."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.failed: set[str] = set()
+        """The runs whose requests have failed since the last answer."""
+        self.failed_at = 0.0
+        self.paused = False
+        self.in_flight: set[CallState] = set()
+
+    def may_reach(self, runs: int) -> bool:
+        """Whether the requests in flight could bring a recent failure to a pause."""
+        with self.lock:
+            if self.paused or not self.failed or time.monotonic() > self.failed_at + _HOLD_BACK:
+                return False
+            return len(self.failed.union(call.attempt.run_id for call in self.in_flight)) >= runs
+
+
+def _count(state: CallState, contract: Destination) -> _Count:
+    counts: dict[str, _Count] = state.attempt.runtime.failures
+    return counts.get(contract.limit_name) or counts.setdefault(contract.limit_name, _Count())
+
+
+async def held_back(state: CallState, contract: Destination) -> bool:
+    """Wait briefly if a pause may be near. Return True after a wait: the caller must then start over.
+
+    Each failure frees a slot of the worker, whose next run would otherwise become one more doubt.
+    """
+    if contract.pause_after is None:
+        return False
+    check_pauses(state.attempt.engine.store, "pause_after=", contract.limit_name)
+    if near := _count(state, contract).may_reach(contract.pause_after):
+        await Sleep(state.attempt, _POLL)
+    return near
+
+
+def note_request(state: CallState) -> None:
+    """Note that a request is in flight, until ``note_response``."""
+    if (contract := state.spec.destination) is not None and contract.pause_after is not None:
+        count = _count(state, contract)
+        with count.lock:
+            count.in_flight.add(state)
+
+
+def note_response(state: CallState, request: Request, error: BaseException | None = None) -> None:
+    """Count the end of a request or a look-up, and begin or end the destination's pause.
+
+    ``error`` is None after a result or a ``final=`` error. Both are answers.
+    """
+    attempt, contract = state.attempt, state.spec.destination
+    if contract is None:
+        return
+    down, count = error is not None and _shows_outage(state, request, error), _count(state, contract)
+    with count.lock:  # The store gets the pause before any request that was held back.
+        count.in_flight.discard(state)
+        if down is False:
+            if state.probes or count.paused:
+                _report(state, contract.limit_name, down=False)
+            count.failed.clear()
+            count.paused = False
+        elif down and contract.pause_after is not None:
+            if len(count.failed) < contract.pause_after:
+                count.failed.add(attempt.run_id)
+            count.failed_at = time.monotonic()
+            if len(count.failed) >= contract.pause_after:
+                count.paused = True
+                _report(state, contract.limit_name, down=True)
+
+
+def _shows_outage(state: CallState, request: Request, error: BaseException) -> bool | None:
+    if not isinstance(error, Exception):
+        return state.attempt.stop_reason is StopReason.TIMED_OUT or None  # The task's timeout= cancelled it.
+    return is_down(error, seen=request.status)
+
+
+def _report(state: CallState, name: str, *, down: bool) -> None:
+    note = c.NoteOutage(name, down)
+    commands = [note] if down else [note, c.DealPlaces(name, resumed=True)]
+    with suppress(StoreClosed):  # A sync request may outlast its log.
+        state.attempt.engine.post(*commands, until=state.attempt.lease_until, resolve=partial(_log, note))
+
+
+def _log(note: c.NoteOutage, outcomes: list[c.Outcome] | None, _error: BaseException | None) -> None:
+    if not outcomes or isinstance(outcomes[0], c.Refused):
+        return
+    if note.down:
+        message = "effectlog: destination %r seems to be down, so its runs wait until a probe is answered"
+        logger.warning(message, note.name)
+    else:
+        logger.warning("effectlog: destination %r answers again, so its runs go on", note.name)
