@@ -97,6 +97,7 @@ from effectlog.errors import (
     RunFailed,
     RunHeld,
     RunNotFound,
+    RunPurged,
     RunWaiting,
     SignalConflict,
     SlowDown,
@@ -114,6 +115,7 @@ if TYPE_CHECKING:
     from effectlog._core.decorators.effect import effect
     from effectlog._core.decorators.task import Task, durable_task
     from effectlog._core.decorators.waits import BlockingSignal, Signal, fact, signal, sleep, sleep_until
+    from effectlog._core.runs.erase import Erasure
     from effectlog._core.runs.run import Run, join
     from effectlog._core.runs.within import BlockingWithin, Within
     from effectlog._core.worker.worker import Worker
@@ -127,6 +129,7 @@ _LATER = {
     "CurrentAttempt": "_core.context",
     "Destination": "_base.contract",
     "EffectLog": "log",
+    "Erasure": "_core.runs.erase",
     "JsonCodec": "codec",
     "Rate": "_base.contract",
     "Retry": "_base.retry",
@@ -182,6 +185,7 @@ __all__ = [
     "EffectRejected",
     "EffectState",
     "EncodingError",
+    "Erasure",
     "ErrorInfo",
     "IdempotencyConflict",
     "JsonCodec",
@@ -203,6 +207,7 @@ __all__ = [
     "RunFailed",
     "RunHeld",
     "RunNotFound",
+    "RunPurged",
     "RunRecord",
     "RunState",
     "RunSummary",

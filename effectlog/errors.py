@@ -17,7 +17,9 @@ There are two hierarchies, so that ``except Exception`` in user code cannot swal
         SlowDown                    raise it in an effect to pause requests to the destination
         EffectFailed                an effect failed permanently (a declared ``final`` error)
         EffectRejected              a person rejected an effect, or it was not approved in time
-        RunNotFound · NoSubscriber · NotInAttempt · NotInDoubt · ActionRefused
+        RunNotFound                 no run has this id or key
+          RunPurged                   the run was deleted, and its idempotency key is kept
+        NoSubscriber · NotInAttempt · NotInDoubt · ActionRefused
         RunFailed · RunCancelled · RunHeld      raised by ``Run.result()``
     BaseException
       EffectLogControl            ends an attempt from inside; never catch it
@@ -254,6 +256,15 @@ class RunNotFound(EffectLogError):
     idempotency_key: str = ""
 
 
+class RunPurged(RunNotFound):
+    """The run has ended and was purged or erased. Its idempotency key is kept, so a repeat executes nothing.
+
+    Fields: ``state`` (the ``RunState`` in which the run ended), ``run_id``, ``task``, ``idempotency_key``.
+    """
+
+    state: str
+
+
 class NoSubscriber(EffectLogError):
     """No task is subscribed to the event, so nothing was recorded. Field: ``event``."""
 
@@ -342,5 +353,5 @@ class EffectLogWarning(UserWarning):
     """The category of every warning that effectlog issues."""
 
 
-NEVER_RETRIED = (EffectFailed, EffectRejected, RunFailed, RunCancelled)
+NEVER_RETRIED = (EffectFailed, EffectRejected, RunFailed, RunCancelled, RunPurged)
 """The errors that end a run at once, because another attempt would raise them again."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import socket
 import uuid
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overlo
 
 from effectlog._base import environment_log
 from effectlog._base.model import RunState
-from effectlog._base.user_warnings import warn_caller
+from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import check_name, decode_cursor, seconds, whole
 from effectlog._core import telemetry
 from effectlog._core.attempt.calls import running_loop
@@ -32,6 +33,7 @@ from effectlog._core.features.schedules.ticker import list_schedules, set_paused
 from effectlog._core.keys import seals_of
 from effectlog._core.runs.doubts import compared, doubt_filter, doubt_record, doubts
 from effectlog._core.runs.enqueue import Enqueuer, subscriptions_of
+from effectlog._core.runs.erase import Erasure, erase, plan_erasure
 from effectlog._core.runs.find import (
     bulk_filter,
     known_state,
@@ -41,6 +43,7 @@ from effectlog._core.runs.find import (
     unknown_task,
 )
 from effectlog._core.runs.plain_call import PlainCall
+from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.resolve import decision
 from effectlog._core.runs.run import Run
@@ -50,7 +53,7 @@ from effectlog._core.runs.within import Within
 from effectlog._core.sync import Portal, SyncRun, SyncWithin, SyncWorker, blocking, refuse_in_coroutine
 from effectlog._core.worker.execute_attempt import RunningAttempts
 from effectlog._core.worker.lease_renewal import Owner, checked_lease
-from effectlog._core.worker.maintenance import ENDED
+from effectlog._core.worker.maintenance import ENDED, checked_keep_keys
 from effectlog._core.worker.shutdown import abandon, let_go
 from effectlog._core.worker.worker import Worker
 from effectlog.codec import Codec, JsonCodec, orm_rows
@@ -418,14 +421,16 @@ class EffectLog:
         concurrency: int = 100,
         name: str | None = None,
         retention: Duration | None = None,
+        keep_keys: Duration | None = None,
         drain: Duration | None = None,
     ) -> Worker:
         """Return a worker that executes up to ``concurrency`` runs of ``tasks`` (default: all) at a time.
 
         Start the worker with ``async with`` or ``serve()``. Leaving the block drains the worker, but an
         exception releases its runs instead. If ``retention`` is set, the worker purges runs that ended longer
-        ago than that. ``drain`` limits how long draining waits before it releases unfinished runs (default:
-        no limit; see ``Worker.drain``). Both durations accept seconds or a timedelta.
+        ago than that, and ``keep_keys`` works as in ``purge``. ``drain`` limits how long draining waits
+        before it releases unfinished runs (default: no limit; see ``Worker.drain``). All durations accept
+        seconds or a timedelta.
         """
         whole(concurrency, "worker(concurrency", least=1)
         kept = None if retention is None else seconds(retention, "worker(retention", positive=True)
@@ -436,6 +441,7 @@ class EffectLog:
             concurrency=concurrency,
             name=name,
             retention=kept,
+            keep_keys=checked_keep_keys(self._engine, keep_keys, kept, "worker(keep_keys"),
             drain=None if drain is None else seconds(drain, "worker(drain"),
             prepare=lambda: self._subscribe(_by_name(specs).values()),
             make_run=self._enqueuer.tick,
@@ -448,23 +454,25 @@ class EffectLog:
     async def get_run(self, run_id: str) -> Run[Any]:
         """Return a handle for a stored run. Raises RunNotFound."""
         found = await self._service.summary(run_id)
-        return self._handle(run_id, registered().get(found.row.task))
+        key = key_of_task(found.idempotency_key, [found.row.task])
+        return self._handle(run_id, registered().get(found.row.task), key)
 
-    def _handle(self, run_id: str, task: TaskSpec | None) -> Run[Any]:
+    def _handle(self, run_id: str, task: TaskSpec | None, key: Key) -> Run[Any]:
         if task is None:
-            return Run(self._service, run_id)
-        return Run(self._service, run_id, returns=task.returns, undoes=task.undoes)
+            return Run(self._service, run_id, key=key)
+        return Run(self._service, run_id, returns=task.returns, undoes=task.undoes, key=key)
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
         """Return the task's run with this idempotency key, also under a task alias. Raises RunNotFound.
 
-        If both ``enqueue`` and ``emit`` created a run with the key, the enqueued run is returned.
+        If both ``enqueue`` and ``emit`` created a run with the key, the enqueued run is returned. Raises
+        RunPurged if only the key is kept.
         """
         spec = registered().get(task) if isinstance(task, str) else spec_of(task)
         names = (str(task),) if spec is None else spec.names
         key = check_name("find_run(idempotency_key)", idempotency_key)
         run_id = await run_id_by_key(self._service, names, key)
-        return self._handle(run_id, spec)
+        return self._handle(run_id, spec, key_of_task(key, names))
 
     @overload
     async def list_runs(
@@ -585,18 +593,53 @@ class EffectLog:
             await self._warn_of_unknown(runs.task)
         return done
 
-    async def purge(self, older_than: Duration, state: RunState | str | None = None) -> int:
+    async def purge(
+        self, older_than: Duration, state: RunState | str | None = None, *, keep_keys: Duration | None = None
+    ) -> int:
         """Delete runs that ended at least ``older_than`` ago (a timedelta or seconds), with all their data.
 
         Unfinished runs, runs with an effect in doubt, and runs whose undo is unfinished or has failed are
         kept. Returns the number of deleted runs. Raises ConfigurationError if the age is invalid or
         ``state`` is not a final state.
+
+        ``keep_keys`` keeps each run's idempotency key for that long after the run's end, so that a late
+        repeat creates nothing. It must not be shorter than ``older_than``. Without it, the keys are freed,
+        and the log warns once. Every purge deletes the kept keys whose time is over.
         """
-        age = timedelta(seconds=seconds(older_than, "purge(older_than"))
         states = ENDED if state is None else (known_state(state),)
         if not all(candidate.ended for candidate in states):
             raise ConfigurationError(f"purge(state={state!r}): only ended runs are purged")
-        return await self._service.purge(age, states)
+        retention = seconds(older_than, "purge(older_than")
+        kept = checked_keep_keys(self._engine, keep_keys, retention, "purge(keep_keys")
+        return await self._service.purge(timedelta(seconds=retention), states, keep_keys=kept)
+
+    async def erase(
+        self,
+        run_ids: Iterable[str] | None = None,
+        *,
+        correlation_id: str | None = None,
+        keep_keys: Duration | None = None,
+    ) -> Erasure:
+        """Delete these runs, or those with this correlation id, and their descendants, at any age.
+
+        Their idempotency keys stay, without fingerprints: for ever, or for ``keep_keys`` from each run's end.
+        A run that a purge would keep is skipped with its ancestors, and the call warns. A run that a task
+        made with ``once`` is deleted only if its own id is given. If the call is interrupted, make it again.
+
+        Raises ConfigurationError unless exactly one of ``run_ids`` and ``correlation_id`` is given.
+        """
+        ids = [] if run_ids is None else list(run_ids)
+        are_ids = not isinstance(run_ids, str) and all(isinstance(one, str) for one in ids)
+        if (run_ids is None) == (correlation_id is None) or not are_ids:
+            raise ConfigurationError("erase() takes either run_ids=[run.id, …] or correlation_id=")
+        if correlation_id is not None:
+            check_name("erase(correlation_id)", correlation_id)
+        kept = math.inf if keep_keys is None else seconds(keep_keys, "erase(keep_keys")
+        done = await erase(self._service, await plan_erasure(self._service, ids, correlation_id, kept))
+        skipped = (f"run {run_id} is skipped: {reason}" for run_id, reason in done.skipped.items())
+        if problem := next(skipped, done.residue):
+            warn(f"erase() has not finished; its result lists what stays. First, {problem}")
+        return done
 
     async def backup(self, path: str | os.PathLike[str]) -> None:
         """Write a consistent snapshot of a live SQLite store to a new file. The file is durable on return.
@@ -807,6 +850,7 @@ class SyncLog:
     cancel_runs = blocking(EffectLog.cancel_runs)
     retry_runs = blocking(EffectLog.retry_runs)
     purge = blocking(EffectLog.purge)
+    erase = blocking(EffectLog.erase)
     list_doubts = blocking(EffectLog.list_doubts)
     resolve = blocking(EffectLog.resolve)
     send = blocking(EffectLog.send)
@@ -876,11 +920,17 @@ class SyncLog:
         concurrency: int = 100,
         name: str | None = None,
         retention: Duration | None = None,
+        keep_keys: Duration | None = None,
         drain: Duration | None = None,
     ) -> SyncWorker:
         """Return a worker that runs on the background event loop, for ``with``. See ``EffectLog.worker``."""
         worker = self._async.worker(
-            tasks=tasks, concurrency=concurrency, name=name, retention=retention, drain=drain
+            tasks=tasks,
+            concurrency=concurrency,
+            name=name,
+            retention=retention,
+            keep_keys=keep_keys,
+            drain=drain,
         )
         return SyncWorker(worker, self._portal)
 

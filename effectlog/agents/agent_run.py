@@ -38,6 +38,7 @@ from effectlog.errors import (
     NotInAttempt,
     RunCancelled,
     RunFailed,
+    RunPurged,
 )
 
 if TYPE_CHECKING:
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
 
 ANYTHING = Annotation(print, lambda _: Any)
-MAY_HAVE_ACTED = (RunFailed, RunCancelled, TimeoutError)
+MAY_HAVE_ACTED = (RunFailed, RunCancelled, RunPurged, TimeoutError)
 """The errors after which a tool may have acted, though this run's journal shows no doubt."""
 _LONGEST_PART = 80
 """Longer names and ids are hashed, so that a key stays within its limit."""

@@ -17,7 +17,7 @@ from effectlog.cli.command import Invocation, command, find_task
 from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
 from effectlog.codec.convert import as_floats, convert_written
-from effectlog.errors import DecodingError, IdempotencyConflict
+from effectlog.errors import DecodingError, IdempotencyConflict, RunPurged
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -61,13 +61,21 @@ async def _print_made(
     runs: Sequence[Run[Any]], key: str | None, *, as_json: bool, many: bool = False
 ) -> None:
     if as_json:
-        records = [await made.record() for made in runs]
+        records = [await _record(made) for made in runs]
         echo(dumps(records if many else records[0]))
     else:
         for made in runs:
             echo(made.id)
     if not all(made.created for made in runs):
         echo(f"effectlog: key {shown(key)} already has a run; nothing was added", err=True)
+
+
+async def _record(run: Run[Any]) -> object:
+    try:
+        return await run.record()
+    except RunPurged as gone:
+        known = {name: getattr(gone, name) for name in ("task", "state", "idempotency_key")}
+        return {"id": run.id, **known, "purged": True}
 
 
 @command

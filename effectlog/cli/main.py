@@ -49,6 +49,7 @@ _TABLE = {
     "runs.cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
     "runs.undo": "Undo the completed effects of failed or cancelled runs, the last first.",
     "store.purge": "Delete runs that ended long ago, with all their records.",
+    "store.erase": "Delete chosen runs and their descendants at any age, and keep their idempotency keys.",
     "store.backup": "Copy an SQLite store into a new FILE while the store is in use.",
     "store.migrate": "Create the store, or bring its schema up to date.",
     "status.doctor": "Report the health of the store, workers and runs.",
@@ -61,7 +62,7 @@ _MODULES = {path.split(".")[-1]: path.split(".")[0] for path in _TABLE}
 GROUPS = {
     "Every day": "worker enqueue emit runs show doctor ui",
     "Decide": "questions approve reject doubts resolve ask reconcile send retry cancel undo",
-    "Operate": "schedules pause resume limits purge backup migrate",
+    "Operate": "schedules pause resume limits purge erase backup migrate",
     "Try it out": "demo check-store",
 }
 """The layout of ``--help``. Shell completion lists the commands in the order of the table."""

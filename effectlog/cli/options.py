@@ -12,6 +12,7 @@ import click
 from effectlog._base.inputs import (
     age_in,
     marked_encoding,
+    minutes_or_months,
     open_file,
     read_duration,
     read_id,
@@ -127,6 +128,19 @@ watch_option = click.option("--watch", is_flag=True, help="Refresh the output on
 after_option = click.option(
     "--after", metavar="PLACE", help="Start after this position, to get the next page."
 )
+
+
+def keep_keys_option(default: str) -> Callable[..., Any]:
+    """Add ``--keep-keys``, whose value is in seconds."""
+
+    def read(_ctx: click.Context, _option: click.Parameter, typed: str | None) -> float | None:
+        kept = None if typed is None else duration(typed, "--keep-keys").total_seconds()
+        if ambiguity := minutes_or_months(typed or ""):
+            raise click.BadParameter(ambiguity)
+        return kept
+
+    text = f"Keep idempotency keys for this long after a run's end, such as 400d. Default: {default}."
+    return click.option("--keep-keys", metavar="D", callback=read, help=text)
 
 
 def limit_option(nouns: str) -> Callable[..., Any]:

@@ -1,20 +1,29 @@
-"""The commands ``migrate``, ``backup``, ``purge`` and ``check-store``, which maintain a store."""
+"""The commands ``migrate``, ``backup``, ``purge``, ``erase`` and ``check-store``, which maintain a store."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
+from contextlib import suppress
+from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
 
 from effectlog._base.inputs import in_words, minutes_or_months, path_flaw
 from effectlog._base.model import RunState
-from effectlog._base.printable import counted, one_line
+from effectlog._base.printable import counted, one_line, shown
+from effectlog._base.validation import check_name
+from effectlog._core.runs import erase as erasing
+from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps
+from effectlog._core.worker.maintenance import checked_keep_keys
 from effectlog.cli.command import Invocation, check_store_file, command
-from effectlog.cli.options import checked_store, duration, json_option
+from effectlog.cli.options import checked_store, duration, json_option, keep_keys_option
 from effectlog.cli.output import Failure, echo, progress
+from effectlog.errors import RunNotFound
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp, RunFilter, TellsMigrations
 
@@ -69,11 +78,12 @@ _COUNTED = 10_000
 @click.option(
     "--state", type=click.Choice([s.value for s in _ENDED]), metavar="S", help="Only runs in this state."
 )
+@keep_keys_option("free them")
 @click.option("--yes", is_flag=True, help="Confirm that an age such as 6m means minutes, not months.")
-def purge(cli: Invocation, older_than: str, state: str | None, yes: bool) -> None:
+def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float | None, yes: bool) -> None:
     """Delete runs that ended long ago, with all their records. Runs with an effect in doubt are kept.
 
-    Journals and idempotency keys are deleted too, so enqueuing a purged run again repeats its payments.
+    Without --keep-keys, their idempotency keys go too, so enqueuing a purged run again pays again.
     """
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
@@ -82,15 +92,20 @@ def purge(cli: Invocation, older_than: str, state: str | None, yes: bool) -> Non
         progress(f"{counted(count, 'run')} so far")
 
     async def remove(log: EffectLog) -> int:
+        checked_keep_keys(log.run_service.engine, keep_keys, age.total_seconds(), "purge(keep_keys")
         if not yes and (ambiguity := minutes_or_months(older_than)):
             loss = await _loss(log.run_service, age, states)
+            risk = (
+                "though the keys would stay" if keep_keys else "so the same work could be done and paid again"
+            )
             raise Failure(
-                f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, so the same work "
-                "could be done and paid again. Add --yes to purge anyway"
+                f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, {risk}. Add --yes to "
+                "purge anyway"
             )
         if not cli.as_json:
             echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
-        return await log.run_service.purge(age, states, show_count if sys.stderr.isatty() else None)
+        counter = show_count if sys.stderr.isatty() else None
+        return await log.run_service.purge(age, states, counter, keep_keys, partial(echo, err=True))
 
     count = cli.write(remove)
     cli.report({"purged": count}, f"{counted(count, 'run')} purged")
@@ -107,6 +122,59 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
     effects = counted(sum(one.completed for one in runs), "completed effect")
     bound = "more than" if _COUNTED in map(len, pages) else "up to"
     return f"{bound} {counted(len(runs), 'run')} with {keys} and {effects}"
+
+
+@command
+@click.argument("run_ids", metavar="[RUN]…", nargs=-1)
+@click.option("--correlation", metavar="ID", help="Erase the runs that have this correlation id.")
+@keep_keys_option("for ever")
+@click.option("--yes", is_flag=True, help="Delete the runs. Without it, they are only listed.")
+def erase(
+    cli: Invocation, run_ids: tuple[str, ...], correlation: str | None, keep_keys: float | None, yes: bool
+) -> None:
+    """Delete chosen runs and their descendants at any age, and keep their idempotency keys.
+
+    This forgets a customer, or dismisses a dead letter. A run that a purge would keep is skipped, and the
+    command exits with status 1. If the command is interrupted, repeat it.
+    """
+    if bool(run_ids) == bool(correlation):
+        raise click.UsageError("give either RUN… or --correlation ID")
+    if correlation:
+        check_name("--correlation", correlation)
+
+    async def whole(service: RunService, typed: str) -> str:
+        with suppress(RunNotFound):  # An interrupted erase may have taken it, and the others must still go.
+            return await run_id_of(service, typed)
+        return typed
+
+    async def work(log: EffectLog) -> tuple[erasing.Plan, erasing.Erasure]:
+        service, kept = log.run_service, math.inf if keep_keys is None else keep_keys
+        named = [await whole(service, typed) for typed in run_ids]
+        plan = await erasing.plan_erasure(service, named, correlation, kept)
+        return plan, await erasing.erase(service, plan) if yes else plan.outcome()
+
+    plan, done = cli.write(work) if yes else cli.read(work)
+    lines, verb = [], "erased" if yes else "would be erased"
+    for run_id in done.erased:
+        run = plan.runs[run_id]
+        lines.append(
+            f"{run_id} {verb}: {run.task}, {run.state}, {counted(len(run.effects), 'completed effect')}"
+        )
+    lines += [f"{run_id} skipped: {why}" for run_id, why in done.skipped.items()]
+    lines += [f"{run_id} left: {why}; give its id to erase it" for run_id, why in done.left.items()]
+    lines += [f"{counted(len(done.erased), 'run')} {verb}"]
+    cli.report(asdict(done) | {"preview": not yes}, "\n".join(map(one_line, lines)))
+    if correlation and not plan.runs and not done.left:
+        echo(f"effectlog: no run has the correlation id {shown(correlation)}", err=True)
+    problems = (
+        done.skipped and f"{counted(len(done.skipped), 'run')} skipped",
+        done.missing
+        and f"no run {one_line(', '.join(done.missing))} is stored here; it may be erased already",
+        done.residue,
+        not yes and done.erased and "nothing was erased; add --yes",
+    )
+    if any(problems):
+        raise Failure("; ".join(str(problem) for problem in problems if problem))
 
 
 @click.command(name="check-store")

@@ -10,6 +10,7 @@ import signal
 import time
 import warnings
 from contextlib import contextmanager, nullcontext
+from datetime import timedelta
 from functools import partial
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
@@ -28,7 +29,7 @@ from effectlog._core.decorators.registry import registered
 from effectlog._core.runs.records import dumps
 from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.cli.command import load, log_on
-from effectlog.cli.options import Seconds, duration, json_option, store_option
+from effectlog.cli.options import Seconds, duration, json_option, keep_keys_option, store_option
 from effectlog.cli.output import echo
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError, StoreError
@@ -70,6 +71,7 @@ logger = logging.getLogger("effectlog")
     "--name", metavar="NAME", help="The worker's name in records. Default: host, process id and a suffix."
 )
 @click.option("--retention", metavar="D", help="Purge runs that ended longer ago than this, such as 30d.")
+@keep_keys_option("--retention frees them")
 @click.option(
     "--log",
     metavar="MODULE:LOG",
@@ -109,6 +111,7 @@ def worker(
     drain: float | None,
     name: str | None,
     retention: str | None,
+    keep_keys: float | None,
     health: str | None,
     log_level: str,
     log_format: str,
@@ -137,7 +140,7 @@ def worker(
         warn(odd_name)
     if retention is not None and (ambiguity := minutes_or_months(retention)):
         warn(f"this worker purges nothing: --retention {ambiguity}")
-        kept = None
+        kept = keep_keys = None
     tasks = sorted({spec.name for spec in registered().values()})
     if not tasks:
         raise ConfigurationError(f"{' and '.join(modules)}: no task is declared there; use @durable_task")
@@ -145,11 +148,13 @@ def worker(
     async def serve() -> None:
         await _open_once_reachable(log, health)
         try:
-            serving = log.worker(concurrency=concurrency, name=name, retention=kept)
+            serving = log.worker(concurrency=concurrency, name=name, retention=kept, keep_keys=keep_keys)
             where = log.run_service.engine.store.name
             line = f"effectlog: worker {serving.name} serves {where}: {', '.join(tasks)}"
             if kept is not None:
                 line += f"; it purges runs {in_words(kept)} after their end"
+            if keep_keys is not None:
+                line += f", and their keys after {in_words(timedelta(seconds=keep_keys))}"
 
             def ready() -> None:
                 if log_format == "json":

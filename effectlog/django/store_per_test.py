@@ -17,7 +17,7 @@ def keep(holder: object = None) -> None:
     """Keep the log and its new runs until ``clear(holder)``."""
     if True not in logs or holder in kept or (holder is None and kept):
         return
-    kept[holder] = _new_runs()
+    kept[holder] = _new_rows()
 
 
 def clear(holder: object = None) -> None:
@@ -30,23 +30,27 @@ def clear(holder: object = None) -> None:
         logs.pop(True).sync.close()
         return
     service = logs[True].run_service
-    for run_id in _new_runs():
-        service.engine.call(_delete(service, run_id)).result()
+    service.engine.call(_delete(service, _new_rows())).result()
 
 
-def _new_runs() -> set[str]:
-    runs = opened_for_good(logs[True]).sync.list_runs(limit=1_000_000, values=False)
-    return {run.id for run in runs}.difference(*kept.values())
+def _new_rows() -> set[Any]:
+    """Return the ids of new runs, and new keys as (scope, key). A test may have purged a key's runs."""
+    log = opened_for_good(logs[True])
+    engine: Any = log.run_service.engine
+    keys = engine.call(engine.store._rows("all_keys")).result()  # noqa: SLF001 - ours
+    runs = log.sync.list_runs(limit=1_000_000, values=False)
+    return {*keys, *(run.id for run in runs)}.difference(*kept.values())
 
 
-async def _delete(service: Any, run_id: str) -> None:
-    """Delete as a purge does, but also a run with a doubt."""
-    await service.cancel(run_id, force=True)
-    run = await service.stored(run_id)
+async def _delete(service: Any, rows: set[Any]) -> None:
+    """Delete as a purge does, but also a run with a doubt, and a kept key."""
+    run_ids = [row for row in rows if isinstance(row, str)]
+    for run_id in run_ids:
+        await service.cancel(run_id, force=True)
     execute = service.engine.store._rows  # noqa: SLF001 - in memory, one connection reads and writes
-    for rows in "runs", "attempts", "effects", "marks":
-        await execute(f"purge_{rows}", [run_id])
-    await execute("purge_keys", [(run.scope, run.idempotency_key)])
+    for table in "runs", "attempts", "effects", "marks":
+        await execute(f"purge_{table}", run_ids)
+    await execute("take_keys", list(rows.difference(run_ids)))
 
 
 def follow_test_runner(testcases: Any) -> None:

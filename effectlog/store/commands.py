@@ -350,13 +350,20 @@ class Tick(Struct, frozen=True):
 class Purge(Struct, frozen=True):
     """Delete up to ``limit`` runs that ended at least ``older_than`` seconds ago, with all their records.
 
-    ``run_ids`` restricts the purge to those runs. A run with an effect in doubt is never deleted.
+    ``run_ids`` restricts the purge to those runs. A run with an effect in doubt is never deleted. Only a
+    store with ``KeepsKeys`` gets the later fields, and it also deletes kept keys whose time is over.
     """
 
     older_than: float
     states: tuple[RunState, ...]
     limit: int
     run_ids: tuple[str, ...] | None = None
+    keep_keys: float | None = None
+    """Seconds from a run's end for which its idempotency key stays. May be infinite."""
+    erase: bool = False
+    """Whether to blank the keys' fingerprints, and to keep runs that have children outside ``shared``."""
+    shared: tuple[str, ...] = ()
+    """The children that ``once`` made. They stay, and get the mark ``kept_keys.SHARED``."""
 
 
 # --- Subscriptions, schedules and workers -------------------------------------------------------------------
@@ -663,6 +670,10 @@ class Purged(Struct, frozen=True):
     """The number of runs deleted. A count below the limit means that no eligible run is left."""
 
     count: int
+    expired: int = 0
+    """The number of kept keys deleted because their time was over. The limit applies to it too."""
+    freed: int = 0
+    """The number of callers' keys that were deleted with their runs."""
 
 
 Outcome: TypeAlias = (

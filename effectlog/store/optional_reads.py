@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from effectlog._base.model import ErrorInfo, RunState
 from effectlog.errors import ConfigurationError
@@ -12,7 +12,7 @@ from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFil
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from effectlog.store.protocol import Store
+    from effectlog.store.protocol import KeepsKeys, Store
     from effectlog.store.rows import EffectRow, MarkRow, Place, StoredDoubt, StoredRun, StoredSummary
 
 
@@ -113,6 +113,16 @@ def check_pauses(store: Store, option: str, name: str) -> None:
             f"{store.name} can't pause a destination, so {option} is refused for {name!r}. Give the store "
             "the capability PausesDestinations (see 'Write a store')"
         )
+
+
+def key_keeper(store: Store, feature: str) -> KeepsKeys:
+    """Return the store. Raise ConfigurationError if it would free the keys that the feature must keep."""
+    if not getattr(store, "keeps_keys", False):
+        raise ConfigurationError(
+            f"{store.name} can't keep the idempotency key of a deleted run, so {feature} is refused and "
+            "nothing was deleted; give the store the capability KeepsKeys (see 'Write a store')"
+        )
+    return cast("KeepsKeys", store)
 
 
 def _failure(run: StoredSummary) -> FailureRow:

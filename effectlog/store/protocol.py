@@ -31,6 +31,7 @@ if TYPE_CHECKING:
         StoredRun,
         StoredSummary,
     )
+    from effectlog.store.working_set import KeyRow
 
 
 class RunFilter(Struct, frozen=True):
@@ -483,6 +484,25 @@ class PausesDestinations(Protocol):
     """
 
     pauses_destinations: bool
+
+
+@runtime_checkable
+class KeepsKeys(Protocol):
+    """A store whose ``Purge`` follows ``rules.kept_keys``. Other stores refuse ``keep_keys=`` and ``erase``."""
+
+    keeps_keys: bool
+
+    async def kept_keys(self, scopes: Sequence[str], key: str) -> list[KeyRow]:
+        """Return the key's rows in the order of the scopes. Those without purged runs may be omitted."""
+        ...
+
+    async def waiters(self, run_ids: Sequence[str]) -> dict[str, str]:
+        """Map each of these runs that an unfinished run awaits to one such run."""
+        ...
+
+    async def wipe(self) -> str | None:
+        """Remove what deleted rows have left in the store's files. Return why to try again, or None."""
+        ...
 
 
 @runtime_checkable

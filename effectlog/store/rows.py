@@ -76,6 +76,8 @@ class RunEnd(Struct, frozen=True, omit_defaults=True):
     result: bytes | None = field(default_factory=lambda: None)
     error: ErrorInfo | None = field(default_factory=lambda: None)
     error_fields: bytes | None = None
+    purged: tuple[str, RunState] | None = None
+    """The task and last state of a run of which only the key is left. No store sets this."""
 
 
 _run_end = json.Decoder(RunEnd).decode

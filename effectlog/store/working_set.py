@@ -64,10 +64,14 @@ class RowsNeeded(Struct):
 
 
 class KeyRow(Struct):
-    """An idempotency key that has runs."""
+    """An idempotency key that has runs, or is kept after their purge."""
 
     run_ids: tuple[str, ...]
     fingerprints: str
+    ended: dict[str, tuple[str, RunState]] = field(default_factory=dict)
+    """The task and the last state of each purged run for which the key is kept."""
+    kept_until: float = 0.0
+    """When a purge may delete the kept key. May be infinite."""
 
 
 class Purged(Struct):

@@ -51,10 +51,10 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     """Make the application answer the errors of ``IdempotencyKey`` and ``once`` with problem+json.
 
     The statuses are 400 (no valid key), 422 (other arguments under the key), 409 (under way), 202 (held),
-    403 (rejected), 410 (cancelled), 413 or 422 (arguments past a limit), 500 (failed) and 503 (the store or a
-    destination is unavailable, or uvicorn shuts down). A repeat restarts a run that was answered with 503
-    because none of its requests was applied. If the application has a handler for the error that a task with
-    ``key=`` has raised, that handler answers instead.
+    403 (rejected), 410 (cancelled or purged), 413 or 422 (arguments past a limit), 500 (failed) and 503 (the
+    store or a destination is unavailable, or uvicorn shuts down). A repeat restarts a run that was answered
+    with 503 because none of its requests was applied. If the application has a handler for the error that a
+    task with ``key=`` has raised, that handler answers instead.
 
     Args:
         app: a FastAPI or Starlette application that has not started. A mounted one needs its own call.
@@ -111,7 +111,7 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
 
     vars(app)["build_middleware_stack"] = build_stack
     app.user_middleware.append(Middleware(_Innermost, is_final))
-    of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed)
+    of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed, errors.RunPurged)
     for handled in (BadKeyError, errors.IdempotencyConflict, errors.StoreError, *of_runs):
         app.add_exception_handler(handled, answer)
 
@@ -186,6 +186,8 @@ def _not_done(error: BaseException) -> JSONResponse:
             )
             detail = f"The operation is not complete: it waits for a confirmation or an approval. {_AGAIN}"
             return _problem(202, "held", detail, 30, in_doubt=in_doubt, to_approve=to_approve)
+        case errors.RunPurged():
+            return _problem(410, "purged", "The operation has ended, and its outcome is no longer stored.")
         case errors.RunCancelled():
             return _problem(
                 410, "cancelled", "The operation was cancelled. It may have taken effect in part."

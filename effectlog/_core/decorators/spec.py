@@ -162,6 +162,8 @@ class EndsCall(Struct, frozen=True):
     what: str
     run_ids: tuple[str, ...]
     is_async: bool
+    if_purged: Mapping[str, Callable[[], Any]] = {}
+    """For each run, a coroutine function that reads its end from its kept key."""
 
 
 WaitCall = SleepCall | FactCall | SignalCall | EndsCall

@@ -505,7 +505,7 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         """Return a copy of the task with options for one call. Earlier options are kept unless overridden.
 
         Args:
-            idempotency_key: enqueueing the same key again creates no new run until the first run is purged.
+            idempotency_key: enqueueing the same key again creates no new run until a purge frees the key.
             delay: how long until the run is due, in seconds or as a timedelta.
             at: when the run is due, as a timezone-aware datetime.
             correlation_id: an id that is passed on to every run that this run creates.

@@ -34,6 +34,7 @@ from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
 from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.moved_tasks import MovedTasks
+from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.run import Run
 from effectlog._core.worker.outcome import MAX_DEPTH
 from effectlog.codec import encode_as, orm_rows
@@ -212,7 +213,10 @@ class Enqueuer:
             # A repeat makes no run, and the first run may have changed or deleted the row.
             engine = self._runtime.engine
             queries = (RunFilter(task=task, idempotency_key=key, limit=1) for task in tasks)
-            if key is None or not any(engine.call(engine.store.find(one)).result() for one in queries):
+            if key is None or not (
+                any(engine.call(engine.store.find(one)).result() for one in queries)
+                or engine.call(key_of_task(key, tasks).purged_runs(self.service)).result()
+            ):
                 raise
 
     def command(
@@ -341,12 +345,14 @@ class Enqueuer:
         """Return the run's handle. Raises IdempotencyConflict, or a control signal if the lease was lost."""
         made = _created(outcome, attempt)
         run_id = made.run_ids[0]
-        if not made.created:
-            stored = json.loads(made.fingerprints)
+        if not made.created and (stored := json.loads(made.fingerprints)) is not None:
             names = differing_parameters(spec, stored, command.compared, run_id, self._runtime.seals)
             if names:
                 raise _conflict(command, made, names)
-        return Run(self.service, run_id, created=made.created, returns=spec.returns, undoes=spec.undoes)
+        key = Key(command.idempotency_key, (command.scope, *command.older_scopes))
+        return Run(
+            self.service, run_id, created=made.created, returns=spec.returns, undoes=spec.undoes, key=key
+        )
 
     def _chunk_handles(
         self,
@@ -370,15 +376,16 @@ class Enqueuer:
         raise _conflict_among(first, (*before, *runs)) from None
 
     def _event_handles(self, command: c.CreateRuns, made: c.Created) -> list[Run[Any]]:
-        if not made.created:
-            stored = carried.in_both(json.loads(made.fingerprints), command.compared)
+        if not made.created and (stored := json.loads(made.fingerprints)) is not None:
+            stored = carried.in_both(stored, command.compared)
             given = self._runtime.seals.like(
                 stored, carried.in_both(command.compared, stored), made.run_ids[0]
             )
             if names := differing(stored, given, {}):
                 raise _conflict(command, made, names)
         # A repeated key returns the original runs, even if the subscribers have changed since.
-        return [Run(self.service, run_id, created=made.created) for run_id in made.run_ids]
+        key = Key(command.idempotency_key, (command.scope,))
+        return [Run(self.service, run_id, created=made.created, key=key) for run_id in made.run_ids]
 
 
 def _report(producer: Any, runs: list[Run[Any]]) -> None:

@@ -18,6 +18,7 @@ from effectlog._base.printable import shell_word, shown
 from effectlog._base.validation import LONGEST_NAME, is_storable
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
+from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
@@ -136,7 +137,7 @@ async def _run_with(log: RunService, key: str, scopes: Sequence[str]) -> str | N
         with suppress(RunNotFound):  # The run was purged after the search.
             if not scopes or (await log.stored(run.row.id)).scope in scopes:
                 return run.row.id
-    return None
+    return next(iter(await Key(key, scopes).purged_runs(log)), None)
 
 
 def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
@@ -163,6 +164,10 @@ async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
         run.row.id for task in tasks for run in await log.find(RunFilter(task=task, idempotency_key=key))
     ]
     if not found:
+        kept = key_of_task(key, tasks)
+        for run_id, (task, state) in (await kept.purged_runs(log)).items():
+            if task in tasks:
+                raise kept.error(run_id, task, state)
         why = await unknown_task(log, tasks[0]) or "the run may have been purged, or was never created"
         raise RunNotFound(
             f"no run of {tasks[0]} has the idempotency key {key!r}; {why}",

@@ -104,7 +104,8 @@ def _mark(row: MarkRow, codec: Codec) -> MarkRecord:
     # A timer's value is its end time, which is stored without the codec.
     value = utc(row.end) if row.kind is MarkKind.TIMER else _value(row.value, codec)
     if row.kind is MarkKind.RESULT and row.evidence is not None:
-        return MarkRecord(row.kind, row.key, row.run_end.error, utc(row.at), None, str(row.run_end.state))
+        state = "purged" if row.run_end.purged else str(row.run_end.state)
+        return MarkRecord(row.kind, row.key, row.run_end.error, utc(row.at), None, state)
     return MarkRecord(row.kind, row.key, value, utc(row.at), row.by, row.evidence)
 
 

@@ -7,6 +7,7 @@ import contextlib
 import re
 import time
 from contextvars import ContextVar
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
@@ -36,6 +37,7 @@ from effectlog._core.features.undo.request import (
 )
 from effectlog._core.runs.doubts import contract_of
 from effectlog._core.runs.find import RUN_ID
+from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.outcome import UNSTORED
@@ -47,6 +49,7 @@ from effectlog.errors import (
     RunCancelled,
     RunFailed,
     RunHeld,
+    RunNotFound,
 )
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
@@ -71,7 +74,7 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
-    __slots__ = ("_log", "_returns", "_undo", "_undoes", "created", "id")
+    __slots__ = ("_key", "_log", "_returns", "_undo", "_undoes", "created", "id")
 
     def __init__(
         self,
@@ -81,7 +84,9 @@ class Run(Generic[R_co]):
         created: bool = False,
         returns: Annotation | None = None,
         undoes: bool = False,
+        key: Key = NO_KEY,
     ) -> None:
+        self._key = key
         self._log = log
         self._returns = returns
         self._undoes = undoes
@@ -107,7 +112,8 @@ class Run(Generic[R_co]):
         Warns after 5 seconds, once per task, if no live worker has registered the task. Raises RunFailed,
         RunCancelled or RunHeld if the run reaches that state. Raises TimeoutError after ``timeout`` seconds,
         without stopping the run. Raises DecodingError if the result doesn't match the task's return type;
-        ``record()`` still returns the stored value.
+        ``record()`` still returns the stored value. Raises RunPurged if only the run's key is kept, but
+        returns None if that run had succeeded and its task is declared ``-> None``.
 
         Inside an attempt, the calling run is parked, and its body is executed again once the awaited run has
         ended. The caller keeps waiting while the awaited run is held, and can't pass ``timeout``. An uncaught
@@ -136,7 +142,7 @@ class Run(Generic[R_co]):
     async def _end(self) -> RunEnd:
         """Wait until the run has ended. Raises RunHeld if it is still held when re-read, or RunNotFound."""
         while True:
-            end = await self._log.engine.end_of(self.id)
+            end = await self._log.engine.end_of(self.id) or await self._key.end_of(self._log, self.id)
             if end is None:
                 raise not_found(self.id)
             if end.state is not RunState.HELD:
@@ -168,6 +174,8 @@ class Run(Generic[R_co]):
         return cast("R_co", value)
 
     def _outcome(self, end: RunEnd) -> R_co:
+        if end.purged:
+            raise self._key.error(self.id, *end.purged)
         if end.state is RunState.SUCCEEDED:
             return self._value(end)
         if end.state is RunState.CANCELLED:
@@ -203,8 +211,13 @@ class Run(Generic[R_co]):
         raise failed
 
     async def record(self) -> RunRecord:
-        """Return everything stored about the run. Raises RunNotFound if the run was purged."""
-        return await self._log.record_of(await self._log.stored(self.id))
+        """Return everything stored about the run. Raises RunNotFound, or RunPurged if its key is kept."""
+        try:
+            return await self._log.record_of(await self._log.stored(self.id))
+        except RunNotFound:
+            if end := (await self._key.purged_runs(self._log)).get(self.id):
+                raise self._key.error(self.id, *end) from None
+            raise
 
     async def cancel(
         self, force: bool = False, children: bool = False, *, undo: bool = False, by: str = "cancel"
@@ -424,7 +437,7 @@ def results_in_attempt(what: str, runs: Sequence[Run[R]], timeout: object = None
     return Loaded(cast("Attempt", attempt), results_of(runs, ends)).block()
 
 
-def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
+def _ends_call(what: str, runs: Sequence[Run[Any]], *, is_async: bool, timeout: Any = None) -> EndsCall:
     """Build the call by which an attempt waits for these runs. Raises ConfigurationError in an effect."""
     attempt_to_wait_in(what)
     if timeout is not None:
@@ -432,7 +445,12 @@ def _ends_call(what: str, runs: Iterable[Run[Any]], *, is_async: bool, timeout: 
             f"{what} takes no timeout= inside an attempt, because the timeout would restart whenever the "
             "run resumes; have the other run send a signal, and wait for the signal with within(...)"
         )
-    return EndsCall(what, tuple(run.id for run in runs), is_async)
+    return EndsCall(what, tuple(run.id for run in runs), is_async, if_purged(runs))
+
+
+def if_purged(runs: Iterable[Run[Any]]) -> dict[str, Any]:
+    """Return ``EndsCall.if_purged``."""
+    return {run.id: partial(run._key.end_of, run._log, run.id) for run in runs}  # noqa: SLF001 - same module
 
 
 def results_of(runs: Sequence[Run[R]], ends: Sequence[RunEnd]) -> list[R]:

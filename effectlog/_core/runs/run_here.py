@@ -32,7 +32,7 @@ from effectlog._core.runs.watchers import Watcher
 from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog._core.worker.shutdown import finish_alone
 from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
-from effectlog.errors import ConfigurationError, EffectLogError
+from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.rules.holds_and_waits import FOREVER
 
@@ -108,6 +108,14 @@ class RunHere:
             if not run.created and telemetry.traces():
                 await trace_joined(self._service, run.id, producer)
         self._patience.follow(run.id)
+        try:
+            await self._see_through(run, claimed, sent)
+        except RunNotFound as error:
+            if error.run_id != run.id:  # If the run itself was purged, its ``result()`` says so.
+                raise
+        return run
+
+    async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
         if claimed is not None:
             await self._execute(claimed, self._spec, sent)
         elif run.created or await self._patience.resume(self._service, run, self._spec):
@@ -117,7 +125,6 @@ class RunHere:
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
             note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
         await self._patience.conclude(self._service, run, self._spec, state)
-        return run
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
@@ -244,7 +251,10 @@ class RunHere:
         while todo:
             for run_id in sorted(await self._awaited_by_once(todo.pop()) - seen):
                 seen.add(run_id)
-                run = await self._service.summary(run_id)
+                try:
+                    run = await self._service.summary(run_id)
+                except RunNotFound:  # It was purged, which ends the wait for it.
+                    continue
                 task = registered().get(run.row.task)
                 failed = task is not None and task.undoes and run.row.state is RunState.FAILED
                 if task is not None and failed and (undo := await undo_of(self._service, run_id)) is not None:

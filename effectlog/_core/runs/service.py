@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from effectlog._base.model import RunRecord, RunState
+from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import StopReason
@@ -243,13 +244,15 @@ class RunService:
         older_than: timedelta,
         states: tuple[RunState, ...],
         progress: Callable[[int], object] | None = None,
+        keep_keys: float | None = None,
+        say: Callable[[str], object] = warn,
     ) -> int:
         """Delete ended runs in batches, so that other writers aren't blocked, and return the count.
 
         ``progress`` is called after each batch with the number of runs deleted so far.
         """
         total = 0
-        async for count in purge(self.engine, older_than.total_seconds(), states):
+        async for count in purge(self._runtime, older_than.total_seconds(), states, keep_keys, say):
             total += count
             if progress is not None:
                 progress(total)

@@ -9,17 +9,22 @@ import os
 import socket
 import time
 from collections import deque
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
+from effectlog._base.inputs import in_words
 from effectlog._base.model import RunState
+from effectlog._base.printable import counted
 from effectlog._base.user_warnings import warn
+from effectlog._base.validation import seconds
 from effectlog._core import telemetry
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog._core.worker.claim_loop import is_set_within
 from effectlog._core.worker.takeover import forget_owners
-from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
+from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import key_keeper
 from effectlog.store.protocol import reported_tasks
 
 if TYPE_CHECKING:
@@ -56,26 +61,52 @@ FORGOTTEN_AFTER = 86_400.0
 ENDED = tuple(state for state in RunState if state.ended)
 
 
+def checked_keep_keys(engine: Engine, given: object, retention: float | None, what: str) -> float | None:
+    """Return ``keep_keys`` in seconds, or raise ConfigurationError. ``what`` names the option."""
+    if given is None:
+        return None
+    kept = seconds(given, what)
+    if retention is None:
+        raise ConfigurationError("keep_keys (--keep-keys) needs a retention, or the worker purges nothing")
+    if kept < retention:
+        raise ConfigurationError(
+            f"keep_keys (--keep-keys) is shorter than the retention of {in_words(timedelta(0, retention))}. "
+            "Both count from a run's end, so no key would be kept; give a longer time, such as 400 days"
+        )
+    key_keeper(engine.store, "keep_keys")
+    return kept
+
+
 async def purge(
-    engine: Engine, older_than: float, states: tuple[RunState, ...] = ENDED
+    runtime: Runtime,
+    older_than: float,
+    states: tuple[RunState, ...],
+    keep_keys: float | None,
+    say: Callable[[str], object] = warn,
 ) -> AsyncIterator[int]:
     """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
 
     After each batch, the purge sleeps three times as long as the batch took, up to a second. Other writers
     poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
-    run is deleted atomically, and the next purge deletes the rest.
+    run is deleted atomically, and the next purge deletes the rest. ``say`` gets the notice of freed keys.
     """
-    limit = PURGE_BATCH
+    limit, freed = PURGE_BATCH, 0
     while True:
         began = time.monotonic()
-        (outcome,) = await engine.commit(c.Purge(older_than, states, limit))
+        (outcome,) = await runtime.engine.commit(c.Purge(older_than, states, limit, None, keep_keys))
         took = time.monotonic() - began
-        count = outcome.count if isinstance(outcome, c.Purged) else 0
-        yield count
-        if count < limit:
-            return
+        purged = outcome if isinstance(outcome, c.Purged) else c.Purged(0)
+        freed += purged.freed
+        yield purged.count
+        if max(purged.count, purged.expired) < limit:
+            break
         await asyncio.sleep(min(_REST * took, AWAY_INTERVAL))  # A batch may have waited through an outage.
         limit = max(_SMALLEST_BATCH, min(PURGE_BATCH, int(limit * _BATCH_SECONDS / took)))
+    if freed and keep_keys is None and runtime.is_first("freed keys"):
+        say(
+            f"this purge has freed {counted(freed, 'idempotency key')}, so a late repeat would be executed "
+            "again. To delete runs and keep their keys, pass keep_keys= (--keep-keys 400d)"
+        )
 
 
 class Upkeep:
@@ -89,7 +120,10 @@ class Upkeep:
         *,
         concurrency: int,
         retention: float | None,
+        keep_keys: float | None,
     ) -> None:
+        self._runtime = runtime
+        self._keep_keys = keep_keys
         self._engine = runtime.engine
         self._owner = owner
         self._claim_loop = claim_loop
@@ -121,7 +155,7 @@ class Upkeep:
     async def _tidy(self) -> None:
         await forget_owners(self._engine, await self._engine.read(self._gone()))
         if self._retention is not None:
-            async for _ in purge(self._engine, self._retention):
+            async for _ in purge(self._runtime, self._retention, ENDED, self._keep_keys):
                 pass
 
     async def _gone(self) -> list[str]:

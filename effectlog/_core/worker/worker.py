@@ -55,6 +55,7 @@ class Worker:
         concurrency: int,
         name: str | None,
         retention: float | None,
+        keep_keys: float | None = None,
         drain: float | None,
         prepare: Callable[[], Coroutine[Any, Any, None]],
         make_run: MakeRun,
@@ -66,6 +67,7 @@ class Worker:
         self._tasks = tasks
         self._concurrency = concurrency
         self._retention = retention
+        self._keep_keys = keep_keys
         self._drain = drain
         self._prepare = prepare
         self._ticker = Ticker(runtime.engine, make_run)
@@ -129,6 +131,7 @@ class Worker:
             self._claim_loop,
             concurrency=self._concurrency,
             retention=self._retention,
+            keep_keys=self._keep_keys,
         )
         return self
 

@@ -454,7 +454,7 @@ SELECT run_id, number, owner, worker, started_at, ended_at, outcome,
 FROM {schema}.attempts WHERE run_id = ANY($1::text[]) ORDER BY run_id, number;
 
 -- name: load_keys
-SELECT scope, idempotency_key, run_ids, fingerprints FROM {schema}.idempotency_keys
+SELECT scope, idempotency_key, run_ids, fingerprints, ended, kept_until FROM {schema}.idempotency_keys
 WHERE (scope, idempotency_key) OPERATOR(pg_catalog.=) ANY (SELECT * FROM unnest($1::text[], $2::text[]));
 
 -- name: insert_run
@@ -771,8 +771,14 @@ WITH RECURSIVE names AS (
     UNION ALL
     SELECT (SELECT pg_catalog.min(r.task) FROM {schema}.runs AS r WHERE r.task > names.task)
     FROM names WHERE names.task IS NOT NULL
+), scopes AS (
+    SELECT pg_catalog.min(scope) AS scope FROM {schema}.idempotency_keys
+    UNION ALL
+    SELECT (SELECT pg_catalog.min(k.scope) FROM {schema}.idempotency_keys AS k WHERE k.scope > scopes.scope)
+    FROM scopes WHERE scopes.scope IS NOT NULL
 )
-SELECT task FROM names WHERE task IS NOT NULL;
+SELECT task FROM names WHERE task IS NOT NULL
+UNION SELECT pg_catalog.substr(scope, 6) FROM scopes WHERE scope LIKE 'task:%' ORDER BY 1;
 
 -- name: subscribed_tasks
 SELECT DISTINCT task FROM {schema}.subscriptions;
@@ -1028,7 +1034,7 @@ ORDER BY beat_at DESC;
 
 -- name: purgeable
 -- A request's failed run keeps its children, or a repeat would restart it and create them again.
-SELECT id, scope, idempotency_key FROM {schema}.runs
+SELECT id, scope, idempotency_key, task, state, finished_at, parent_id FROM {schema}.runs
 WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND ($4::text[] IS NULL OR id = ANY($4::text[]))
   AND NOT EXISTS (SELECT 1 FROM {schema}.effects WHERE run_id = {schema}.runs.id AND {schema}.effects.state = 'started')
@@ -1057,13 +1063,43 @@ DELETE FROM {schema}.effects WHERE run_id = ANY($1::text[]);
 -- name: purge_marks
 DELETE FROM {schema}.marks WHERE run_id = ANY($1::text[]);
 
--- name: purge_keys
-DELETE FROM {schema}.idempotency_keys AS k
-WHERE (scope, idempotency_key) IN (SELECT * FROM unnest($1::text[], $2::text[]))
-  AND NOT EXISTS (
-      SELECT 1 FROM {schema}.runs AS r
-      WHERE r.scope = k.scope AND r.idempotency_key = k.idempotency_key
-  );
+-- include: wanted_keys
+(scope, idempotency_key) IN (SELECT * FROM unnest($1::text[], $2::text[]))
+
+-- name: take_keys
+DELETE FROM {schema}.idempotency_keys WHERE {wanted_keys}
+RETURNING scope, idempotency_key, run_ids, fingerprints, ended, kept_until;
+
+-- name: keys_in_use
+SELECT scope, idempotency_key FROM {schema}.runs WHERE {wanted_keys} AND idempotency_key IS NOT NULL;
+
+-- name: keep_key
+INSERT INTO {schema}.idempotency_keys (scope, idempotency_key, run_ids, fingerprints, ended, kept_until)
+SELECT * FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[], $6::float8[]);
+
+-- name: kept_key
+SELECT scope, idempotency_key, run_ids, fingerprints, ended, kept_until FROM {schema}.idempotency_keys
+WHERE scope = $1::text AND idempotency_key = $2::text;
+
+-- name: expired_keys
+SELECT scope, idempotency_key FROM {schema}.idempotency_keys AS k
+WHERE kept_until <= $1::float8 AND NOT EXISTS (
+    SELECT 1 FROM {schema}.runs AS r WHERE r.scope = k.scope AND r.idempotency_key = k.idempotency_key
+) ORDER BY kept_until LIMIT $2::bigint;
+
+-- name: drop_expired_keys
+-- Checks the time again, because another purge may have freed a key, and a new run may have taken it.
+DELETE FROM {schema}.idempotency_keys WHERE {wanted_keys} AND kept_until <= $3::float8;
+
+-- name: parents_among
+SELECT parent_id FROM {schema}.runs WHERE parent_id = ANY($1::text[]) AND depth > 0 AND id <> ALL($2::text[]);
+
+-- name: mark_shared
+INSERT INTO {schema}.marks (run_id, kind, mark_key, at)
+SELECT id, 'doubt', $1::text, $2::float8 FROM {schema}.runs WHERE id = ANY($3::text[]) ON CONFLICT DO NOTHING;
+
+-- name: waiters
+SELECT awaited, run_id FROM {schema}.waits WHERE awaited = ANY($1::text[]);
 
 -- name: count_states
 SELECT state, pg_catalog.count(*) FROM {schema}.runs GROUP BY state;

@@ -14,6 +14,7 @@ from effectlog.store.rows import AttemptRow
 from effectlog.store.rules import undo
 from effectlog.store.rules.approvals import make_void, open_until
 from effectlog.store.rules.holds_and_waits import FOREVER, rest, resume
+from effectlog.store.rules.kept_keys import to_compare
 from effectlog.store.rules.late_outcomes import returned, settle_by_late_outcome
 from effectlog.store.working_set import RowsNeeded, insert_runs, move_run
 
@@ -45,7 +46,7 @@ def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
         for scope in (command.scope, *command.older_scopes):
             existing = working_set.keys.get((scope, command.idempotency_key))
             if existing is not None:
-                return c.Created(existing.run_ids, created=False, fingerprints=existing.fingerprints)
+                return c.Created(existing.run_ids, created=False, fingerprints=to_compare(existing))
     run_ids = tuple(run.id for run in command.runs)
     insert_runs(working_set, command.runs, command.scope, command.idempotency_key, command.fingerprints)
     return c.Created(run_ids, created=True, fingerprints=command.fingerprints)

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
         StoredRun,
         StoredSummary,
     )
+    from effectlog.store.working_set import KeyRow
 
 T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")
@@ -39,6 +40,7 @@ class SqlReads:
 
     keeps_context = True
     pauses_destinations = True
+    keeps_keys = True
     _sql: Mapping[str, str]
     _placeholder: str
     """The format of a statement's nth parameter."""
@@ -138,6 +140,15 @@ class SqlReads:
 
     async def has_keys(self, task: str) -> bool:
         return bool(await self._rows("any_key", f"task:{task}"))
+
+    async def kept_keys(self, scopes: Sequence[str], key: str) -> list[KeyRow]:
+        return [row_mapping.key_from(row) for one in scopes for row in await self._rows("kept_key", one, key)]
+
+    async def waiters(self, run_ids: Sequence[str]) -> dict[str, str]:
+        return dict(await self._rows("waiters", list(run_ids)))
+
+    async def wipe(self) -> str | None:
+        return None  # A server's vacuum is its operator's business.
 
     async def oldest_resumable(self, task: str, limit: int) -> tuple[list[str], int]:
         """Return the ids of the task's oldest unfinished or failed runs, and the number of all such runs."""

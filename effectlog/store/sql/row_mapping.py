@@ -45,6 +45,7 @@ T = TypeVar("T")
 Columns = tuple[Any, ...]
 
 _encode = msgspec.json.Encoder().encode
+_ends = msgspec.json.Decoder(dict[str, tuple[str, RunState]]).decode
 _fingerprints = msgspec.json.Decoder(dict[str, str]).decode
 _attempts = msgspec.json.Decoder(tuple[int, ...]).decode
 _keys = msgspec.json.Decoder(tuple[str, ...]).decode
@@ -338,7 +339,11 @@ def key_from(row: Sequence[Any]) -> KeyRow:
     """Decode an idempotency key's run ids and fingerprints. ``row`` begins with the scope and key."""
     try:
         _fingerprints(row[3])
-        return KeyRow(_keys(row[2]), row[3])
+        run_ids, task = _keys(row[2]), row[0].removeprefix("task:")
+        if row[4] is None:
+            return KeyRow(run_ids, row[3])
+        ended = _ends(row[4]) if row[4].startswith("{") else {run_ids[0]: (task, RunState(row[4]))}
+        return KeyRow(run_ids, row[3], ended, math.inf if row[5] is None else row[5])
     except ValueError as error:
         raise StoreError(
             f"idempotency key {shown(row[1])} of {row[0]} is damaged in the store: {error}"
@@ -348,6 +353,15 @@ def key_from(row: Sequence[Any]) -> KeyRow:
 def _key_insert(new: tuple[IdempotencyKey, KeyRow]) -> Columns:
     (scope, key), row = new
     return (scope, key, _text(row.run_ids), row.fingerprints)
+
+
+def kept_key_columns(identity: IdempotencyKey, row: KeyRow) -> Columns:
+    """The key of a task's run needs only its state. An event's key has JSON, with each run's task."""
+    ended = _encode(row.ended).decode() if row.ended else None
+    for task, state in row.ended.values():
+        if len(row.run_ids) == 1 and identity[0] == f"task:{task}":
+            ended = state.value
+    return *_key_insert((identity, row)), ended, row.kept_until if 0 < row.kept_until < math.inf else None
 
 
 def subscription_insert(s: c.Subscription) -> Columns:

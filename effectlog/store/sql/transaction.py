@@ -7,18 +7,19 @@ run without an event loop.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections import defaultdict
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
-from effectlog.errors import ConfigurationError
+from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
-from effectlog.store.rules import approvals, claims
+from effectlog.store.rules import approvals, claims, kept_keys
 from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import limit_from, schedule_from
-from effectlog.store.working_set import mark_id
+from effectlog.store.working_set import KeyRow, mark_id
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -193,16 +194,55 @@ class SqlBatch(ABC):
             limit=command.limit,
             only=None if command.run_ids is None else list(command.run_ids),
         )
-        if not rows:
-            return c.Purged(0)
-        removed = self.working_set.purged(rows)
-        for statement in ("purge_effects", "purge_attempts", "purge_marks", "purge_runs"):
+        runs = [kept_keys.Deleted(*row) for row in rows]
+        if command.erase and runs:  # A retry may have made children since the caller looked.
+            parents = await self.fetch("parents_among", [run.id for run in runs], list(command.shared))
+            kept = {row[0] for row in parents}
+            runs = [run for run in runs if run.id not in kept]
+            await self.write("mark_shared", kept_keys.SHARED, self.working_set.now, list(command.shared))
+        loaded = set(self.working_set.keys)
+        removed = self.working_set.purged(run[:3] for run in runs)
+        for statement in ("purge_effects", "purge_attempts", "purge_marks", "purge_runs") if runs else ():
             await self.write(statement, removed.runs)
-        if removed.keys:
-            await self.write("purge_keys", *self.arrays(sorted(removed.keys)))
-        if removed.keys_to_load:
-            await self._load_keys(removed.keys_to_load)
-        return c.Purged(len(removed.runs))
+        freed = await self._replace_keys(command, runs, removed.keys)
+        expired = await self.fetch("expired_keys", now=self.working_set.now, limit=command.limit)
+        if expired:
+            await self.write("drop_expired_keys", *self.arrays(expired), self.working_set.now)
+        if loaded:
+            self.working_set.keys.clear()
+            await self._load_keys(loaded)
+        return c.Purged(len(runs), len(expired), freed)
+
+    async def _replace_keys(
+        self, command: c.Purge, runs: list[kept_keys.Deleted], keys: set[IdempotencyKey]
+    ) -> int:
+        """Delete the runs' keys, and insert those that stay: a role may lack UPDATE. Count the freed ones."""
+        if not keys:
+            return 0
+        wanted = tuple(self.arrays(sorted(keys)))
+        taken = await self.fetch("take_keys", *wanted)
+        # A concurrent purge of another run of an event may have replaced a row under that statement.
+        while len(taken) < len(keys) and await self.fetch("load_keys", *wanted):
+            taken += await self.fetch("take_keys", *wanted)
+        in_use = set(map(tuple, await self.fetch("keys_in_use", *wanted)))
+        by_key = defaultdict(list)
+        for run in runs:
+            by_key[run.scope, run.key].append(run)
+        staying, freed = [], 0
+        for row in taken:
+            own = by_key[identity := (row[0], row[1])]
+            try:
+                key = row_mapping.key_from(row)
+            except StoreError:  # One damaged row must not stop every purge.
+                key = KeyRow(tuple(run.id for run in own), kept_keys.BLANK)
+            left = kept_keys.after_purge(key, own, command, self.working_set.now, has_runs=identity in in_use)
+            if left is None:
+                freed += own[0].repeatable
+            else:
+                staying.append(row_mapping.kept_key_columns(identity, left))
+        if staying:
+            await self.write_rows("keep_key", staying)
+        return freed
 
     # --- Provided by a dialect ------------------------------------------------------------------------------
 
@@ -256,7 +296,7 @@ class SqlBatch(ABC):
 
     @abstractmethod
     async def purgeable(self, command: c.Purge, /, **conditions: Any) -> list[Any]:
-        """Lock and return the runs to purge, as (id, scope, idempotency key)."""
+        """Lock and return the runs to purge, with the columns of ``kept_keys.Deleted``."""
 
     @abstractmethod
     async def clock_set_back(self, beat_at: float, /) -> None:

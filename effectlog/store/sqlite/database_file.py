@@ -267,7 +267,7 @@ def _migrate(connection: sqlite3.Connection, name: str) -> tuple[str, ...]:
     return tuple(migrated)
 
 
-_NEW_COLUMN = re.compile(r"^ALTER TABLE (\w+) ADD COLUMN \w+ BLOB;$", re.MULTILINE)
+_NEW_COLUMN = re.compile(r"^ALTER TABLE (\w+) ADD COLUMN \w+ (?:BLOB|TEXT|REAL);$", re.MULTILINE)
 
 
 @contextlib.contextmanager

@@ -267,17 +267,17 @@ class FileGuard:
         return None
 
     @contextlib.contextmanager
-    def own_write(self) -> Iterator[None]:
-        """Guard a log's transaction, from its BEGIN until its COMMIT has returned."""
+    def own_write(self, *, begun: bool = True) -> Iterator[None]:
+        """Guard a log's transaction, until its COMMIT has returned. ``begun``: it has the write lock."""
         # ``in_transaction`` can't tell: it is false already while COMMIT waits for the disk.
         self._database.own_writes.add(token := object())
         try:
-            with self.blocking_checkpoints():
+            with self.blocking_checkpoints(begun=begun):
                 yield
         finally:
             self._database.own_writes.discard(token)
 
-    def blocking_checkpoints(self) -> contextlib.AbstractContextManager[None]:
+    def blocking_checkpoints(self, *, begun: bool = True) -> contextlib.AbstractContextManager[None]:
         """Prevent new checkpoints while the transaction that just began might restart the WAL.
 
         Up to SQLite 3.51.2, a checkpoint that has just started can mistake the new WAL for the old one and
@@ -289,7 +289,7 @@ class FileGuard:
             return _NOTHING
         # A writer restarts the WAL only if the whole WAL has been checkpointed.
         frames, copied = _PROGRESS.unpack(os.pread(index.descriptor, _PROGRESS.size, 0))
-        return _checkpoints_kept_off(index) if frames and frames == copied else _NOTHING
+        return _checkpoints_kept_off(index) if not begun or (frames and frames == copied) else _NOTHING
 
     def _gone(self, path: str) -> StoreError:
         self.broken = True

@@ -100,7 +100,7 @@ UPDATE effectlog_waits SET look = look + 1 WHERE awaited IN (VALUES (?));
 SELECT DISTINCT run_id FROM effectlog_waits WHERE look > 0 LIMIT ?;
 
 -- name: load_keys
-SELECT k.scope, k.idempotency_key, k.run_ids, k.fingerprints
+SELECT k.scope, k.idempotency_key, k.run_ids, k.fingerprints, k.ended, k.kept_until
 FROM json_each(?) AS wanted
 JOIN effectlog_idempotency_keys AS k
   ON k.scope = wanted.value ->> 0 AND k.idempotency_key = wanted.value ->> 1;
@@ -300,8 +300,10 @@ created_at < {value};
 SELECT created_at, seq + (id <> :run_id) FROM effectlog_runs WHERE id <= :run_id ORDER BY id DESC LIMIT 1;
 
 -- name: keys_that_begin
-SELECT DISTINCT idempotency_key FROM json_each(?) AS start
-CROSS JOIN effectlog_runs ON idempotency_key BETWEEN start.value AND start.value || char(1114111);
+WITH RECURSIVE {scopes}
+SELECT DISTINCT idempotency_key FROM scopes CROSS JOIN json_each(?) AS start
+CROSS JOIN effectlog_idempotency_keys AS k
+  ON k.scope = scopes.scope AND idempotency_key BETWEEN start.value AND start.value || char(1114111);
 
 -- name: ids_with
 SELECT id FROM effectlog_runs
@@ -313,8 +315,16 @@ WITH RECURSIVE names(task) AS (
     SELECT min(task) FROM effectlog_runs
     UNION ALL
     SELECT (SELECT min(task) FROM effectlog_runs WHERE task > names.task) FROM names WHERE names.task IS NOT NULL
+), {scopes}
+SELECT task FROM names WHERE task IS NOT NULL UNION SELECT substr(scope, 6) FROM scopes WHERE scope GLOB 'task:*';
+
+-- include: scopes
+scopes(scope) AS (
+    SELECT min(scope) FROM effectlog_idempotency_keys
+    UNION ALL
+    SELECT (SELECT min(scope) FROM effectlog_idempotency_keys WHERE scope > scopes.scope)
+    FROM scopes WHERE scopes.scope IS NOT NULL
 )
-SELECT task FROM names WHERE task IS NOT NULL;
 
 -- name: applied_migrations
 SELECT name, number FROM effectlog_migrations;
@@ -506,16 +516,25 @@ SELECT owner, worker, host, pid, concurrency, beat_at, claimed_at, tasks
 FROM effectlog_workers ORDER BY beat_at DESC;
 
 -- name: purgeable
+{to_purge} state = wanted.value {may_go};
+
+-- name: purgeable_among
+-- The plus sign keeps the planner from walking all ended runs.
+{to_purge} +state = wanted.value AND id IN (SELECT value FROM json_each(:only)) {may_go};
+
+-- include: to_purge
 -- A request's failed run keeps its children, or a repeat would restart it and create them again.
 -- If a run sent a request since this boot, its age is also checked on the boot clock, which can't be set.
 -- Otherwise a forward jump of the wall clock could purge idempotency keys that still prevent duplicates. Only
 -- the oldest runs are checked: if they must be kept, so must the newer runs.
-SELECT r.id, r.scope, r.idempotency_key
+SELECT r.id, r.scope, r.idempotency_key, r.task, r.state, r.finished_at, r.parent_id
 FROM json_each(:states) AS wanted
 JOIN effectlog_runs AS r ON r.seq IN (
     SELECT seq FROM effectlog_runs AS ended
-    WHERE state = wanted.value AND finished_at <= :ended_by
-      AND (:only IS NULL OR id IN (SELECT value FROM json_each(:only)))
+    WHERE
+
+-- include: may_go
+      AND finished_at <= :ended_by
       AND NOT EXISTS (SELECT 1 FROM effectlog_effects AS e WHERE e.run_id = ended.id AND e.state = 'started')
       AND NOT EXISTS (SELECT 1 FROM effectlog_waits AS w WHERE w.awaited = ended.id)
       AND NOT EXISTS (
@@ -551,14 +570,53 @@ DELETE FROM effectlog_effects WHERE run_id IN (SELECT value FROM json_each(?));
 -- name: purge_marks
 DELETE FROM effectlog_marks WHERE run_id IN (SELECT value FROM json_each(?));
 
--- name: purge_keys
-DELETE FROM effectlog_idempotency_keys
-WHERE (scope, idempotency_key) IN (
-    SELECT wanted.value ->> 0, wanted.value ->> 1 FROM json_each(?) AS wanted
-) AND NOT EXISTS (
-    SELECT 1 FROM effectlog_runs
-    WHERE effectlog_runs.scope = effectlog_idempotency_keys.scope AND effectlog_runs.idempotency_key = effectlog_idempotency_keys.idempotency_key
-);
+-- include: wanted_keys
+(scope, idempotency_key) IN (SELECT value ->> 0, value ->> 1 FROM json_each(?))
+
+-- name: take_keys
+DELETE FROM effectlog_idempotency_keys WHERE {wanted_keys}
+RETURNING scope, idempotency_key, run_ids, fingerprints, ended, kept_until;
+
+-- name: keys_in_use
+SELECT scope, idempotency_key FROM effectlog_runs WHERE {wanted_keys} AND idempotency_key IS NOT NULL;
+
+-- name: keep_key
+INSERT INTO effectlog_idempotency_keys (scope, idempotency_key, run_ids, fingerprints, ended, kept_until)
+VALUES (?, ?, ?, ?, ?, ?);
+
+-- name: kept_key
+SELECT scope, idempotency_key, run_ids, fingerprints, ended, kept_until FROM effectlog_idempotency_keys
+WHERE scope = ? AND idempotency_key = ?;
+
+-- name: all_keys
+SELECT scope, idempotency_key FROM effectlog_idempotency_keys;
+
+-- name: expired_keys
+SELECT scope, idempotency_key FROM effectlog_idempotency_keys AS k
+WHERE kept_until <= :now AND NOT EXISTS (
+    SELECT 1 FROM effectlog_runs AS r WHERE r.scope = k.scope AND r.idempotency_key = k.idempotency_key
+) ORDER BY kept_until LIMIT :limit;
+
+-- name: drop_expired_keys
+DELETE FROM effectlog_idempotency_keys WHERE {wanted_keys} AND +kept_until <= ?;
+
+-- name: parents_among
+SELECT parent_id FROM effectlog_runs WHERE parent_id IN (SELECT value FROM json_each(?))
+  AND depth > 0 AND id NOT IN (SELECT value FROM json_each(?));
+
+-- name: mark_shared
+INSERT INTO effectlog_marks (run_id, kind, mark_key, at)
+SELECT id, 'doubt', ?, ? FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?)) ON CONFLICT DO NOTHING;
+
+-- name: waiters
+SELECT awaited, run_id FROM effectlog_waits WHERE awaited IN (SELECT value FROM json_each(?));
+
+-- name: vacuum_facts
+-- Returns the bytes in use, and whether a table has no primary key: VACUUM may renumber its rows.
+SELECT (page_count - freelist_count) * page_size, EXISTS (
+    SELECT 1 FROM sqlite_schema AS t WHERE type = 'table' AND name NOT GLOB 'sqlite_*'
+      AND CASE WHEN rootpage > 0 THEN NOT EXISTS (SELECT 1 FROM pragma_table_info(t.name) WHERE pk) END
+) FROM pragma_page_count, pragma_freelist_count, pragma_page_size;
 
 -- name: count_states
 SELECT state, count(*) FROM effectlog_runs GROUP BY state;

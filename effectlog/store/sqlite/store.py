@@ -11,9 +11,11 @@ import asyncio
 import contextlib
 import os
 import sqlite3
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog.clock import Clock, SystemClock, TellsOfMoves
 from effectlog.errors import ConfigurationError, StoreClosed, StoreError, StoreRefused
@@ -55,6 +57,8 @@ _SHORT_WAITS = "PRAGMA busy_timeout = 10"
 its ``in_transaction`` waits too, and holds the interpreter lock meanwhile."""
 _PROGRESS = frozenset({c.StartEffect, c.FinishEffect, c.Claim, c.Renew, c.NoteTrace, c.ReportWorker})
 """Commands that other processes rarely wait for. A commit with any other command is announced to them."""
+_VACUUMED = 100 * 2**20
+"""The most bytes that an erase rebuilds. Other writers wait meanwhile, which must not cost them a lease."""
 _DRIVER_ERRORS = (sqlite3.Error, ValueError, OverflowError)
 _inherited: list[object] = []
 
@@ -155,13 +159,16 @@ class SqliteStore(SqlReads):
             at_work(database_file.tidy, self._path)
 
     def _connection(self, *, check_same_thread: bool = True) -> sqlite3.Connection:
-        return sqlite3.connect(
+        connection = sqlite3.connect(
             self._path,
             timeout=self._busy_timeout,
             isolation_level=None,
             cached_statements=256,
             check_same_thread=check_same_thread,
         )
+        # Not only during an erase: each earlier update of a row would leave a copy in a free page.
+        connection.execute("PRAGMA secure_delete = ON")
+        return connection
 
     def _connect(self) -> ConnectionThread:
         with self._translating():
@@ -352,6 +359,35 @@ class SqliteStore(SqlReads):
             raise StoreError(
                 f"{target} can't be written ({error.strerror}); nothing was copied", transient=False
             ) from error
+
+    async def wipe(self) -> str | None:
+        """Rebuild a small file, which clears the unused parts of its pages too, and empty the WAL."""
+        if self._guard is None:
+            return None
+        ((size, keyless),) = await self._rows("vacuum_facts")
+        if size <= _VACUUMED and not keyless:
+            await self._call(self._writer, self._vacuum, self._guard)
+        else:
+            why = (
+                "may renumber the rows of a table without a primary key" if keyless else "blocks all writers"
+            )
+            warn(
+                f"{self.name}: erased rows are overwritten, but unused parts of the file may hold older "
+                f"copies. To remove those, stop the workers and run SQLite's VACUUM, which {why}"
+            )
+        deadline = time.monotonic() + self._busy_timeout
+        while (await self._call(self._writer, fetch_rows, "PRAGMA wal_checkpoint(TRUNCATE)"))[0][0]:
+            if time.monotonic() > deadline:
+                return (
+                    f"{self.name}: another connection's open transaction keeps the erased data in the file "
+                    "and its WAL; erase again once that transaction has ended"
+                )
+            await asyncio.sleep(0.02)  # Other writes go on meanwhile.
+        return None
+
+    def _vacuum(self, connection: sqlite3.Connection, guard: FileGuard) -> None:
+        with guard.own_write(begun=False):
+            self._write(connection, "VACUUM")
 
     async def set_mark(self, mark: str) -> None:
         await self._call(self._writer, self._write, "save_mark", mark)

@@ -26,12 +26,14 @@ from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import MarkRow, RunEnd
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.decorators.spec import EndsCall
     from effectlog._core.engine.engine import Engine
     from effectlog.store.protocol import Store
+
+    IfPurged = Mapping[str, Callable[[], Awaitable[RunEnd | None]]]
 
 
 _LOOK = 0.1
@@ -47,6 +49,7 @@ _RING_AGAIN = 5.0
 async def wait_for_ends(attempt: Attempt, call: EndsCall) -> list[RunEnd]:
     """Wait until all of the runs have ended and return their outcomes. Park the run meanwhile if possible."""
     wait = RunWait(attempt, call.what, call.run_ids)
+    wait.if_purged = call.if_purged
     return await (wait.ends_in_body() if attempt.waits.in_body else wait.ends())
 
 
@@ -60,6 +63,7 @@ class RunWait:
         self.attempt = attempt
         self.what = what
         self.run_ids = run_ids
+        self.if_purged: IfPurged = {}
         self._key = ""
         self._since = time.monotonic()
 
@@ -71,7 +75,7 @@ class RunWait:
 
     async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
         """Return those of the runs that have ended."""
-        return _known(self.attempt, self.what, await ReadEnds(self.attempt, run_ids))
+        return _known(self.attempt, self.what, await ReadEnds(self.attempt, run_ids, self.if_purged))
 
     def _left(self) -> tuple[str, ...]:
         return tuple(one for one in dict.fromkeys(self.run_ids) if self.attempt.waits.end_of(one) is None)
@@ -167,7 +171,7 @@ class RunWait:
             self._close(f"the caller of {self.what} was cancelled")
         finally:
             with contextlib.suppress(EffectLogError):
-                ended = _known(attempt, self.what, await _ShieldedReadEnds(attempt, left))
+                ended = _known(attempt, self.what, await _ShieldedReadEnds(attempt, left, self.if_purged))
                 if len(ended) == len(left):
                     await self.learn(ended)
 
@@ -201,13 +205,13 @@ def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
     for run_id, end in ends.items():
         if attempt.waits.end_of(run_id) is not None:
             continue  # A concurrent call has seen it end.
-        failure = None if end.state is RunState.SUCCEEDED else json.encode(end).decode()
+        failure = None if end.state is RunState.SUCCEEDED and not end.purged else json.encode(end).decode()
         value = (end.result or b"null") if failure is None else None
         mark = c.Mark(
             attempt.run_id, MarkKind.RESULT, run_id, value=value, evidence=failure, fence=attempt.fence
         )
         attempt.waits.learn(MarkRow(attempt.run_id, mark.kind, run_id, value, 0.0, evidence=failure))
-        if failure is None:
+        if failure is None or end.purged:  # No retry can change either.
             post_mark(attempt, mark)
             attempt.waits.recorded = True
         else:
@@ -261,9 +265,12 @@ class ReadEnds(Read[dict[str, RunEnd | None]]):
     """Read how these runs ended. Unknown runs map to None, and unfinished runs are omitted."""
 
     run_ids: tuple[str, ...]
+    if_purged: IfPurged
 
     async def read(self, store: Store) -> dict[str, RunEnd | None]:
-        return await store.ends(self.run_ids)
+        ends = await store.ends(self.run_ids)
+        gone = [run_id for run_id, end in ends.items() if end is None and run_id in self.if_purged]
+        return ends | {run_id: await self.if_purged[run_id]() for run_id in gone}
 
 
 class _ShieldedReadEnds(ReadEnds):

@@ -21,7 +21,7 @@ from effectlog._core.features.once.guest import Take
 from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
-from effectlog._core.runs.run import note_undo, results_of
+from effectlog._core.runs.run import if_purged, note_undo, results_of
 from effectlog._core.runs.run_here import LOOK_INTERVAL, claimable_in, trace_joined, warn_if_written
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
@@ -181,7 +181,7 @@ class OnceCall(_ExecutingWait):
         self._run = self._enqueuer.handle(
             self._spec, command, c.Created((run_id,), False, fingerprints), None
         )
-        self.run_ids = (run_id,)
+        self.run_ids, self.if_purged = (run_id,), if_purged([self._run])
         await super().begin()
 
     async def _create_or_find(self) -> None:
@@ -194,7 +194,7 @@ class OnceCall(_ExecutingWait):
             (outcome,), self._guest = await Take(attempt, spec, command.runs[0].id, (command,), callers)
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
-            self.run_ids = (run.id,)
+            self.run_ids, self.if_purged = (run.id,), if_purged([run])
             self.work(self.run_ids)
             producer.made([run.id], created=run.created)
             if not run.created:

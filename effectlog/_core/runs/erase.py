@@ -1,0 +1,175 @@
+"""Erases chosen runs with their descendants: plans what may go, and then purges it from the bottom up."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from itertools import groupby
+from typing import TYPE_CHECKING, NamedTuple
+
+from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.validation import CENTURY, MOST, is_storable
+from effectlog._compat.class_names import shown_in
+from effectlog._core.features.once.marks import fact_key
+from effectlog._core.runs.patience import REQUEST_MARK
+from effectlog._core.worker.maintenance import ENDED
+from effectlog.store import commands as c
+from effectlog.store.optional_reads import key_keeper
+from effectlog.store.protocol import RunFilter
+from effectlog.store.rules import undo
+from effectlog.store.rules.kept_keys import SHARED
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from effectlog._core.runs.service import RunService
+    from effectlog.store.rows import StoredRun
+
+BATCH = 100
+"""The most runs that one transaction erases."""
+
+
+@shown_in("effectlog")
+@dataclass(frozen=True, slots=True)
+class Erasure:
+    """What ``EffectLog.erase`` has done."""
+
+    erased: tuple[str, ...]
+    """The ids of the deleted runs."""
+    skipped: dict[str, str]
+    """The reason for each run that can't be deleted yet."""
+    left: dict[str, str]
+    """The reason for each run that is deleted only if its own id is given."""
+    missing: tuple[str, ...]
+    """The given ids that no stored run has."""
+    residue: str | None = None
+    """Why the store's files still hold the deleted data, if they do. Erasing again removes it."""
+
+
+class Found(NamedTuple):
+    """A run of a plan. ``effects`` has the keys of its completed effects."""
+
+    task: str
+    state: RunState
+    parent_id: str | None
+    """None for a delayed successor, which begins a tree of its own."""
+    key: str | None
+    effects: tuple[str, ...]
+
+
+class Plan:
+    """The runs to erase, and the reasons why some of them stay."""
+
+    def __init__(self, keep_keys: float) -> None:
+        self.keep_keys = keep_keys
+        self.runs: dict[str, Found] = {}
+        self.skipped: dict[str, str] = {}
+        self.left: dict[str, str] = {}
+        self.shared: dict[str, str | None] = {}
+        """The caller of each run in ``left`` that ``once`` made."""
+        self.missing: tuple[str, ...] = ()
+
+    def ancestors(self, run_id: str) -> list[str]:
+        found = []
+        while (run_id := self.runs[run_id].parent_id or "") in self.runs:
+            found.append(run_id)
+        return found
+
+    def skip(self, run_id: str, reason: str) -> None:
+        """Keep the run, and its ancestors, through which a repeat will find it."""
+        self.skipped[run_id] = reason
+        for above in self.ancestors(run_id):
+            self.skipped.setdefault(above, f"its descendant {run_id} is skipped")
+
+    def outcome(self, residue: str | None = None) -> Erasure:
+        erased = tuple(run_id for run_id in self.runs if run_id not in self.skipped)
+        return Erasure(erased, dict(self.skipped), self.left, self.missing, residue)
+
+
+async def plan_erasure(
+    log: RunService, run_ids: Sequence[str], correlation_id: str | None = None, keep_keys: float = math.inf
+) -> Plan:
+    """Find what ``erase`` would do. Raises ConfigurationError if the store can't keep keys."""
+    keeper, plan, named = key_keeper(log.engine.store, "erase"), Plan(keep_keys), dict.fromkeys(run_ids)
+
+    async def get(run_id: str | None) -> StoredRun | None:
+        return await log.engine.read(log.engine.store.get(run_id)) if run_id and is_storable(run_id) else None
+
+    query = RunFilter(correlation_id=correlation_id, limit=MOST)
+    matches = {run.row.id: run.parent_id for run in await log.find(query)} if correlation_id else {}
+    roots = [*named, *(run_id for run_id, parent_id in matches.items() if parent_id not in matches)]
+    todo: list[tuple[str, StoredRun | None]] = [(run_id, None) for run_id in reversed(roots)]
+    reasons: dict[str, str] = {}
+    needed_by: dict[str, str] = {}
+    while todo:
+        run_id, parent = todo.pop()
+        if run_id in plan.runs or (run := await get(run_id)) is None:
+            continue
+        parent = parent or await get(run.parent_id)
+        if run_id not in named and _made_by_once(run, parent):
+            plan.left[run_id] = f"once made this run of {run.row.task}, so other callers may share it"
+            plan.shared[run_id] = run.parent_id
+        elif run_id not in named and run_id not in matches and not run.depth:
+            plan.left[run_id] = f"it is the next round of {run.row.task}"
+        else:
+            done = tuple(one.key for one in run.effects if one.state is EffectState.COMPLETED)
+            above = run.parent_id if run.depth else None
+            plan.runs[run_id] = Found(run.row.task, run.row.state, above, run.idempotency_key, done)
+            todo += [(one.row.id, run) for one in await log.find(RunFilter(parent_id=run_id, limit=MOST))]
+            if reason := _why_kept(run, parent):
+                reasons[run_id] = reason
+            elif parent is not None and _needs_children(parent, keep_keys):
+                needed_by[run_id] = parent.row.id
+    for run_id, waiter in (await log.engine.read(keeper.waiters(list(plan.runs)))).items():
+        reasons.setdefault(run_id, f"run {waiter} has not ended, and needs it")
+    for run_id, reason in reasons.items():
+        plan.skip(run_id, reason)
+    for run_id, caller in needed_by.items():
+        if caller not in plan.runs or caller in plan.skipped:
+            plan.skip(run_id, f"its parent {caller} could start again and repeat it; erase them together")
+    plan.missing = tuple(run_id for run_id in named if run_id not in plan.runs)
+    return plan
+
+
+def _made_by_once(run: StoredRun, parent: StoredRun | None) -> bool:
+    """Go by the keys of marks, because this process may lack the codec for their values."""
+    if parent is None:
+        return any(mark.kind is MarkKind.DOUBT and mark.key == SHARED for mark in run.marks)
+    key = fact_key(run.row.task, run.idempotency_key or "")
+    return any(mark.key == key for mark in parent.marks)
+
+
+def _why_kept(run: StoredRun, parent: StoredRun | None) -> str | None:
+    """Put the conditions of the statement ``purgeable`` into words."""
+    if not run.row.state.ended:
+        return f"it is {run.row.state}; cancel it, or wait for its end"
+    if doubts := [effect.key for effect in run.effects if effect.unsettled]:
+        return f"effect {doubts[0]!r} is in doubt; resolve it first"
+    if parent is not None and not parent.row.state.ended:
+        return f"its parent {parent.row.id} has not ended"
+    if parent and run.row.state is RunState.FAILED and undo.is_child(run.parent_id, run.idempotency_key):
+        return "it is an undo that has failed; retry it first"
+    return None
+
+
+def _needs_children(parent: StoredRun, keep_keys: float) -> bool:
+    """A repeated request restarts a failed run without children. A retry needs at least their keys."""
+    if parent.row.state is RunState.FAILED and REQUEST_MARK in (parent.idempotency_key or ""):
+        return True
+    return parent.row.state is not RunState.SUCCEEDED and keep_keys < math.inf
+
+
+async def erase(log: RunService, plan: Plan) -> Erasure:
+    """Delete the plan's runs and no others. Descendants go first, so that a repeat finishes the work."""
+    engine = log.engine
+    depths = {run_id: len(plan.ancestors(run_id)) for run_id in plan.runs}
+    for _, level in groupby(sorted(depths, key=depths.__getitem__, reverse=True), depths.get):
+        run_ids = [run_id for run_id in level if run_id not in plan.skipped]
+        for at in range(0, len(run_ids), BATCH):
+            some = tuple(run_ids[at : at + BATCH])
+            shared = tuple(run_id for run_id, caller in plan.shared.items() if caller in some)
+            # The negative age includes runs that ended before the clock was set back.
+            await engine.commit(c.Purge(-CENTURY, ENDED, BATCH, some, plan.keep_keys, True, shared))
+            for run_id in await engine.read(engine.store.states(some)):
+                plan.skip(run_id, "it was changed or locked during the erase; erase it again")
+    return plan.outcome(await engine.read(key_keeper(engine.store, "erase").wipe()))

@@ -1,0 +1,61 @@
+"""Learns from a kept idempotency key how its purged run had ended."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from effectlog._base.model import RunState
+from effectlog._base.printable import shown
+from effectlog._core.decorators.registry import registered
+from effectlog.errors import RunPurged
+from effectlog.store.rows import RunEnd
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from effectlog._core.runs.service import RunService
+
+
+class Key(NamedTuple):
+    """An idempotency key, and the scopes in which it may be stored."""
+
+    text: str | None = None
+    scopes: Sequence[str] = ()
+
+    async def purged_runs(self, log: RunService) -> dict[str, tuple[str, RunState]]:
+        """Return the task and the last state of each purged run for which the key is kept."""
+        kept = getattr(log.engine.store, "kept_keys", None)
+        if kept is None or self.text is None or not self.scopes:
+            return {}
+        rows = await log.engine.read(log.engine.outage.tracked(kept, self.scopes, self.text))
+        return {run_id: end for row in rows for run_id, end in row.ended.items()}
+
+    async def end_of(self, log: RunService, run_id: str) -> RunEnd | None:
+        """Return the end of a run that isn't stored, or None if the key isn't kept for it."""
+        if (found := (await self.purged_runs(log)).get(run_id)) is None:
+            return None
+        task = registered().get(found[0])
+        if found[1] is RunState.SUCCEEDED and task and task.signature.return_annotation in (None, "None"):
+            return RunEnd(RunState.SUCCEEDED, log.codec.encode(None))
+        # An earlier build that replays this must neither get a value, nor a failure that starts a fallback.
+        return RunEnd(RunState.SUCCEEDED, b"purged", purged=found)
+
+    def error(self, run_id: str, task: str, state: RunState) -> RunPurged:
+        return RunPurged(
+            f"run {run_id} of {task} has ended ({state}) and was purged, so its outcome is gone. Its "
+            f"idempotency key {shown(self.text)} is kept, and a repeat executes nothing. Catch RunPurged to "
+            "ignore late repeats, or use a new key for a new operation",
+            run_id=run_id,
+            task=task,
+            idempotency_key=self.text,
+            state=state,
+        )
+
+
+NO_KEY = Key()
+
+
+def key_of_task(text: str | None, names: Sequence[str]) -> Key:
+    """Return the key as ``enqueue`` or ``emit`` would store it for the task that has these names."""
+    events = task.events if (task := registered().get(names[0])) else ()
+    return Key(text, [*(f"task:{name}" for name in names), *(f"event:{event}" for event in events)])

@@ -1,0 +1,62 @@
+"""Decides what a purge leaves of an idempotency key. A *kept* key has outlived one of its runs."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, NamedTuple
+
+from effectlog._base.model import RunState
+from effectlog.store.working_set import KeyRow
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from effectlog.store import commands as c
+
+BLANK = "{}"
+"""The stored fingerprints of an erased run's key. Earlier builds take anything but an object for damage."""
+SHARED = "effectlog:shared"
+"""The key of a mark of the kind ``doubt``: ``once`` made this run, and its caller has been erased."""
+_TICK = re.compile(r"tick:\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+
+
+class Deleted(NamedTuple):
+    """A run that a purge deletes."""
+
+    id: str
+    scope: str
+    key: str | None
+    task: str
+    state: str
+    finished_at: float
+    parent_id: str | None
+
+    @property
+    def repeatable(self) -> bool:
+        """Whether a caller chose the key. Those of ticks, undos and ``on_dead=`` runs never come again."""
+        if self.parent_id is None:
+            return not (_TICK.fullmatch(self.key or "") and self.scope.startswith("task:"))
+        return not re.fullmatch(r"\d+|undo", (self.key or "").partition(f"dead:{self.parent_id}:")[2])
+
+
+def after_purge(
+    key: KeyRow, runs: Iterable[Deleted], command: c.Purge, now: float, *, has_runs: bool
+) -> KeyRow | None:
+    """Return the key's row once these of its runs are deleted, or None if the key is free.
+
+    The runs of an event share a key, so it stays while it ``has_runs``, and no purge shortens its time.
+    """
+    ended, until = dict(key.ended), key.kept_until
+    for run in runs:
+        if command.keep_keys is not None and run.repeatable:
+            until = max(until, run.finished_at + command.keep_keys)
+        if until:
+            ended[run.id] = run.task, RunState(run.state)
+    if until <= now and not has_runs:
+        return None
+    return KeyRow(key.run_ids, BLANK if command.erase else key.fingerprints, ended, until)
+
+
+def to_compare(key: KeyRow) -> str:
+    """Return the fingerprints that a repeat must match, or JSON's null if they have been blanked."""
+    return "null" if key.ended and key.fingerprints == BLANK else key.fingerprints
