@@ -91,7 +91,9 @@ def _current(working_set: WorkingSet, limit: c.Limit) -> LimitRow:
     row, now = working_set.limits.get(limit.name) or LimitRow(limit.name), working_set.lease_now
     if row.clock != working_set.lease_clock:
         row.clock = working_set.lease_clock
-        row.full_at, row.paused_until, row.places, row.down_since = 0.0, 0.0, [0.0, 0.0, 0.0], None
+        row.full_at, row.paused_until, row.places = 0.0, 0.0, [0.0, 0.0, 0.0]
+        if row.down_since is not None:  # Only a probe's answer brings the parked runs forward.
+            row.down_since = row.paused_until = now
     if limit.interval and limit.since >= row.since:
         row.interval, row.burst, row.since = limit.interval, limit.burst, limit.since
     # Cap times that are impossibly far ahead: they were written before the clock was set back.

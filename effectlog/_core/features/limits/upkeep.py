@@ -92,15 +92,13 @@ async def tidy_limits(engine: Engine) -> None:
     missing = _declared() if can_pause(store) else {}
     for limit in await engine.read(store.limits()):
         now = store.clock.monotonic() if limit.clock == store.clock.identity else store.clock.wall()
-        if limit.paused_by is not None:
-            if limit.paused_until < now + LONGEST_PAUSE - _EXTEND_AFTER:
-                await engine.commit(c.KeepLimit(limit.name))
+        is_stale = last_use(limit) < now - _UNUSED_FOR  # Also after a reboot.
+        runs_out = limit.paused_by is not None and limit.paused_until < now + LONGEST_PAUSE - _EXTEND_AFTER
+        if runs_out or (is_stale and limit.stopped):
+            await engine.commit(c.KeepLimit(limit.name))
         elif is_idle(limit, now):
             await engine.commit(c.DealPlaces(limit.name))
-        elif last_use(limit) < now - _UNUSED_FOR:
-            # After a reboot in an outage, the row has lost track of its parked runs.
-            if limit.stopped:
-                await engine.commit(c.KeepLimit(limit.name), c.DealPlaces(limit.name, resumed=True))
+        elif is_stale:
             await engine.commit(c.ForgetLimit(limit.name, _UNUSED_FOR))
             continue
         missing.pop(limit.name, None)

@@ -1,0 +1,48 @@
+"""Danger: a mistyped or ambiguous stop of a destination looks like a success."""
+
+from __future__ import annotations
+
+import shutil
+from typing import TYPE_CHECKING
+
+import pytest
+from support.new_store import new_store
+from support.released_builds import ROOT
+from support.terminal import Terminal
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+
+@pytest.fixture
+def shell(tmp_path: Path) -> Terminal:
+    shutil.copy(ROOT / "tests" / "apps" / "outage_app.py", tmp_path)
+    return Terminal(tmp_path, new_store(tmp_path))
+
+
+def test_only_a_stored_or_declared_name_is_paused(shell: Terminal) -> None:
+    pause = ("pause", "--destination", "bank (live)", "--by", "ann", "--json")
+    assert shell(*pause).code == 1
+    assert shell(*pause, "--module", "outage_app").json["paused"] is True
+    for mistyped in (("pause", "--by", "bob"), ("resume",)):
+        done = shell.inside(*mistyped, "--destination", "bank (life)")
+        assert (done.code, "'bank (live)'" in done.err) == (1, True)
+    assert shell.inside("pause", "--destination", "bank (live)", "--by", " ").code == 1
+    assert [limit["paused_by"] for limit in shell.inside("limits", "--json").json] == ["ann"]
+    assert shell.inside("resume", "--destination", "bank (live)").code == 0
+    assert [limit["paused_by"] for limit in shell.inside("limits", "--json").json] == [None]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "pause",
+        "pause --destination bank",
+        "pause report --destination bank --by ann",
+        "pause report --by ann",
+        "resume report --destination bank",
+    ],
+)
+def test_an_ambiguous_command_is_a_usage_error(shell: Terminal, words: str) -> None:
+    done = shell.inside(*words.split())
+    assert (done.code, "--destination" in done.err) == (2, True)
