@@ -201,6 +201,37 @@ class IgnoresRates(DictStore):
         return super().decide(db, working_set, command)
 
 
+class ForgetsPausedLimits(DictStore):
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        if isinstance(command, c.ForgetLimit):
+            db.limits.pop(command.name, None)
+        return super().decide(db, working_set, command)
+
+
+class SkipsIdleLimits(DictStore):
+    """Takes a shortcut if the rate limit's times have passed, and so misses an outage."""
+
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        idle = all(row.paused_until < working_set.lease_now for row in db.limits.values())
+        if isinstance(command, c.StartEffect) and idle:
+            command = replace(command, limit=None)
+        return super().decide(db, working_set, command)
+
+
+class DropsRequestedPauses(DictStore):
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        for row in db.limits.values():
+            row.asked_until = 0.0
+        return super().decide(db, working_set, command)
+
+
+class ParksAfterAResume(DictStore):
+    def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
+        if isinstance(command, c.EndAttempt) and command.wait is not None:
+            command = replace(command, wait=replace(command.wait, stopped=False))
+        return super().decide(db, working_set, command)
+
+
 class ClaimsEarly(DictStore):
     def decide(self, db: Database, working_set: WorkingSet, command: c.Command) -> c.Outcome:
         if isinstance(command, c.Claim):

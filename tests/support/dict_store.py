@@ -73,6 +73,7 @@ class Database:
 class DictStore:
     name = "dictionaries"
     keeps_context = True
+    pauses_destinations = True
 
     def __init__(self, shared: list[Database], clock: Clock | None = None) -> None:
         self._shared = shared
@@ -120,6 +121,7 @@ class DictStore:
                 if interval := limits.dealt_at(working_set, command):
                     rows = [run.row for run in db.runs.values() if run.row.waiting is not None]
                     waiting = [row for row in rows if row.waiting.lane is not None]  # type: ignore[union-attr]
+                    waiting = [row for row in waiting if row.waiting.key == command.name]  # type: ignore[union-attr]
                     waiting.sort(key=lambda row: (row.waiting.lane, row.due_at))  # type: ignore[union-attr]
                     for place, row in enumerate(waiting, 1):
                         row.due_at = working_set.now + place * interval

@@ -1,4 +1,4 @@
-"""Guarantees about approvals, schedules, awaited runs, undo and rate limits."""
+"""Guarantees about approvals, schedules, awaited runs, undo, rate limits and pauses."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from msgspec.structs import replace
 
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import can_pause
 from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rows import Question
 from effectlog.store.rules.approvals import id_of, verdict_of
+from effectlog.store.rules.rate_limits import FIRST_PROBE
 from effectlog.store.rules.undo import child_key, undoable_of
 from effectlog.testing.conformance.bench import (
     GuaranteeBroken,
@@ -519,6 +521,8 @@ LIMITS = Topic("limits")
 
 def _limit(bench: Bench, interval: float = 60.0, burst: int = 1) -> c.Limit:
     name = bench.name("limit")
+    if can_pause(bench.store):
+        bench.undo.append(c.PauseLimit(name, None))
     bench.undo.append(c.ForgetLimit(name, -math.inf))
     return c.Limit(name, interval, burst, since=1.0)
 
@@ -626,3 +630,65 @@ async def _(bench: Bench) -> None:
     accepted(await bench.do(c.DealPlaces(name)), c.Done)
     due = [(await bench.run(fence.run_id)).due_at - bench.store.clock.wall() for fence in fences[1:]]
     expect(due[0] < due[1] < 1, f"the queued runs are due in {due} s")
+
+
+@LIMITS.guarantee("an operator's pause stops every process, and only a resume ends it", shared=True)
+async def _(bench: Bench) -> None:
+    if not can_pause(bench.store):
+        return
+    limit, fence, other = _limit(bench, 0.0), await bench.running(), await bench.other()
+    await other.apply([c.KeepLimit(limit.name)])
+    expect(limit.name in [row.name for row in await other.limits()], "a declared destination is not stored")
+    await bench.start(fence, "earlier", limit=limit)  # The store may now have cached the rate limit.
+    await other.apply([c.PauseLimit(limit.name, "ann")])
+    for command in (c.NoteOutage(limit.name, down=False), c.ForgetLimit(limit.name, -math.inf)):
+        await other.apply([command])
+        for request in (bench.start_of(fence, limit=limit), c.CountLookUp(limit)):
+            expect(_turn(await bench.do(request)).stopped, f"the pause is gone after {command}")
+    await other.apply([c.PauseLimit(limit.name, None), c.DealPlaces(limit.name, resumed=True)])
+    await bench.start(fence, limit=limit)
+
+
+@LIMITS.guarantee("an outage admits one probe after each pause, and all requests once it has ended")
+async def _(bench: Bench) -> None:
+    if not can_pause(bench.store):
+        return
+    limit = _limit(bench, 0.0)
+    await bench.do(c.NoteOutage(limit.name, down=True))
+    await bench.pass_time(FIRST_PROBE + 0.1)
+    # No time in the row delays a request now, so a shortcut past the rules would admit both.
+    fence = await bench.running()
+    first, second = await bench.batch(*(bench.start_of(fence, key, limit=limit) for key in "ab"))
+    expect(accepted(first, c.EffectStored).probe and _turn(second).stopped, "the first request is no probe")
+    _turn(await bench.do(c.CountLookUp(limit)))
+    await bench.do(c.NoteOutage(limit.name, down=False))
+    equal(await bench.do(c.CountLookUp(limit)), c.Done(), "a look-up after the outage")
+
+
+@LIMITS.guarantee("neither a resume nor the end of an outage shortens a pause that the destination asked for")
+async def _(bench: Bench) -> None:
+    if not can_pause(bench.store):
+        return
+    name = _limit(bench).name
+    stops: list[c.Command] = [c.PauseLimit(name, "ann"), c.SlowDownAll(name, 60.0), c.PauseLimit(name, None)]
+    for command in (*stops, c.NoteOutage(name, down=True), c.NoteOutage(name, down=False)):
+        accepted(await bench.do(command), c.Done)
+    delay = _turn(await bench.do(c.CountLookUp(c.Limit(name)))).delay
+    expect(delay < 61, f"after a requested pause of 60 s a look-up waits for {delay} s")  # noqa: PLR2004
+
+
+@LIMITS.guarantee("a resume wakes the runs that parked before it, in its batch or after it")
+async def _(bench: Bench) -> None:
+    if not can_pause(bench.store):
+        return
+    name = _limit(bench).name
+    wait = c.Wait(MarkKind.RATE, name, delay=3600.0, lane=2, stopped=True)
+    fences = {when: await bench.running() for when in ("before", "with", "after")}
+    await bench.do(c.PauseLimit(name, "ann"))
+    equal(await bench.park(fences["before"], wait), RunState.WAITING, "the run's state during the pause")
+    parks = bench.end_of(fences["with"], RunState.WAITING, AttemptOutcome.WAITED, wait=wait)
+    await bench.batch(parks, c.PauseLimit(name, None), c.DealPlaces(name, resumed=True))
+    await bench.park(fences["after"], wait)
+    for when, fence in fences.items():
+        due = (await bench.run(fence.run_id)).due_at - bench.store.clock.wall()
+        expect(due < 1, f"a run that parked {when} the resume is due in {due} s")

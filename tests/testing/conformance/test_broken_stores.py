@@ -9,6 +9,7 @@ from support import broken_stores
 from support.dict_store import Database, DictStore
 
 from effectlog.errors import StoreRefused
+from effectlog.store import commands as c
 from effectlog.store.probe import prove
 from effectlog.testing.clock import MovableClock
 from effectlog.testing.conformance import GUARANTEES, check_store
@@ -62,6 +63,16 @@ MISSING = {
         "suspects are claimed one at a time, and only where they are asked for",
     ],
     broken_stores.IgnoresRates: ["no more requests begin than the limit of their destination lets go"],
+    broken_stores.ForgetsPausedLimits: ["an operator's pause stops every process, and only a resume ends it"],
+    broken_stores.SkipsIdleLimits: [
+        "an outage admits one probe after each pause, and all requests once it has ended"
+    ],
+    broken_stores.DropsRequestedPauses: [
+        "neither a resume nor the end of an outage shortens a pause that the destination asked for"
+    ],
+    broken_stores.ParksAfterAResume: [
+        "a resume wakes the runs that parked before it, in its batch or after it"
+    ],
     broken_stores.ClaimsEarly: [
         "a run is not claimed before it is due",
         "a run that is not due is not claimed by its id either",
@@ -117,6 +128,7 @@ async def _check(kind: type[DictStore], only: list[str] | None = None) -> Report
 
     report = await check_store(open_store, advance=clock.advance, only=only)
     assert only is not None or not database[0].runs, "the check left runs behind"
+    assert only is not None or not database[0].limits, "the check left rate limits behind"
     return report
 
 
@@ -125,6 +137,17 @@ async def test_a_store_of_somebody_else_that_keeps_the_rules_passes() -> None:
     report.raise_if_failed()
     assert len(report.passed) == len(GUARANTEES)
     await prove(DictStore([Database()]))
+
+
+async def test_a_store_that_cannot_pause_gets_no_command_for_it_and_passes() -> None:
+    class Earlier(DictStore):
+        pauses_destinations = False
+
+        def decide(self, db, working_set, command):
+            assert not isinstance(command, c.KeepLimit | c.PauseLimit | c.NoteOutage)
+            return super().decide(db, working_set, command)
+
+    (await _check(Earlier, [one.name for one in GUARANTEES if one.topic == "limits"])).raise_if_failed()
 
 
 class Distant(DictStore):
