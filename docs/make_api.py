@@ -90,7 +90,8 @@ SECTIONS = {
     "Errors": {
         "effectlog": "EffectLogError RunFailed RunHeld RunCancelled EffectFailed EffectRejected SlowDown "
         "IdempotencyConflict EffectConflict SignalConflict ConfigurationError KeyTemplateError EncodingError "
-        "DecodingError StoreError StoreRefused StoreClosed RunNotFound NoSubscriber NotInAttempt NotInDoubt "
+        "DecodingError CodecUnavailable "
+        "StoreError StoreRefused StoreClosed RunNotFound NoSubscriber NotInAttempt NotInDoubt "
         "ActionRefused EffectLogWarning EffectLogControl LeaseLost AttemptOver EffectHeld RunWaiting "
         "RunCancelling",
     },

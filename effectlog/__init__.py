@@ -76,6 +76,7 @@ from effectlog._compat.earlier_paths import EarlierPaths
 from effectlog.errors import (
     ActionRefused,
     AttemptOver,
+    CodecUnavailable,
     ConfigurationError,
     DecodingError,
     EffectConflict,
@@ -168,6 +169,7 @@ __all__ = [
     "BlockingSignal",
     "BlockingWithin",
     "Codec",
+    "CodecUnavailable",
     "ConfigurationError",
     "CurrentAttempt",
     "DecodingError",

@@ -11,6 +11,7 @@ There are two hierarchies, so that ``except Exception`` in user code cannot swal
           StoreClosed                 used after close, or after a fork
         EncodingError               a value can't be stored; names its path and type
         DecodingError               a stored value can't be rebuilt here
+          CodecUnavailable            a codec lacks a key or its service; the run is released
         IdempotencyConflict         same idempotency key, different arguments
         EffectConflict              same effect key, different arguments or another function
         SignalConflict              same signal, different value
@@ -146,6 +147,18 @@ class DecodingError(EffectLogError):
     type_name: str
     damaged: bool = False
     unknown_tag: bool = False
+
+
+class CodecUnavailable(DecodingError):
+    """Raise this error in a codec that lacks a key, or can't reach its service.
+
+    A worker then releases the run, which uses up no attempt. The message is stored as plain text.
+    """
+
+    path = type_name = ""
+
+    def __init__(self, message: str = "a key or a service is missing", /, **fields: Any) -> None:
+        super().__init__(message, **fields)
 
 
 class IdempotencyConflict(EffectLogError):

@@ -24,6 +24,7 @@ from effectlog._core.attempt.concurrent_work import signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of, with_key
+from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.engine.engine import Engine, Runtime, Unclosed
 from effectlog._core.features.approvals.answers import answer_command, commit_answer, open_questions
 from effectlog._core.features.children.tree import aftermath_among
@@ -57,6 +58,7 @@ from effectlog._core.worker.maintenance import ENDED, checked_keep_keys
 from effectlog._core.worker.shutdown import abandon, let_go
 from effectlog._core.worker.worker import Worker
 from effectlog.codec import Codec, JsonCodec, orm_rows
+from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
@@ -140,10 +142,11 @@ class EffectLog:
         self._check_store = check_store
         self._engine = Engine(resolve_store(store))
         seals = seals_of(fingerprint_secret)
+        codec = codec or JsonCodec()
         self._runtime = Runtime(
-            self._engine, codec or JsonCodec(), seals, most, lease, heartbeat, weakref.ref(self), around
+            self._engine, guarded(codec), seals, most, lease, heartbeat, weakref.ref(self), around
         )
-        self._service = RunService(self._runtime)
+        self._service = RunService(self._runtime, codec)
         self._enqueuer = Enqueuer(self._runtime, self._service)
         self._owner: Owner | None = None
         self._workers: weakref.WeakSet[Worker] = weakref.WeakSet()
@@ -1021,7 +1024,8 @@ def opened_for_good(log: EffectLog) -> EffectLog:
 def log_of_environment(store: str) -> EffectLog:
     """Return the process's open log for the store in ``EFFECTLOG_STORE``."""
     if store not in environment_log.logs:
-        environment_log.logs.setdefault(store, EffectLog(store))
+        codec = named_codec(os.environ.get("EFFECTLOG_CODEC"))
+        environment_log.logs.setdefault(store, EffectLog(store, codec=codec))
     return opened_for_good(environment_log.logs[store])
 
 

@@ -22,35 +22,37 @@ from effectlog._base.user_warnings import warn
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
 from effectlog._core.engine.store_outage import is_unavailable
-from effectlog._core.runs.records import dumps
-from effectlog.cli.options import json_option, store_option
+from effectlog._core.runs.records import codec_warning, dumps
+from effectlog.cli.options import codec_option, json_option, store_option
 from effectlog.cli.output import echo, is_terminal, redraw
+from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, StoreError, StoreRefused
 from effectlog.log import EffectLog
 from effectlog.store.from_url import resolve_store, sqlite_path
 from effectlog.store.pending_migrations import lacks_migrations
 from effectlog.store.postgres_url import parse_url
-from effectlog.store.protocol import OpensForReading
+from effectlog.store.protocol import OpensForReading, RunFilter
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from effectlog.codec import Codec
     from effectlog.store.sql.reads import SqlReads
 
 T = TypeVar("T")
 
 
 def command(function: Callable[..., None]) -> Callable[..., Any]:
-    """Make a command with ``--json`` and ``--store``, which the function receives as an ``Invocation``.
+    """Make a command with ``--json``, ``--store`` and ``--codec``, which arrive as an ``Invocation``.
 
     The function runs outside any event loop, so it can check its input and import the user's modules first.
     """
 
     @wraps(function)
-    def invoke(store: str, as_json: bool, **given: Any) -> None:
-        function(Invocation(store, as_json), **given)
+    def invoke(store: str, as_json: bool, codec: str | None, **given: Any) -> None:
+        function(Invocation(store, as_json, named_codec(codec, load)), **given)
 
-    return store_option(json_option(click.command()(invoke)))
+    return store_option(codec_option(json_option(click.command()(invoke))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,10 +61,11 @@ class Invocation:
 
     store: str
     as_json: bool
+    codec: Codec
 
     def read(self, work: Callable[[EffectLog], Awaitable[T]]) -> T:
         """Open the log read-only, await ``work``, close the log, and return the result."""
-        return _run(lambda: _read_only_log(self.store), work)
+        return _run(lambda: _read_only_log(self.store, self.codec), work)
 
     def read_as_it_is(self, work: Callable[[SqlReads], Awaitable[T]]) -> T:
         """Like ``read``, but without a log, which would migrate and store the subscriptions of its tasks."""
@@ -87,7 +90,7 @@ class Invocation:
 
     def write(self, work: Callable[[EffectLog], Awaitable[T]], *, create: bool = False) -> T:
         """Like ``read``, for a command that changes the store."""
-        return _run(lambda: log_on(self.store, create=create), work)
+        return _run(lambda: log_on(self.store, create=create, codec=self.codec), work)
 
     def report(self, data: object, text: str) -> None:
         """Print the data with ``--json``, and the text otherwise."""
@@ -105,12 +108,24 @@ class Invocation:
             echo(view.remark, err=True)
 
     def pasteable_store(self) -> str:
-        """Return the ``--store`` option for a suggested command, or "" if the environment sets the store."""
-        if click.get_current_context().get_parameter_source("store") is not ParameterSource.COMMANDLINE:
-            return ""
+        """Return ``--store`` and ``--codec`` for a suggested command, unless the environment sets them."""
+        ctx = click.get_current_context()
         # Omit a URL with a password, to keep the password off the screen and out of the shell history.
         secret = sqlite_path(self.store) is None and parse_url(self.store).secrets
-        return "" if secret else f" --store {shell_word(self.store)}"
+        return "".join(
+            f" --{name} {shell_word(ctx.params[name])}"
+            for name in (("codec",) if secret else ("store", "codec"))
+            if ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
+        )
+
+
+async def warn_of_codec(log: EffectLog, run_id: str | None = None) -> None:
+    """Warn if the command's codec can't read this run's arguments, or by default the newest run's."""
+    service = log.run_service
+    ids = [run_id] if run_id else [one.row.id for one in await service.find(RunFilter(limit=1))]
+    for run in await service.engine.read(service.engine.reads.get_many(ids)):
+        if warning := codec_warning(run, service.codec):
+            echo(f"effectlog: warning: {warning}", err=True)
 
 
 def _run(make_log: Callable[[], EffectLog], work: Callable[[EffectLog], Awaitable[T]]) -> T:
@@ -131,7 +146,7 @@ def log_on(store: str, *, create: bool = False, **options: Any) -> EffectLog:
     return EffectLog(store, fingerprint_secret=secret or None, **options)
 
 
-def _read_only_log(store: str) -> EffectLog:
+def _read_only_log(store: str, codec: Codec) -> EffectLog:
     """Return an EffectLog for a read-only command, which needs only read permission on the store.
 
     A store that is opened read-only skips the startup safety check, which only writers need.
@@ -140,7 +155,7 @@ def _read_only_log(store: str) -> EffectLog:
     opened = resolve_store(store)
     if isinstance(opened, OpensForReading):
         opened.for_reading()
-    return EffectLog(opened, check_store=not isinstance(opened, OpensForReading))
+    return EffectLog(opened, codec=codec, check_store=not isinstance(opened, OpensForReading))
 
 
 def check_store_file(store: str, *, create: bool) -> None:

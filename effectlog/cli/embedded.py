@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _OPTIONS = [
     option
     for option in worker.params
-    if isinstance(option, click.Option) and option.name not in ("store", "log", "lease")
+    if isinstance(option, click.Option) and option.name not in ("store", "log", "lease", "codec")
 ]
 """The worker's options, without those that the framework's settings decide."""
 

@@ -13,7 +13,7 @@ from effectlog._core.decorators.functions import plain
 from effectlog._core.decorators.task import bound, options_of, spec_of, with_key
 from effectlog._core.runs.find import check_key, check_signal_key, run_id_of
 from effectlog._core.runs.records import dumps, run_summary
-from effectlog.cli.command import Invocation, command, find_task
+from effectlog.cli.command import Invocation, command, find_task, warn_of_codec
 from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
 from effectlog.codec.convert import as_floats, convert_written
@@ -45,6 +45,7 @@ def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None
 
     async def make(log: EffectLog) -> None:
         await check_key(log.run_service, key, [f"task:{name}" for name in (spec.name, *spec.aliases)])
+        await warn_of_codec(log)
         keyed = with_key(found.with_options(idempotency_key=key), args, kwargs)
         try:
             made = await log.enqueue(keyed, *args, **kwargs)
@@ -91,6 +92,7 @@ def emit(cli: Invocation, event: str, payload: str, key: str | None) -> None:
 
     async def make(log: EffectLog) -> None:
         await check_key(log.run_service, key, [f"event:{event}"])
+        await warn_of_codec(log)
         made = await log.emit(event, value, idempotency_key=key)
         await _print_made(made, key, as_json=cli.as_json, many=True)
 
@@ -114,6 +116,7 @@ def send(cli: Invocation, run_id: str, key: str, value: str, by: str, evidence: 
     async def deliver(log: EffectLog) -> tuple[str, RunState, Waiting | None]:
         whole = await run_id_of(log.run_service, run_id)
         await check_signal_key(log.run_service, whole, key)
+        await warn_of_codec(log, whole)
         state = await log.send(whole, key, sent, by=by, evidence=evidence)
         return whole, state, run_summary(await log.run_service.summary(whole)).waiting
 

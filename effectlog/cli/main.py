@@ -66,7 +66,7 @@ GROUPS = {
     "Try it out": "demo check-store",
 }
 """The layout of ``--help``. Shell completion lists the commands in the order of the table."""
-_PATHS = ("store", "url", "file", "files", "module", "modules", "log")
+_PATHS = ("store", "url", "file", "files", "module", "modules", "log", "codec")
 
 
 @contextmanager
@@ -162,7 +162,8 @@ def _drop_unwritable_output() -> None:
 def _with_environment(command: click.Command) -> click.Command:
     """Give each of the command's options an environment variable, and show the variable in the help.
 
-    For example, ``purge --older-than`` reads ``EFFECTLOG_PURGE_OLDER_THAN``. Only ``--store`` is shared.
+    For example, ``purge --older-than`` reads ``EFFECTLOG_PURGE_OLDER_THAN``. All commands share those
+    of ``--store`` and ``--codec``.
     """
     for option in command.params:
         if isinstance(option, click.Option) and option.envvar is None:
@@ -198,4 +199,5 @@ def _environment_value(option: click.Option, _ctx: click.Context) -> str | None:
 def variable(command: str, option: click.Option) -> str:
     """Return the name of the option's environment variable."""
     flag = max(option.opts, key=len).lstrip("-")
-    return "EFFECTLOG_STORE" if flag == "store" else f"EFFECTLOG_{command}_{flag}".replace("-", "_").upper()
+    name = flag if flag in ("store", "codec") else f"{command}_{flag}"
+    return f"EFFECTLOG_{name}".replace("-", "_").upper()

@@ -21,7 +21,7 @@ from effectlog._tools.reconcile.columns import VALUE_TYPES
 from effectlog._tools.reconcile.export import cell_text
 from effectlog._tools.reconcile.plan import Answer, Match, Wanted, Window
 from effectlog._tools.reconcile.reconcile import make_plan, read_journal, record
-from effectlog.cli.command import Invocation, command
+from effectlog.cli.command import Invocation, command, warn_of_codec
 from effectlog.cli.doubts import nothing_found
 from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
@@ -183,6 +183,8 @@ def reconcile(
 
     async def look(log: EffectLog) -> tuple[Journal, str]:
         journal = await read_journal(log.run_service, doubt_filter(destination, effect, None), wanted)
+        if journal.doubts:
+            await warn_of_codec(log, journal.doubts[-1][0].run_id)
         return journal, "" if cli.as_json or plan_id or journal.doubts else await nothing_found(log)
 
     journal, nothing = cli.write(look)

@@ -75,7 +75,7 @@ def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple
 def _compare_code(cli: Invocation, modules: tuple[str, ...], retired: tuple[str, ...]) -> None:
     for module in modules:
         load(module)
-    found = cli.read_as_it_is(lambda store: compare(store, retired))
+    found = cli.read_as_it_is(lambda store: compare(store, retired, cli.codec))
     lines = [f"compared {counted(found.compared, 'unfinished or failed run')} with the code"]
     lines += [f"left out: {runs}" for runs in found.left_out]
     lines += [f"! {problem}" for problem in found.problems] or ["no problem found"]

@@ -20,9 +20,10 @@ from effectlog._core.runs import erase as erasing
 from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps
 from effectlog._core.worker.maintenance import checked_keep_keys
-from effectlog.cli.command import Invocation, check_store_file, command
-from effectlog.cli.options import checked_store, duration, json_option, keep_keys_option
+from effectlog.cli.command import Invocation, check_store_file, command, load
+from effectlog.cli.options import checked_store, codec_option, duration, json_option, keep_keys_option
 from effectlog.cli.output import Failure, echo, progress
+from effectlog.codec.named import named_codec
 from effectlog.errors import RunNotFound
 from effectlog.store.from_url import resolve_store
 from effectlog.store.protocol import BacksUp, RunFilter, TellsMigrations
@@ -180,9 +181,11 @@ def erase(
 @click.command(name="check-store")
 @click.argument("url", required=False)
 @click.option("--store", metavar="URL", help="Alternative to the URL argument.")
+@codec_option
 @json_option
-def check_store(url: str | None, store: str | None, as_json: bool) -> None:
+def check_store(url: str | None, store: str | None, codec: str | None, as_json: bool) -> None:
     """Test that the store provides every guarantee effectlog needs. Takes seconds and leaves no data."""
+    named_codec(codec, load)  # The check stores no values, but a wrong name is reported.
     address = url or store
     if address is None:
         raise click.UsageError("name the store: effectlog check-store URL")

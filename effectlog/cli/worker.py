@@ -29,9 +29,10 @@ from effectlog._core.decorators.registry import registered
 from effectlog._core.runs.records import dumps
 from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.cli.command import load, log_on
-from effectlog.cli.options import Seconds, duration, json_option, keep_keys_option, store_option
+from effectlog.cli.options import Seconds, codec_option, duration, json_option, keep_keys_option, store_option
 from effectlog.cli.output import echo
 from effectlog.clock import utc
+from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.log import EffectLog
 from effectlog.store.from_url import check_store_name, resolve_store
@@ -75,7 +76,7 @@ logger = logging.getLogger("effectlog")
 @click.option(
     "--log",
     metavar="MODULE:LOG",
-    help="Use your application's EffectLog object and its settings instead of --store and --lease.",
+    help="Use your application's EffectLog object and its settings instead of --store, --lease and --codec.",
 )
 @click.option(
     "--health",
@@ -101,6 +102,7 @@ logger = logging.getLogger("effectlog")
     help="Log as readable text, or as one JSON object per line.",
 )
 @json_option
+@codec_option
 @partial(store_option, required=False)
 @click.pass_context
 def worker(
@@ -201,7 +203,7 @@ def _served_log(ctx: click.Context) -> EffectLog:
         raise click.UsageError(
             "Missing option '--store' (env var: 'EFFECTLOG_STORE'), or '--log MODULE:LOG'.", ctx
         )
-    return log_on(store, create=True, lease=ctx.params["lease"])
+    return log_on(store, create=True, lease=ctx.params["lease"], codec=named_codec(ctx.params["codec"], load))
 
 
 def _find_log(address: str) -> EffectLog:
@@ -226,13 +228,17 @@ def _find_log(address: str) -> EffectLog:
 
 
 def _check_options(ctx: click.Context, address: str, log: EffectLog) -> None:
-    """Raise UsageError if ``--store`` or ``--lease`` (or its variable) differs from the log's own setting."""
+    """Raise UsageError if an option or its variable differs from the log's own setting."""
     store, lease = ctx.params["store"], ctx.params["lease"]
     serves = log.run_service.engine.store.name
     if store and resolve_store(store).name != serves:
         _refuse(ctx, "store", f"{address} is on {serves}", "EffectLog(...)")
     if _is_given(ctx, "lease") and lease != log.run_service.lease:
         _refuse(ctx, "lease", f"{address} has lease={log.run_service.lease:g}", "EffectLog(lease=)")
+    # A deployment sets the variable for all its commands, so it may name the log's own codec.
+    typed, codec = ctx.get_parameter_source("codec") is ParameterSource.COMMANDLINE, ctx.params["codec"]
+    if typed or (codec and named_codec(codec, load) is not log.run_service.codec):
+        _refuse(ctx, "codec", f"{address} has its own codec", "EffectLog(codec=)")
 
 
 def _refuse(ctx: click.Context, option: str, fact: str, where: str) -> None:

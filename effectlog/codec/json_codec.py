@@ -89,7 +89,8 @@ class Codec(Protocol):
     """Converts arguments and results to bytes and back. Pass a custom codec as ``EffectLog(codec=...)``.
 
     ``decode(encode(value))`` must return an equal value of the same types, in any process that runs the same
-    code. Rows written by earlier releases of the codec must stay readable.
+    code. Rows written by earlier releases of the codec must stay readable. Both methods may raise
+    ``CodecUnavailable``.
     """
 
     def encode(self, value: object) -> bytes:

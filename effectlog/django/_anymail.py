@@ -9,7 +9,7 @@ from effectlog._base.model import MarkKind
 from effectlog._core.attempt.attempt import Attempt, post_mark
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations.responses import read_answer
-from effectlog.errors import EncodingError
+from effectlog.errors import CodecUnavailable, EncodingError
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
 
@@ -38,7 +38,7 @@ def _mark_key(attempt: Attempt, key: str) -> str:
 def keep_status(attempt: Attempt, key: str, status: Any) -> None:
     """Store the status in a mark, because earlier builds need the effect's result to be a count."""
     rows = [[str(address), one.message_id, one.status] for address, one in status.recipients.items()]
-    with suppress(EncodingError):  # The mail has gone, so a status that is too large must not fail it.
+    with suppress(EncodingError, CodecUnavailable):  # The mail has gone, so its status must not fail it.
         mark = attempt.run_id, MarkKind.DOUBT, _mark_key(attempt, key)
         data = attempt.runtime.stored(rows, "the status takes", path="anymail_status")
         post_mark(attempt, c.Mark(*mark, value=data, fence=attempt.fence))

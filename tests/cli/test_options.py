@@ -49,7 +49,7 @@ def test_every_command_is_listed_as_it_says_itself_and_has_json(name: str) -> No
 def test_no_two_options_share_a_variable() -> None:
     names = [option.envvar for name in COMMANDS for option in options(name)]
     shared = {name for name in names if names.count(name) > 1}
-    assert shared == {"EFFECTLOG_STORE"}
+    assert shared == {"EFFECTLOG_STORE", "EFFECTLOG_CODEC"}
 
 
 def test_a_variable_stands_for_its_option_which_goes_before_it(terminal, monkeypatch) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
 
@@ -24,7 +25,7 @@ from effectlog import (
     effect,
     fact,
     signal,
-    sleep,
+    sleep_until,
 )
 from effectlog._core import carried
 from effectlog._core.decorators.registry import _tasks
@@ -124,7 +125,7 @@ def _declare() -> Any:
         log, key = current_log(), marker("child_key")
         await charge(marker("effect_key"), marker("effect_argument"))
         fact(marker("fact_key"), lambda: marker("fact"))
-        await sleep(marker("timer_key"), 0.01)
+        await sleep_until(marker("timer_key"), datetime(2020, 1, 1, tzinfo=UTC))
         await delivered(marker("signal_key"))
         with suppress(DeclinedError):
             await decline()

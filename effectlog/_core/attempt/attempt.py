@@ -172,6 +172,8 @@ class Attempt:
     """Whether the attempt's worker is shutting down."""
     unreadable_here: bool = False
     """Whether a recorded value has a class that this process does not know."""
+    lacks_codec: bool = False
+    """Whether the codec has raised CodecUnavailable."""
     lost_to_store: bool = False
     """Whether a store outage cost the lease. Such losses are logged together when the store recovers."""
     shut_out: StoreError | None = None

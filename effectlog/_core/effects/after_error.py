@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import time
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.caused_by import by_class
@@ -18,6 +19,7 @@ from effectlog._base.model import Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.effects import doubt_policy
+from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.doubt import park_for
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.sync_or_async import Sleep
@@ -58,7 +60,7 @@ async def after_error(
         state.hold(str(request.refused))
     verdict = _judge(state, error)
     if verdict is Verdict.APPLIED:
-        return _take_existing(state, error)
+        return await _take_existing(state, error)
     if verdict is Verdict.IN_FLIGHT:
         await _after_in_flight(state, error)
         return False, None
@@ -68,8 +70,12 @@ async def after_error(
     if final:
         runtime, info = state.attempt.runtime, describe(error)
         wraps = not isinstance(error, by_class(state.spec.final))
-        fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)
-        state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
+        encode = partial(stored_fields, error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)
+        fields = None
+        try:
+            fields = await patiently(state.attempt, state.call.key, encode)
+        finally:
+            state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
         failed = await state.failure(info, fields)
         raise failed from (error if failed.__cause__ is None else failed.__cause__)
     if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
@@ -143,7 +149,7 @@ def _has_used_its_key_up(state: CallState, error: BaseException, verdict: Verdic
     return response.status // 100 in {2, 4} and response.status not in _NOT_TAKEN
 
 
-def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
+async def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
     """Handle an error that proves the operation exists. The result comes from the error or a look-up."""
     logger.info(
         "effectlog: effect %r exists at the destination: %s", state.call.key, error, extra=state.extra
@@ -151,9 +157,9 @@ def _take_existing(state: CallState, error: BaseException) -> tuple[bool, Any]:
     state.exists = True
     value = _named_by(state, error)
     if value is not None and _fits(state, value):
-        return True, state.complete(value)
+        return True, await state.complete(value)
     if state.spec.look_up is None and _fits(state, None):
-        return True, state.complete(None)
+        return True, await state.complete(None)
     state.finish(c.RequestOutcome.UNKNOWN, error)
     if state.spec.look_up is None:
         state.hold(

@@ -383,7 +383,7 @@ class Call(CallState):
         else:
             note_response(self, scope)
             sent_keys.check_return(self, keyed=scope.keyed, resent=effect.open_requests > 1)
-            return True, value if spec.transactional else self.complete(value)
+            return True, value if spec.transactional else await self.complete(value)
         finally:
             if self.submitted is not None:
                 await self._until_recorded(*self.submitted)

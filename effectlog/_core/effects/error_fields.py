@@ -17,7 +17,7 @@ from effectlog._base.error_info import Original, attributes_of, bare_copy, is_jo
 from effectlog._core.decorators.functions import all_names
 from effectlog.codec import encode_as
 from effectlog.codec.http_responses import is_credential
-from effectlog.errors import EffectFailed, EffectLogError, RunFailed
+from effectlog.errors import CodecUnavailable, EffectFailed, EffectLogError, RunFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -51,12 +51,15 @@ class _Stored(Struct):
 
 
 def stored_fields(error: BaseException, codec: Codec, most: int, *, with_cause: bool = False) -> bytes | None:
-    """Encode what can be kept of the error in ``most`` bytes. Never raises."""
+    """Encode what can be kept of the error in ``most`` bytes. Raises only if the codec is unavailable."""
     writer = _Writer(codec, most, with_cause=with_cause)
-    with suppress(Exception):
+    try:
         writer.part(error)
         return msgpack.encode(writer.errors)
-    return None
+    except CodecUnavailable:
+        raise
+    except Exception:
+        return None
 
 
 class _Writer:
@@ -97,6 +100,8 @@ class _Writer:
             room, count = self._room, len(self.errors)
             try:
                 stored.attributes[name] = self.part(_without_credentials(name, attributes[name], named))
+            except CodecUnavailable:
+                raise
             except Exception:
                 self._room = room
                 del self.errors[count:], self._seen[count:]

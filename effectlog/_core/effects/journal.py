@@ -20,6 +20,7 @@ from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stand_in import StandIn
 from effectlog._core.context import Request
+from effectlog._core.effects.codec_outage import UNAVAILABLE, patiently
 from effectlog._core.effects.doubt_policy import contract_of
 from effectlog._core.effects.error_fields import CAUSE, read_fields
 from effectlog._core.effects.loaded_rows import loaded
@@ -351,7 +352,7 @@ class CallState:
         self.attempt.record(command, receipt)
         self.submitted = command, receipt
 
-    def complete(self, value: Any) -> Any:
+    async def complete(self, value: Any) -> Any:
         """Submit the *completed* record. Return the result for the caller."""
         if inspect.isawaitable(value):
             refusal = awaitable_error(self.spec.name, value)
@@ -359,10 +360,11 @@ class CallState:
             self.finish(c.RequestOutcome.UNKNOWN, refusal)
             raise refusal
         try:
-            command, result = self.completed(value)
+            command, result = await patiently(self.attempt, self.call.key, lambda: self.completed(value))
         except BaseException as error:
             # The request has completed. It must not be repeated, even though its encoding was interrupted.
-            self._record_for_good(self.completion(None, describe(error).type))
+            why = f"the codec was unavailable: {describe(error).message}" if self.attempt.lacks_codec else ""
+            self._record_for_good(self.completion(None, why or describe(error).type))
             raise
         self._record_for_good(command)
         return result
@@ -399,7 +401,10 @@ class CallState:
         """
         runtime, returns = self.attempt.runtime, self.spec.returns.value
         data = runtime.stored(value, "the result takes", path="result")
-        copy = runtime.codec.decode(data, returns)
+        try:
+            copy = runtime.codec.decode(data, returns)
+        except UNAVAILABLE:
+            copy = value
         return data, copy, misfit(copy, returns)
 
     def completion(self, data: bytes | None, problem: str | None) -> c.FinishEffect:

@@ -20,7 +20,7 @@ from effectlog._core.decorators.registry import declared_effect, effect_names, e
 from effectlog._core.effects.doubt_policy import past_horizon, stored_contract
 from effectlog._core.effects.sent_keys import keys_were_supplied
 from effectlog._core.runs.find import moment_of
-from effectlog._core.runs.records import effect_record, is_in_doubt
+from effectlog._core.runs.records import codec_warning, effect_record, is_in_doubt
 from effectlog._core.runs.resolve import effect_of
 from effectlog.clock import utc
 from effectlog.codec import decode_to_show
@@ -334,6 +334,8 @@ def compared(
     """
 
     async def look(run: StoredRun, effect: EffectRow | None) -> None:
+        if isinstance(answer, Applied) and (warning := codec_warning(run, log.codec)):
+            report(warning)
         if not isinstance(answer, Applied) or effect is None or effects_named(effect.name):
             return
         given = _KINDS.get(type(as_floats(answer.value)), Kind.ANY)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from effectlog._base.model import RunState
 from effectlog._base.printable import shown
 from effectlog._core.decorators.registry import registered
+from effectlog._core.effects.codec_outage import guarded
 from effectlog.errors import RunPurged
 from effectlog.store.rows import RunEnd
 
@@ -36,7 +37,7 @@ class Key(NamedTuple):
             return None
         task = registered().get(found[0])
         if found[1] is RunState.SUCCEEDED and task and task.signature.return_annotation in (None, "None"):
-            return RunEnd(RunState.SUCCEEDED, log.codec.encode(None))
+            return RunEnd(RunState.SUCCEEDED, guarded(log.codec).encode(None))
         # An earlier build that replays this must neither get a value, nor a failure that starts a fallback.
         return RunEnd(RunState.SUCCEEDED, b"purged", purged=found)
 

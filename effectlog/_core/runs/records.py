@@ -28,7 +28,8 @@ from effectlog._base.model import (
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc
-from effectlog.codec import StoredValue, decode_to_show
+from effectlog.codec import JsonCodec, StoredValue, decode_to_show
+from effectlog.codec.classes import RefusalError
 from effectlog.codec.forms import content_of, readable
 from effectlog.errors import DecodingError
 from effectlog.store.rules.late_outcomes import executing_now
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 _OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
 """Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
+_NAME_IT = "name the application's codec with --codec MODULE:NAME or EFFECTLOG_CODEC"
+_OTHER_CODEC = f"not in the built-in format, and perhaps encrypted; {_NAME_IT}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,7 +144,7 @@ def effect_record(run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: b
         error=effect.error,
         destination=None if effect.destination is None else _contract_name(effect.destination),
         resolved_by=effect.resolved_by,
-        evidence=_evidence(effect),
+        evidence=_evidence(effect, codec),
     )
 
 
@@ -152,13 +155,15 @@ def _contract_name(stored: str) -> str:
         return stored
 
 
-def _evidence(effect: EffectRow) -> str | None:
+def _evidence(effect: EffectRow, codec: Codec) -> str | None:
     lines = [effect.evidence] if effect.evidence else []
     if effect.late_attempt is not None:
         value = (
             "a value that can't be stored"
             if effect.late_result is None
             else effect.late_result.decode("utf-8", "replace")
+            if type(codec) is JsonCodec
+            else json.dumps(jsonable(_value(effect.late_result, codec)))
         )
         lines.append(f"attempt {effect.late_attempt} reported late that it was applied, with {value}")
     if effect.value_missing:
@@ -173,7 +178,21 @@ def _value(data: bytes | None, codec: Codec) -> Any:
     try:
         return decode_to_show(codec, data)
     except DecodingError as error:
-        return Unreadable(str(error), data.decode("utf-8", "replace"))
+        foreign = error.damaged and type(codec) is JsonCodec and not data.startswith((b'{"', b"[", b'"'))
+        return Unreadable(_OTHER_CODEC if foreign else str(error), data.decode("utf-8", "replace"))
+
+
+def codec_warning(run: StoredRun, codec: Codec) -> str | None:
+    """Return a warning for whoever writes a value for this run, if its arguments need another codec."""
+    try:
+        decode_to_show(codec, run.args)
+    except Exception as error:
+        if not isinstance(error.__context__, RefusalError):  # That only lacks a class.
+            return (
+                f"this process can't read the arguments of run {run.row.id}, so the value that it stores may be "
+                f"unencrypted, or unreadable for workers; {_NAME_IT}"
+            )
+    return None
 
 
 # --- JSON output --------------------------------------------------------------------------------------------

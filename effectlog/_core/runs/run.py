@@ -23,6 +23,7 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.decorators.waits import attempt_to_wait_in
+from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
 from effectlog._core.effects.journal import release_if_unknown
 from effectlog._core.effects.loaded_rows import Loaded
@@ -154,7 +155,7 @@ class Run(Generic[R_co]):
     def _value(self, end: RunEnd) -> R_co:
         returns = Any if self._returns is None else self._returns.value
         try:
-            value = self._log.codec.decode(end.result or b"null", returns)
+            value = guarded(self._log.codec).decode(end.result or b"null", returns)
         except DecodingError as error:
             if (attempt := attempt_or_none()) is not None:
                 release_if_unknown(cast("Attempt", attempt), error, f"the result of run {self.id}")
@@ -207,7 +208,7 @@ class Run(Generic[R_co]):
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
         if end.error_fields is not None:
-            _fields[failed] = end.error_fields, self._log.codec
+            _fields[failed] = end.error_fields, guarded(self._log.codec)
         raise failed
 
     async def record(self) -> RunRecord:

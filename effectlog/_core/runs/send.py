@@ -41,6 +41,9 @@ def state_after(runtime: Runtime, command: c.Mark, outcome: c.Outcome) -> RunSta
         raise not_found(run_id)
     if outcome.mark is not None:
         stored = runtime.codec.decode(outcome.mark.value or b"null")
+        # A cipher gives other bytes each time. ``repr`` tells 1 from True, as the built-in codec's bytes do.
+        if outcome.state is not None and repr(stored) == repr(runtime.codec.decode(command.value or b"null")):
+            return outcome.state
         raise SignalConflict(
             f"signal {key!r} of run {run_id} was already sent by {outcome.mark.by} with another value; the "
             "first value is kept",

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
     from effectlog._core.engine.engine import Runtime
     from effectlog._core.runs.resolve import Decision
+    from effectlog.codec import Codec
     from effectlog.store.protocol import RunFilter
     from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
 
@@ -41,10 +42,11 @@ F = TypeVar("F", bound="StoredRun | StoredSummary")
 class RunService:
     """Operations on stored runs, shared by ``EffectLog``, ``Run`` and the CLI."""
 
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, codec: Codec | None = None) -> None:
         self._runtime = runtime
         self.engine = runtime.engine
-        self.codec = runtime.codec
+        self.codec = codec or runtime.codec
+        """Unlike the runtime's codec, it never releases the run that reads a record."""
         self.seals = runtime.seals
         self.warned_unserved: set[str] = set()
         """Tasks for which the "no live worker" warning has already been issued."""

@@ -324,6 +324,10 @@ class ClaimLoop:
         limit = min(self._executor.room(self._concurrency), CLAIM_LIMIT)
         if limit <= 0 or self._stopping.is_set():
             return None
+        if lacking := self._runtime.without_codec.copy():  # A plain call's thread may add to it.
+            left = {name for name, stand_back in lacking.items() if stand_back.applies(time.time())}
+            if not (tasks := {name: one for name, one in tasks.items() if one.name not in left}):
+                return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect
         return c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects)
 

@@ -45,7 +45,7 @@ from effectlog._core.worker.outcome import (
     undone,
     unreadable_arguments,
 )
-from effectlog.errors import ConfigurationError, DecodingError, EffectLogError, StoreError
+from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rules.undo import begun_mark
 
@@ -133,6 +133,8 @@ class AttemptExecutor:
             return failed
         try:
             (args, kwargs), values = _arguments(attempt), _carried(attempt)
+        except CodecUnavailable as error:
+            return broken(attempt, error)
         except (DecodingError, TypeError) as error:
             if getattr(error, "unknown_tag", False):
                 return _for_another_worker(attempt, f"{error}, so only another process can execute the run")

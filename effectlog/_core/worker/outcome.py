@@ -38,10 +38,12 @@ from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
+from effectlog._core.engine.stand_back import StandBack
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.keys import new_run_id
 from effectlog.errors import (
     NEVER_RETRIED,
+    CodecUnavailable,
     ConfigurationError,
     DecodingError,
     EffectLogControl,
@@ -140,6 +142,8 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
     if stop_reason is StopReason.CANCELLED:
         return _end(attempt, AttemptOutcome.CANCELLED, RunState.CANCELLED)
     if stop_reason in (StopReason.RELEASED, StopReason.RELEASING, StopReason.UNABLE):
+        if stop_reason is StopReason.UNABLE and attempt.lacks_codec:
+            return _without_codec(attempt, attempt.reason)
         if stop_reason is StopReason.UNABLE and attempt.unreadable_here:
             reason = ErrorInfo(UNREADABLE_HERE, reason.message)
         delay = 0.0 if attempt.reason == str(stop_reason) else max(GIVE_BACK_DELAY, attempt.back_in)
@@ -153,6 +157,16 @@ def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
         message += f", apart from {attempt.paused_for:.1f} s for which its process was suspended"
     timeout = ErrorInfo("TimeoutError", message)
     return _after_error(attempt, timeout, AttemptOutcome.TIMED_OUT, give_up=False)
+
+
+def _without_codec(attempt: Attempt, why: object) -> c.EndAttempt:
+    """Release the run, for longer each time, up to about half a minute."""
+    pause = min(2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), 30)
+    stand_back = attempt.runtime.without_codec.setdefault(attempt.task.name, StandBack())
+    delay = stand_back.release(time.time(), max(pause, attempt.not_before - time.monotonic()))
+    message = f"the codec is unavailable: {why}; the run resumes in a worker whose codec works"
+    error = ErrorInfo(UNREADABLE_HERE, storable(message[:MESSAGE_LIMIT]))
+    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
 
 
 def _is_held(attempt: Attempt) -> bool:
@@ -171,6 +185,10 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     error = body.error or _forgotten_effects(attempt)
     if error is None:
         return _success(attempt, body.value)
+    if all(
+        isinstance(leaf, CodecUnavailable) for leaf in _leaves(error)
+    ):  # An effect's function used the log.
+        return _without_codec(attempt, error)
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
         return _after_store_trouble(attempt, error)
     if attempt.waits.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
@@ -271,13 +289,11 @@ def _after_error(
     errors = attempt.run.row.errors + 1
     retry = attempt.task.retry
     if give_up or retry.ends_after_error(errors):
-        return _end(
-            attempt,
-            outcome,
-            RunState.FAILED,
-            error=error,
-            on_dead=dead_letter_run(attempt.task, attempt.run, error, attempt.runtime.codec),
-        )
+        try:
+            on_dead = dead_letter_run(attempt.task, attempt.run, error, attempt.runtime.codec)
+        except CodecUnavailable as unavailable:
+            return _without_codec(attempt, unavailable)
+        return _end(attempt, outcome, RunState.FAILED, error=error, on_dead=on_dead)
     delay = retry.delay_after(errors, not_within)
     side_by_side = attempt.waits.side_by_side and len(attempt.called) > 1
     return _end(attempt, outcome, RunState.PENDING, error=error, delay=delay, side_by_side=side_by_side)
@@ -331,7 +347,9 @@ def failed_after_all(attempt: Attempt) -> c.EndAttempt | None:
 
 
 def broken(attempt: Attempt, error: Exception) -> c.EndAttempt:
-    """End an attempt after an unexpected failure outside the task body. The failure counts as an error."""
+    """End an attempt after an unexpected failure outside the task body. Most count as an error."""
+    if isinstance(error, CodecUnavailable):
+        return _without_codec(attempt, error)
     return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=False)
 
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import logging
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from msgspec import Struct
@@ -18,7 +19,7 @@ from effectlog._core.engine.batches import is_busy
 from effectlog._core.engine.store_outage import log_level
 from effectlog._core.worker.lease_renewal import why_lapsed
 from effectlog._core.worker.outcome import crashes_without_progress, dead_letter_run, retry_advice
-from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
+from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
@@ -252,7 +253,8 @@ async def expire(
     error = ErrorInfo(WORKER_LOST, f"worker lost: attempt {run.attempt} did not end by itself ({how})")
     failed, on_dead = False, None
     if task is not None and whole is not None and task.retry.ends_after_crash(in_place):
-        failed, on_dead = True, dead_letter_run(task, whole, error, codec)
+        with suppress(CodecUnavailable):  # The run's next attempt then notices the limit.
+            failed, on_dead = True, dead_letter_run(task, whole, error, codec)
     command = c.EndAttempt(
         fence,
         AttemptOutcome.EXPIRED,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import signal
 import sys
 import tempfile
@@ -230,6 +231,7 @@ class _Processes:
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
+            env=os.environ | {"EFFECTLOG_CODEC": ""},  # The demo's store has the built-in codec.
             # Only the demo receives Ctrl-C, and it then kills its child processes.
             start_new_session=True,
         )

@@ -14,8 +14,8 @@ from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects.journal import as_answered
 from effectlog._core.keys import differing, shown
 from effectlog._core.runs.moved_tasks import may_have_moved
-from effectlog.codec import JsonCodec, declared, misfit
-from effectlog.errors import DecodingError
+from effectlog.codec import Codec, declared, misfit
+from effectlog.errors import CodecUnavailable, DecodingError
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.rules.undo import PREFIX, begun_mark
@@ -44,7 +44,7 @@ class Comparison:
     problems: list[str] = field(default_factory=list)
 
 
-async def compare(store: SqlReads, retired: Collection[str]) -> Comparison:
+async def compare(store: SqlReads, retired: Collection[str], codec: Codec) -> Comparison:
     """Compare the store with this process's declarations. Tasks and effects in ``retired`` may be gone."""
     found, tasks = Comparison(), registered()
     named = cache(effects_named)
@@ -52,7 +52,7 @@ async def compare(store: SqlReads, retired: Collection[str]) -> Comparison:
     stored = {name.removeprefix(PREFIX) for name in (*await store.task_names(), *subscribed, *scheduled)}
     for name in sorted(stored):
         if name in tasks:
-            await _compare_runs(store, name, lambda run: _misfits(run, named, retired), found)
+            await _compare_runs(store, name, lambda run: _misfits(run, named, retired, codec), found)
         elif name not in retired and name != "effectlog.conformance.task":  # ``check-store`` leaves it.
             filters = [
                 RunFilter(s, task, _ALL) for s in RunState if not s.ended for task in (name, PREFIX + name)
@@ -103,20 +103,20 @@ async def _compare_runs(
 
 
 def _misfits(
-    run: StoredRun, named: Callable[[str], list[DeclaredEffect]], retired: Collection[str]
+    run: StoredRun, named: Callable[[str], list[DeclaredEffect]], retired: Collection[str], codec: Codec
 ) -> Iterator[str]:
-    """Yield why the run couldn't resume. Raises DecodingError if a value isn't in the built-in format."""
+    """Yield why the run couldn't resume. Raises DecodingError if a value isn't in the codec's format."""
     if begun_mark(run.marks) is not None:
         return  # An undone run never resumes.
     try:
-        call_arguments(registered()[run.row.task], run.args, JsonCodec())
+        call_arguments(registered()[run.row.task], run.args, codec)
     except (DecodingError, TypeError) as error:
         if isinstance(error, DecodingError) and error.damaged:
             raise
         yield str(error)
     for effect in run.effects:
         if candidates := named(effect.name):
-            problems = [_misfit(effect, one) for one in candidates]
+            problems = [_misfit(effect, one, codec) for one in candidates]
             if all(problems):
                 yield f"effect {effect.name} {problems[0]}"
         elif effect.name not in retired and not _is_declared_at_run_time(effect):
@@ -132,7 +132,7 @@ def _is_declared_at_run_time(effect: EffectRow) -> bool:
     return of_agent or "<locals>" in effect.name or effect.name.startswith(("tool.", "effectlog."))
 
 
-def _misfit(effect: EffectRow, now: DeclaredEffect) -> str:
+def _misfit(effect: EffectRow, now: DeclaredEffect, codec: Codec) -> str:
     """Return why the record doesn't fit the declaration, or "" if it does."""
     stored = {name: "" for name in shown(effect.fingerprints) if name not in now.spec.ignore}
     given = {name: "" for name in now.binder.parameters if name not in now.spec.ignore}
@@ -145,12 +145,13 @@ def _misfit(effect: EffectRow, now: DeclaredEffect) -> str:
         return ""
     returns, advice = now.spec.returns.value, "declare a return type that fits the recorded results too"
     try:
-        value = JsonCodec().decode(effect.result, returns)
+        value = codec.decode(effect.result, returns)
         if effect.resolved_by is not None and not is_late_outcome(effect.resolved_by):
             as_answered(value, returns)
     except DecodingError as error:
         if error.damaged:
             raise
+        advice = "give the codec its key" if isinstance(error, CodecUnavailable) else advice
         return f"has a result that can't be replayed: {error}; {advice}"
     if effect.resolved_by is None and effect.result_error is None and (kind := misfit(value, returns)):
         return f"has a result that is {kind}, and is now declared to return {declared(returns)}: {advice}"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from effectlog._base.error_info import storable
 from effectlog._base.model import EffectState, RunState
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ def keep_late_value(effect: EffectRow, *, unless: bytes | None) -> None:
 
 def shortened(text: str) -> str:
     """Collapse the text to one line and truncate it after ``_LONGEST_VALUE`` characters."""
-    line = " ".join(text.split())
+    line = storable(" ".join(text.split()))  # A codec's bytes may hold a NUL, which PostgreSQL refuses.
     return line if len(line) <= _LONGEST_VALUE else f"{line[:_LONGEST_VALUE]}…"
 
 

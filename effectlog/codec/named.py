@@ -1,0 +1,30 @@
+"""Finds the codec that ``--codec`` or ``EFFECTLOG_CODEC`` names."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, cast
+
+from effectlog.codec.json_codec import Codec, JsonCodec
+from effectlog.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+
+def named_codec(address: str | None, load: Callable[[str], Any] = import_module) -> Codec:
+    """Return the codec at ``MODULE:NAME``, or the built-in one. NAME may also be a class or a function."""
+    if not address:
+        return JsonCodec()
+    module, _, name = address.strip().partition(":")
+    if not (module and name):  # The text isn't quoted, because it may be a key in the wrong variable.
+        raise ConfigurationError("--codec and EFFECTLOG_CODEC take MODULE:NAME, as in shop.vault:codec")
+    found = getattr(load(module), name, None)
+    if isinstance(found, type) or type(found) is FunctionType:  # isinstance() would also match an effect.
+        found = found()
+    if not (hasattr(found, "encode") and hasattr(found, "decode")):
+        raise ConfigurationError(
+            f"{address} is not a codec; name an object with encode and decode, or a function that returns one"
+        )
+    return cast("Codec", found)
