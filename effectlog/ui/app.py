@@ -43,6 +43,7 @@ _ROUTES = [
     Route("/runs/{run_id}", one_run.one_run),
     Route("/runs/{run_id}/retry", partial(runs.one, action=Action.RETRY), methods=_FORM, name="retry"),
     Route("/runs/{run_id}/cancel", partial(runs.one, action=Action.CANCEL), methods=_FORM, name="cancel"),
+    Route("/runs/{run_id}/erase", runs.erase_run, methods=_FORM),
     Route("/runs/{run_id}/resolve", decisions.resolve, methods=_FORM),
     Route("/runs/{run_id}/questions/{question_id}", decisions.answer, methods=_FORM),
     Mount("/static", StaticFiles(packages=[("effectlog.ui", "static")])),

@@ -60,6 +60,7 @@ async def one_run(request: Request) -> Response:
         relatives=await _relatives(log.run_service, run.id),
         values=await visitor.may(Action.VALUES, run.task),
         may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},
+        may_erase=await visitor.may(Action.ERASE, run.task),
         may_approve=await visitor.may_each(Action.APPROVE, [q.effect for q in questions.rows]),
         may_resolve=await visitor.may_each(
             Action.RESOLVE, [effect.name for effect in effects.rows if effect.in_doubt]

@@ -64,6 +64,7 @@ async def needs_you(request: Request) -> Response:
         states=counts,
         most=MOST,
         may_resolve=await visitor.may_each(Action.RESOLVE, [d.effect.name for d in doubts[:_DOUBTS]]),
+        may_erase=await visitor.may(Action.ERASE),
         may_retry=await visitor.may(Action.RETRY),
     )
 
@@ -81,7 +82,7 @@ async def limits(request: Request) -> Response:
     visitor = Visitor(request)
     await visitor.require(Action.LOOK)
     log: EffectLog = request.app.state.log
-    found = await log.list_limits()
+    found = await log.list_limits(unused=True)
     may_pause = await visitor.may_each(Action.PAUSE_DESTINATION, [limit.name for limit in found])
     return page(request, "limits.html", limits=found, may_pause=may_pause)
 
@@ -91,7 +92,9 @@ async def switch_destination(request: Request) -> Response:
     log: EffectLog = request.app.state.log
     visitor, act = Visitor(request), request.url.path.rpartition("/")[2]
     await visitor.require(Action.LOOK)
-    limit = {digest(one.name): one for one in await log.list_limits()}.get(request.query_params.get("id", ""))
+    limit = {digest(one.name): one for one in await log.list_limits(unused=True)}.get(
+        request.query_params.get("id", "")
+    )
     if limit is None:
         raise HTTPException(404, "The store has no such destination. Choose one on the page Limits.")
     who = await visitor.require(Action.PAUSE_DESTINATION, limit.name)

@@ -15,6 +15,7 @@ from effectlog._base.printable import (
     counted,
     effect_state,
     error_text,
+    listed,
     moment,
     pace,
     printable,
@@ -66,6 +67,7 @@ _PAGES.filters |= {
     "effect_state": effect_state,
     "error_text": error_text,
     "counted": counted,
+    "listed": listed,
 }
 
 

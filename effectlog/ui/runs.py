@@ -1,4 +1,4 @@
-"""The list of runs, and the pages that retry or cancel them."""
+"""The list of runs, and the pages that retry, cancel or erase them."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from starlette.exceptions import HTTPException
 from effectlog._base.inputs import BLANKS, read_id
 from effectlog._base.model import RunState
 from effectlog._core.features.children.tree import aftermath_of
+from effectlog._core.runs.erase import erase, plan_erasure
 from effectlog._core.runs.find import (
     RUN_ID,
     bulk_filter,
@@ -62,6 +63,7 @@ async def runs(request: Request) -> Response:
         query = run_filter("runs", selected.filters, before=given.get("before") or None, limit=_PAGE)  # type: ignore[arg-type]
         found = await selected.find(service, query)
     notes = await notes_about(service, found.runs, lambda run_id: run_id[-8:])
+    dead = [run.row.task for run in found.runs if run.row.state is RunState.FAILED]
     return page(
         request,
         "runs.html",
@@ -72,6 +74,7 @@ async def runs(request: Request) -> Response:
         before=found.before,
         all_states=list(RunState),
         ages=list(_AGES),
+        may_erase=await visitor.may_each(Action.ERASE, dead),
         may_retry=await visitor.may(Action.RETRY, selected.link.get("task", "")),
         may_cancel=await visitor.may(Action.CANCEL, selected.link.get("task", "")),
     )
@@ -91,7 +94,7 @@ async def _search(service: RunService, wanted: str) -> list[StoredSummary]:
     return found + [await service.summary(run_id) for run_id in ids[:_PAGE] if run_id not in listed]
 
 
-# --- Retry and cancel ---------------------------------------------------------------------------------------
+# --- Retry, cancel and erase --------------------------------------------------------------------------------
 
 _CHUNK = 1000
 """Maximum number of runs that one POST retries or cancels, to keep each request short."""
@@ -123,6 +126,25 @@ async def one(request: Request, action: Action) -> Response:
     else:
         await log.cancel(record.id)
     return redirect(request, f"/runs/{record.id}")
+
+
+async def erase_run(request: Request) -> Response:
+    """Show on GET what erasing the run would delete. On POST, erase that if it is still as shown."""
+    log: RunService = request.app.state.log.run_service
+    visitor = Visitor(request)
+    stored = await visitor.run(request.path_params["run_id"])
+    await visitor.require_of(stored, Action.ERASE, stored.row.task)
+    plan = await plan_erasure(log, [stored.row.id])
+    preview = plan.outcome()
+    for task in sorted({plan.runs[run_id].task for run_id in preview.erased} - {stored.row.task}):
+        await visitor.require(Action.ERASE, task)
+    seen = digest(*(f"{run_id} {plan.runs[run_id]}" for run_id in preview.erased))
+    show = partial(page, request, "erase.html", run=stored.row, found=plan.runs, seen=seen, most=2 * _PAGE)
+    if request.method != "POST":
+        return show(outcome=preview, done=False)
+    if (await fields(request)).get("seen") != seen:
+        raise HTTPException(409, "The runs have changed since you looked. Nothing was done. Reload the form.")
+    return show(outcome=await erase(log, plan), done=True)
 
 
 async def many(request: Request) -> Response:

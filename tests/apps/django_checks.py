@@ -232,6 +232,15 @@ class Page(WithLog):
         assert self.client.get("/effectlog/runs/é").status_code == 404
         self.assertNotContains(self.client.get("/effectlog/runs?state=failed"), self.run_id)
 
+    def test_a_superuser_may_erase_only_if_the_project_switches_it_on(self):
+        user, form = self.log_in(is_staff=True, is_superuser=True), f"/effectlog/runs/{self.run_id}/erase"
+        self.assertContains(self.client.get(form), "EXTRA_ACTIONS", status_code=403)
+        assert self.client.post(form, headers={"origin": "http://testserver"}).status_code == 403
+        with override_settings(EFFECTLOG={"EXTRA_ACTIONS": ["erase"]}):
+            self.assertContains(self.client.get(form), "it is held")
+            User.objects.filter(pk=user.pk).update(is_superuser=False)
+            assert self.client.get(form).status_code == 403
+
     def test_an_async_rule_is_awaited(self):
         user = self.log_in(is_staff=True)
         for rule in "in_finance_async", "in_finance_without_await":

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from html import unescape
 
+import httpx
 import pytest
+from support.page_shop import greet
 from support.paused_bank import BANK, NAME, goes_down, parked, pays
+from support.terminal import Terminal
 
-from effectlog import ConfigurationError
+from effectlog import ConfigurationError, Retry, RunFailed, RunPurged, current_log, durable_task, effect
 from effectlog.ui import asgi
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -30,7 +34,9 @@ async def form_at(client, path: str) -> dict[str, str]:
 
 
 async def submit(client, path: str):
-    return await client.post(path, data=await form_at(client, path))
+    return await client.post(
+        path, data=await form_at(client, path), headers={"Sec-Fetch-Site": "same-origin"}
+    )
 
 
 async def paused_by(log) -> str | None:
@@ -39,7 +45,9 @@ async def paused_by(log) -> str | None:
 
 async def test_a_pause_shows_on_every_page_until_it_is_resumed(log, desk):
     client = desk(extra_actions=BOTH)
-    await log.run(pays)
+    async with log.worker(tasks=[pays]), asyncio.timeout(30):
+        while not await buttons(client):  # No request was made yet.
+            await asyncio.sleep(0.01)
     assert (await submit(client, (await buttons(client))["Pause"])).status_code == 303
     run_id = await parked(log)
     for path in ("/", "/limits", "/runs", f"/runs/{run_id}"):
@@ -83,3 +91,79 @@ async def test_a_mistyped_switch_is_refused(log):
     for wrong in ("erase", ["pause"], True):
         with pytest.raises(ConfigurationError, match="a list of 'erase' or 'pause_destination'"):
             asgi(log, lambda *_: "ann", extra_actions=wrong)
+
+
+@effect(key="charge:<i>{order}")
+async def charge(order: str) -> None: ...
+
+
+@durable_task(name="erased.sells", retry=Retry(max_attempts=1))
+async def sells(order: str) -> None:
+    await charge(order)
+    await current_log().enqueue(greet.with_options(idempotency_key=order), order)
+    raise ValueError("out of stock")
+
+
+async def dead_letter(log):
+    """Return the path of a dead letter's form, and its child."""
+    run = await log.enqueue(sells.with_options(idempotency_key="A-1"), "A-1")
+    async with log.worker(tasks=[sells]):
+        with pytest.raises(RunFailed):
+            await run.result(timeout=30)
+    child = await log.find_run(greet, "A-1")
+    await child.cancel()
+    return f"/runs/{run.id}/erase", child
+
+
+async def test_erasing_dismisses_a_dead_letter_and_keeps_its_key(log, desk):
+    client, (link, child) = desk(extra_actions=BOTH), await dead_letter(log)
+    for path in (link.removesuffix("/erase"), "/runs?state=failed"):
+        assert link in (await client.get(path)).text
+    text = await text_at(client, link)
+    for expected in ("charge:<i>A-1", child.id[-8:], "dismisses the dead letter"):
+        assert expected in text
+    assert "Erased 2 runs" in (await submit(client, link)).text
+    assert "Nothing needs a person" in await text_at(client, "/")
+    with pytest.raises(RunPurged):
+        await log.find_run(sells, "A-1")
+    assert (await client.post(link)).status_code == 404
+
+
+async def test_the_form_says_what_it_skips_and_erases_no_more_than_it_showed(log, desk):
+    client, (link, child) = desk(extra_actions=BOTH), await dead_letter(log)
+    form = await form_at(client, link)
+    await child.retry()
+    assert f"{child.id[-8:]}: it is pending" in await text_at(client, link)
+    assert not await form_at(client, link)
+    async with log.worker(tasks=[greet]):
+        await child.result(timeout=30)
+    assert (await client.post(link, data=form)).status_code == 409
+    assert len(await log.list_runs()) == 2
+
+
+async def test_erasing_needs_the_switch_and_the_permission_for_every_run(log, desk):
+    def denied(task: str):
+        return desk(lambda _, *asked: None if asked == ("erase", task) else "ann", extra_actions=BOTH)
+
+    link, _ = await dead_letter(log)
+    form = await form_at(desk(extra_actions=BOTH), link)
+    for client in (desk(), desk(extra_actions=BOTH[1:]), denied("erased.sells"), denied("page.greet")):
+        assert (await client.get(link)).status_code == (await client.post(link, data=form)).status_code == 403
+    for path in (link.removesuffix("/erase"), "/runs"):
+        assert link not in (await desk().get(path)).text
+    assert len(await log.list_runs()) == 2
+
+
+@pytest.mark.parametrize(("options", "status"), [((), 200), (("--read-only",), 403)])
+async def test_the_command_offers_both_unless_it_is_read_only(log, store, tmp_path, options, status):
+    link, _ = await dead_letter(log)
+    await log.pause_destination(BANK, by="ann")
+    with Terminal(tmp_path, store).start("ui", "--port", "0", *options) as process:
+        try:
+            address = process.stdout.readline().split()[-1]
+            async with httpx.AsyncClient(base_url=address.partition("?")[0]) as client:
+                await client.get(address)
+                assert bool(await buttons(client)) == (status == 200)
+                assert (await submit(client, link)).status_code == status
+        finally:
+            process.terminate()
