@@ -3,10 +3,10 @@
     python examples/night           # the night, and a morning in which all is found and put right
     python examples/night --stay    # the night, and the morning is yours
 
-In the night the bank goes away with the answer to one payment, a release is deployed, the store is locked,
-and a worker is killed. Log, traces, ``effectlog doctor`` and the page each lead to the one order of which a
-person has to decide. With ``--stay`` nobody tells you which it is; in the end you hear what was paid how
-often.
+In the night the bank goes away with the answer to one payment, and the workers pause it until it is back.
+A release is deployed, the store is locked, and a worker is killed. Log, traces, ``effectlog doctor`` and the
+page each lead to the one order of which a person has to decide. With ``--stay`` nobody tells you which it is;
+in the end you hear what was paid how often.
 Where ``prometheus`` is installed, it watches the workers with the alerts of the deployment page.
 Needs the packages of effectlog's ``dev`` extra.
 """
@@ -24,7 +24,7 @@ from story import ORDERS, Night
 
 
 def decide(night: Night) -> None:
-    """What is right: look into the bank's own statement, say what it says, and only then retry the rest."""
+    """What is right: look into the bank's own statement, and say what it says."""
     (doubt,) = json.loads(night.call("doubts", "--json"))
     run, key = doubt["run_id"], doubt["effect"]["key"]
     order = key.removeprefix("charge:")
@@ -32,14 +32,13 @@ def decide(night: Night) -> None:
     print(f"The bank's statement has {order}: {payment}")
     decision = ["resolve", run, key, "--applied", f'"{payment}"', "--by", "ann"]
     print(night.call(*decision).strip())
-    print(night.call("retry", "--state", "failed").splitlines()[-1])
     night.wait(ORDERS, "succeeded")
 
 
 def leave_to_reader(night: Night) -> None:
     print(
         f"""
-It is morning, and you are on call. Some orders of the night are not done. Make sure that each of the {ORDERS}
+It is morning, and you are on call. An order of the night is not done. Make sure that each of the {ORDERS}
 is paid once.
 
     export EFFECTLOG_STORE={night.store}

@@ -9,7 +9,7 @@ from opentelemetry.sdk.resources import Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor, ConsoleSpanExporter
 
-from effectlog import Retry, durable_task, effect, operation_id
+from effectlog import Destination, Retry, durable_task, effect, operation_id
 from effectlog.clients.failures import NOT_SENT_HTTPX
 
 
@@ -37,8 +37,12 @@ def ask(service: str, order: str, **body: object) -> str:
     return str(said.json()["id"])
 
 
+# After three orders without an answer, the others wait until the bank is back.
+BANK = Destination("bank", on_repeat="ignores", pause_after=3)
+
+
 # The bank knows no keys, so a payment in doubt waits for a person. A receipt may come twice.
-@effect(key="charge:{order}", in_doubt="hold", not_applied=(NOT_SENT_HTTPX,))
+@effect(key="charge:{order}", destination=BANK, in_doubt="hold", not_applied=(NOT_SENT_HTTPX,))
 def charge(order: str, cents: int) -> str:
     return ask("BANK", order, cents=cents)
 
@@ -48,7 +52,7 @@ def mail_receipt(order: str, payment: str) -> str:
     return ask("MAIL", order, payment=payment)
 
 
-@durable_task(retry=Retry(max_attempts=3, delay=0.2))
+@durable_task(retry=Retry(max_attempts=10, delay=0.2))
 def fulfil(order: str, cents: int) -> str:
     payment = charge(order, cents)
     mail_receipt(order, payment)

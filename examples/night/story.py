@@ -16,6 +16,7 @@ from typing import Self
 
 import night_shop
 from alarms import Alarms
+from evidence import find
 
 from effectlog import EffectLog
 from effectlog.testing.destinations import KINDS, CountingDestination, DestinationServer, Fault
@@ -143,9 +144,12 @@ class Night:
         self.wait(1, "held")
         self.bank.go()
 
-        print("Orders come in all the same. Each is tried three times.")
+        print("Orders come in all the same. The workers notice the outage, and pause the bank.")
         self.order(LOST + 1, 16)
-        self.wait(10, "failed")
+        self.wait(1, "waiting")
+        if alert := self.alarms.wait_for("DestinationIsDown"):
+            print(f"    alert: {alert}")
+        print("    doctor:", find(self.call("doctor"), r"! destination.*"))
 
         print("A deploy: one worker is told to stop, and the next release begins.")
         self.end("early", signal.SIGTERM)
@@ -157,8 +161,11 @@ class Night:
             time.sleep(4)
         tool.close()
 
-        print("The bank is back. A worker is killed while the mail service has just accepted a receipt.")
+        print("The bank is back. It answers a probe, and the waiting orders are paid.")
         self.bank.come()
+        self.wait(15, "succeeded")
+
+        print("A worker is killed while the mail service has just accepted a receipt.")
         self.mail.next_request(Fault(delay_after=60))
         before = len(self.mail.effects())
         self.order(17, 17)
@@ -168,7 +175,7 @@ class Night:
         self.start("last")
         self.mail.release()
         self.order(18, ORDERS)
-        self.wait(ORDERS - 11, "succeeded")
+        self.wait(ORDERS - 1, "succeeded")
         self.write_statement()
 
     def write_statement(self) -> None:

@@ -169,4 +169,5 @@ def test_who_is_on_call_finds_the_one_order_that_matters(tmp_path: Path) -> None
         assert "charge:N-6" in told[source], done.stdout
         assert len(set(re.findall(r"charge:N-\d+", told[source]))) == 1, "and no other"
     assert "'effectlog doubts'" in told["doctor"]
+    assert "doctor: ! destination bank is paused automatically" in done.stdout
     assert done.stdout.endswith("orders: 24, paid once: 24\n")
