@@ -54,6 +54,7 @@ class State:
     back_in: float = 0.0
     not_before: float = 0.0
     unreadable_here: bool = False
+    lacks_codec: bool = False
     shut_out: StoreError | None = None
     misused: None = None
     stand_ins: tuple[()] = ()
