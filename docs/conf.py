@@ -23,7 +23,7 @@ NAVIGATION = {
     "Guide": "start waiting operate reference",
     "In depth": "doubt reconcile testing limits",
     "Frameworks": "existing_code django idempotency_key keep_your_queue agents cron",
-    "Running it": "deployment upgrading postgresql web_page personal_data",
+    "Running it": "deployment upgrading purge postgresql web_page personal_data",
     "Look up": "api figures changelog",
     "Contributors": "architecture store contributing",
 }

@@ -85,13 +85,13 @@ SECTIONS = {
     "Records": {
         "effectlog": "RunState RunSummary RunRecord ErrorInfo Waiting AttemptRecord AttemptOutcome "
         "EffectRecord EffectState MarkRecord MarkKind DoubtRecord DoubtChoice QuestionRecord Answered "
-        "ScheduleRecord LimitRecord",
+        "ScheduleRecord LimitRecord Erasure",
     },
     "Errors": {
         "effectlog": "EffectLogError RunFailed RunHeld RunCancelled EffectFailed EffectRejected SlowDown "
         "IdempotencyConflict EffectConflict SignalConflict ConfigurationError KeyTemplateError EncodingError "
         "DecodingError CodecUnavailable "
-        "StoreError StoreRefused StoreClosed RunNotFound NoSubscriber NotInAttempt NotInDoubt "
+        "StoreError StoreRefused StoreClosed RunNotFound RunPurged NoSubscriber NotInAttempt NotInDoubt "
         "ActionRefused EffectLogWarning EffectLogControl LeaseLost AttemptOver EffectHeld RunWaiting "
         "RunCancelling",
     },
@@ -102,7 +102,7 @@ RETURNED = """
     AttemptRecord BlockingSignal BlockingWithin CrashReport CrashResult CurrentAttempt DoubtChoice DoubtRecord
     EffectCount EffectRecord EffectSeen ErrorInfo Failure LimitRecord MarkRecord QuestionRecord Report
     RequestSeen Run RunRecord RunSummary ScheduleRecord Signal SyncLog SyncRun SyncWithin SyncWorker Task
-    Waiting Within Worker
+    Waiting Within Worker Erasure
 """
 # Classes that you pass to ``EffectLog`` or to another library, which then calls their methods.
 OPAQUE = """
