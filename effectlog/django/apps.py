@@ -2,12 +2,14 @@
 
 import asyncio
 import threading
+import warnings
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 import wrapt
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.apps import AppConfig
+from django.conf import settings
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
@@ -22,9 +24,10 @@ from effectlog.django.open_transaction import (
     open_transaction,
     prepare_connection,
 )
-from effectlog.django.project import get_log, open_before_locking, test_logs, under_test
+from effectlog.django.project import get_log, open_before_locking, setting, test_logs, under_test
 from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
+from effectlog.errors import ConfigurationError
 
 
 class EffectlogConfig(AppConfig):
@@ -43,7 +46,20 @@ class EffectlogConfig(AppConfig):
             if one.connection is not None:  # An earlier app has queried.
                 prepare_connection(one)
         connection_created.connect(open_before_locking)
+        _declare_mail()
         autodiscover_modules("tasks")
+
+
+def _declare_mail() -> None:
+    """Declare the mail effect before the first mail, so that an operator can pause its destination."""
+    with warnings.catch_warnings(action="ignore"):  # Django 6.1 deprecates EMAIL_BACKEND.
+        backends = [one.get("BACKEND") for one in getattr(settings, "MAILERS", {}).values()]
+        backends.append(getattr(settings, "EMAIL_BACKEND", None))
+    if "effectlog.django.mail.EmailBackend" in backends:
+        from effectlog.django.mail import _declared  # noqa: PLC0415 - large, and few need it
+
+        with suppress(ConfigurationError):  # The first mail reports a wrong setting.
+            _declared(setting("EMAIL_IN_DOUBT", "hold"))
 
 
 def _around_once(runtime: Runtime, task: str) -> AbstractContextManager[CallersTransaction | None]:

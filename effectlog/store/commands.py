@@ -501,6 +501,8 @@ class NoteOutage(Struct, frozen=True):
 
     name: str
     down: bool
+    probe_in: float | None = None
+    """Seconds until the first probe, if it is to come sooner than usual."""
 
 
 class DealPlaces(Struct, frozen=True):

@@ -36,6 +36,7 @@ from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, Leas
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import note_outcome
 from effectlog.store.rules.late_outcomes import late_outcome_of
+from effectlog.store.rules.rate_limits import FIRST_PROBE, RAREST_PROBE
 from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:
@@ -288,10 +289,17 @@ class Attempt:
             self.leave_resting("its body continued without a call that waits for an answer")
         self.check_open()
 
+    @property
+    def recheck_in(self) -> float:
+        """Seconds until the run checks a paused destination itself, if the pause's end may not wake it."""
+        return min(FIRST_PROBE * self.fence.attempt, RAREST_PROBE)
+
     def leave_resting(self, why: str) -> None:
         """End the attempt. Hold the run if a call needs a person, or else park it until a call can go on."""
         key, until = self.resting.first()
         delay = max(AGAIN_AFTER, until - time.monotonic())
+        if self.resting.paused:
+            delay = min(delay, self.recheck_in)
         if self.resting.needs_person:
             self.waits.look_up_in = delay if delay < math.inf else 0.0
             self.end(StopReason.HELD, why)
@@ -299,7 +307,7 @@ class Attempt:
         if until < math.inf:
             self.waits.parked = c.Wait(MarkKind.DOUBT, key, delay=delay)
         else:
-            self.waits.parked = self.waits.for_runs(self.resting.awaited())
+            self.waits.parked = self.waits.for_runs(self.resting.awaited(), delay)
         self.end(StopReason.WAITING, why)
 
     def signal(self) -> EffectLogControl:
@@ -416,8 +424,12 @@ class Attempt:
     # --- time ----------------------------------------------------------------------------------
 
     def timer(self, seconds: float, callback: Callable[[], object]) -> PauseAwareTimer:
-        """Call ``callback`` after this many seconds, not counting time while the process is suspended."""
-        return PauseAwareTimer(seconds, callback, self.pause_credit_by_now, self.pause_credit)
+        """Call ``callback`` after this many seconds, not counting suspensions and paused destinations."""
+
+        async def credit() -> float:
+            return await self.pause_credit_by_now() + self.resting.paused_seconds
+
+        return PauseAwareTimer(seconds, callback, credit, self.pause_credit + self.resting.paused_seconds)
 
     async def pause_credit_by_now(self) -> float:
         """Return ``pause_credit``, updated to include a suspension that has only just ended."""

@@ -138,8 +138,10 @@ class Resting:
         """Maps each effect that needs a decision to the reason. Entries remain if the call ends undecided."""
         self.questions: set[str] = set()
         """The effects that need an approval. Entries remain if the call ends unanswered."""
-        self.paused: dict[str, asyncio.Task[Any] | None] = {}
-        """The callers that wait for a paused destination, by effect key. They are idle, and bind no one."""
+        self.paused: dict[str, tuple[asyncio.Task[Any] | None, str]] = {}
+        """The caller and destination of each paused call, by effect key. They are idle, and bind no one."""
+        self.paused_seconds = self._counted_until = 0.0
+        """How long the attempt has had no work but paused calls."""
         self.at_work: Callable[[], asyncio.Task[Any] | None] = lambda: None
         """A weak reference to the asyncio task last found running alongside the waiting calls."""
         self._looked_at = 0.0
@@ -198,7 +200,13 @@ class Resting:
     def callers(self) -> list[asyncio.Task[Any] | None]:
         """Return the asyncio task of each idle call, or None for a call made from a thread."""
         waiting = {key: call.caller for key, call in list(self._calls.items()) if call.rests}
-        return list((waiting | self.paused).values())
+        return list((waiting | {key: caller for key, (caller, _) in list(self.paused.items())}).values())
+
+    def count_pause(self, since: float) -> None:
+        """Add the time from ``since`` until now to ``paused_seconds``, once for all concurrent calls."""
+        now = time.monotonic()
+        since, self._counted_until = max(since, self._counted_until), now
+        self.paused_seconds += now - since
 
     def is_time_to_look(self) -> bool:
         """Whether the caller should reread the run now, on behalf of all waiting calls."""
@@ -264,14 +272,14 @@ class Waits:
         mark = self.marks.get((MarkKind.RESULT, run_id))
         return None if mark is None else mark.run_end
 
-    def for_runs(self, calls: Sequence[Awaited]) -> c.Wait:
+    def for_runs(self, calls: Sequence[Awaited], within: float = math.inf) -> c.Wait:
         """Return the wait that parks the run until one of these calls may be able to continue."""
         # Also await the ended runs whose outcome isn't recorded yet, so that a purge can't delete them.
         ended = {run_id for call in calls for run_id in call.ended} | {mark.key for mark in self.failures}
         runs = (
             *dict.fromkeys(run_id for call in calls for run_id in call.unfinished if run_id not in ended),
         )
-        look_in = min(call.look_in for call in calls)
+        look_in = min(within, *(call.look_in for call in calls))
         return c.Wait(
             MarkKind.RESULT,
             (*runs, *ended)[0],

@@ -81,7 +81,10 @@ class Parking:
 
     def left_behind(self) -> list[str]:
         """Return the names of the asyncio tasks that would keep running after the run is parked."""
-        return [task.get_name() for task in _tasks_beside(self._attempt, running_loop())]
+        paused = {caller for caller, _ in list(self._attempt.resting.paused.values())}
+        return [
+            task.get_name() for task in _tasks_beside(self._attempt, running_loop()) if task not in paused
+        ]
 
 
 def others_progressing(attempt: Attempt) -> bool:

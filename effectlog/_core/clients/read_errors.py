@@ -67,6 +67,8 @@ _UNREACHABLE: Final = (
     "socket.gaierror",
     "ssl.SSLError",
     "asyncio.IncompleteReadError",
+    "http.IncompleteRead",
+    "aiohttp.ClientPayloadError",
     "requests.ConnectionError",
     "requests.Timeout",
     "urllib3.MaxRetryError",
@@ -91,7 +93,9 @@ def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
     """Return True after a 5xx or no response, False after another response, None if the error doesn't tell."""
     from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
 
-    for cause in (*_chain(error), *_parts(error, _CHAIN)):
+    for cause in (link for part in _parts(error, _CHAIN) for link in _chain(part)):
+        if is_a(cause, "urllib3.MaxRetryError") and "too many 4" in str(cause):
+            return False  # Only its text has the status of the responses that used up the retries.
         if is_a(cause, *_UNREACHABLE) or (isinstance(cause, OSError) and cause.errno in _NO_ROUTE):
             return True
         if is_a(cause, *_SMTP_REPLIES):

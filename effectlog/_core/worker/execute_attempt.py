@@ -400,11 +400,10 @@ class RunningAttempts:
     ``takes_up`` tells whether the owner resumes runs of a task by itself, without a caller of ``once``.
     """
 
-    def __init__(
-        self, runtime: Runtime, owner: Owner, takes_up: Callable[[str], bool] = lambda _: True
-    ) -> None:
+    def __init__(self, runtime: Runtime, owner: Owner, takes_up: Callable[[str], bool] | None = None) -> None:
         self.owner = owner
-        self.takes_up = takes_up
+        self.is_worker = takes_up is not None
+        self.takes_up = takes_up or (lambda _: True)
         self.context = contextvars.copy_context()
         """The context of an attempt that another attempt starts, so that the two share no state."""
         self._guests: set[asyncio.Task[c.Outcome | None]] = set()

@@ -60,7 +60,7 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     wasted = now >= free + max(1, row.burst // 2) * row.interval
     if now >= free and (wasted or now >= max(ahead, default=0.0)):
         if row.down_since is not None:
-            _stop_until(row, now + min(max(FIRST_PROBE, (now - row.down_since) / 2), RAREST_PROBE))
+            _stop_until(row, _next_probe(row, now))
         if row.interval or was_stopped:
             row.full_at = max(row.full_at, now) + row.interval
             working_set.change_limit(row)
@@ -104,10 +104,15 @@ def _current(working_set: WorkingSet, limit: c.Limit) -> LimitRow:
     if row.paused_by is not None:
         _stop_until(row, now + LONGEST_PAUSE)
     else:
-        _stop_until(row, min(row.stopped_until, row.paused_until, now + RAREST_PROBE))
+        _stop_until(row, min(row.stopped_until, row.paused_until, _next_probe(row, now)))
     if not is_down(row, now):
         row.down_since = None
     return row
+
+
+def _next_probe(row: LimitRow, now: float) -> float:
+    age = 0.0 if row.down_since is None else now - row.down_since
+    return now + min(max(FIRST_PROBE, age / 2), RAREST_PROBE)
 
 
 def _stop_until(row: LimitRow, until: float) -> None:
@@ -159,7 +164,7 @@ def note_outage(working_set: WorkingSet, command: c.NoteOutage) -> c.Outcome:
     if row.paused_by is not None or command.down == row.stopped:
         return c.Refused(c.Refusal.WRONG_STATE)
     row.down_since = now if command.down else None
-    _stop_until(row, now + FIRST_PROBE if command.down else 0.0)
+    _stop_until(row, now + (command.probe_in or FIRST_PROBE) if command.down else 0.0)
     return _used(working_set, row)
 
 

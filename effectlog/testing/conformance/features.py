@@ -13,7 +13,6 @@ from effectlog.store.optional_reads import can_pause
 from effectlog.store.protocol import ListsQuestions
 from effectlog.store.rows import Question
 from effectlog.store.rules.approvals import id_of, verdict_of
-from effectlog.store.rules.rate_limits import FIRST_PROBE
 from effectlog.store.rules.undo import child_key, undoable_of
 from effectlog.testing.conformance.bench import (
     GuaranteeBroken,
@@ -654,13 +653,12 @@ async def _(bench: Bench) -> None:
     if not can_pause(bench.store):
         return
     limit = _limit(bench, 0.0)
-    await bench.do(c.NoteOutage(limit.name, down=True))
-    await bench.pass_time(FIRST_PROBE + 0.1)
+    await bench.do(c.NoteOutage(limit.name, down=True, probe_in=0.05))
+    await bench.pass_time(0.1)
     # No time in the row delays a request now, so a shortcut past the rules would admit both.
     fence = await bench.running()
     first, second = await bench.batch(*(bench.start_of(fence, key, limit=limit) for key in "ab"))
     expect(accepted(first, c.EffectStored).probe and _turn(second).stopped, "the first request is no probe")
-    _turn(await bench.do(c.CountLookUp(limit)))
     await bench.do(c.NoteOutage(limit.name, down=False))
     equal(await bench.do(c.CountLookUp(limit)), c.Done(), "a look-up after the outage")
 

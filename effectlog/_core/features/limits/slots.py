@@ -21,6 +21,7 @@ from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from effectlog._base.contract import Destination
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.effects.journal import CallState
 
 _SINCE = time.time()
@@ -54,22 +55,32 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
     slot = end = time.monotonic() + turn.delay
     if turn.stopped:
         # A stop may last for hours, so concurrent calls must not keep each other in the worker.
-        attempt.resting.paused[state.call.key], state.parking = running_task(), parking
+        attempt.resting.paused[state.call.key], state.parking = (running_task(), name), parking
         end = min(slot, time.monotonic() + _CHECK_STOP)
     what = f"the {'pause' if turn.stopped else 'rate'} of {name}"
     try:
         while (now := time.monotonic()) < end:
             # A call that waits for something else parks the run itself, because it may be due much sooner.
-            defers = turn.stopped and len(attempt.resting.callers()) > len(attempt.resting.paused)
+            idle = len(attempt.resting.callers())
+            defers = turn.stopped and idle > len(attempt.resting.paused)
             if slot - now > PARK_AFTER and not defers and not blocked(attempt, what, parking):
-                wait = c.Wait(
-                    MarkKind.RATE, name, delay=slot - now - EARLY, lane=turn.lane, stopped=turn.stopped
-                )
+                delay = slot - now - EARLY
+                if turn.stopped and _must_recheck(attempt, name):
+                    delay = min(delay, attempt.recheck_in)
+                wait = c.Wait(MarkKind.RATE, name, delay=delay, lane=turn.lane, stopped=turn.stopped)
                 park(attempt, wait, parking)
             await Sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
+            if turn.stopped and attempt.under_way <= idle:
+                attempt.resting.count_pause(now)
             attempt.check_open()
     finally:
         attempt.resting.paused.pop(state.call.key, None)
+
+
+def _must_recheck(attempt: Attempt, name: str) -> bool:
+    """Whether the run also waits for another destination, or may have no worker to reassign unused slots."""
+    several = any(other != name for _, other in list(attempt.resting.paused.values()))
+    return several or not attempt.host.is_worker
 
 
 async def count_look_up(state: CallState) -> bool:
