@@ -292,3 +292,23 @@ async def test_stored_bytes_are_neither_compared_nor_taken_for_text(store: str) 
         for late in (4, 5):  # The second copies the first into the evidence.
             await Ghost(log, run).complete("count", late)
         assert str((await run.record()).effects[0].evidence).endswith("applied, with 5")
+
+
+@pytest.mark.usefixtures("due_at_once")
+async def test_the_result_of_an_erased_run_needs_the_codec_too() -> None:
+    @durable_task
+    def notify() -> None: ...
+
+    @durable_task(retry=ONCE)
+    def repeat() -> str:
+        try:
+            return repr(notify.once("n"))
+        except Exception as error:
+            return repr(error)
+
+    codec, outages = Salted(), [True]
+    async with EffectLog(":memory:", codec=codec) as log:
+        await log.run(notify.with_options(idempotency_key="n"))
+        await log.erase(run_ids=[run.id for run in await log.list_runs()])
+        codec.is_down = lambda data: data == b"null" and outages and outages.pop()
+        assert (await log.run(repeat), outages) == ("None", [])
