@@ -71,5 +71,5 @@ async def test_a_blocking_call_in_a_coroutine_names_what_to_await(tmp_path: Path
     log = EffectLog(tmp_path / "log.db")
     with pytest.raises(ConfigurationError, match=re.escape("'await log.purge(...)'")):
         log.sync.purge(3)
-    with pytest.raises(ConfigurationError, match=re.escape("'await log.list_limits()'")):
-        log.sync.list_limits()
+    with pytest.raises(ConfigurationError, match=re.escape("'await log.list_schedules()'")):
+        log.sync.list_schedules()

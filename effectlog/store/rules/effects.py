@@ -73,7 +73,7 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     if (command.question is not None or run.asked) and is_unapproved(working_set, command, effect):
         return c.Refused(c.Refusal.UNAPPROVED, run.state, copy(effect))
     if command.limit is not None:
-        turn = count(working_set, command.limit, urgent=effect is not None and effect.unsettled)
+        turn = count(working_set, command.limit, urgent=_is_urgent(working_set, command.limit, effect))
         if turn is not None:
             return c.Refused(c.Refusal.LATER, run.state, copy(effect), turn=turn)
     if effect is None:
@@ -106,6 +106,14 @@ def start(working_set: WorkingSet, command: c.StartEffect) -> c.Outcome:
     working_set.change_effect(effect)
     probe = command.limit is not None and is_stopped(working_set, command.limit.name)
     return c.EffectStored(effect.copy(), probe=probe)
+
+
+def _is_urgent(working_set: WorkingSet, limit: c.Limit, effect: EffectRow | None) -> bool:
+    """A resend goes first, but only once in an outage: probing again would use up its run's attempts."""
+    if effect is None or not effect.unsettled:
+        return False
+    row = working_set.limits.get(limit.name)
+    return row is None or row.down_since is None or effect.requests == 1
 
 
 def finish(working_set: WorkingSet, command: c.FinishEffect) -> c.Outcome:

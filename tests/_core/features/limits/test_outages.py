@@ -195,6 +195,37 @@ async def test_the_answer_to_a_look_up_ends_the_pause(log: EffectLog, movable_cl
     assert sent[3] == "look-up"
 
 
+@effect(key="{who}", destination=BANK.replace(on_repeat="ignores", settle=0), in_doubt="resend")
+async def notify(who: int) -> None:
+    await request(who)
+
+
+@durable_task
+async def notifies(who: int) -> None:
+    await notify(who)
+
+
+async def test_a_failed_probe_goes_to_the_end_of_the_queue(
+    log: EffectLog, movable_clock: MovableClock
+) -> None:
+    errors["all"] = DOWN
+    await log.enqueue_many(notifies, [(who,) for who in range(3)])
+    async with log.worker(tasks=[notifies]):
+        await until(lambda: len(sent) == 3)
+        await states_become(log, pending=3)
+        movable_clock.advance(2)
+        await states_become(log, waiting=3)
+        await log.enqueue_many(notifies, [(who,) for who in range(3, 23)])
+        await states_become(log, waiting=23)
+        movable_clock.advance(3)
+        await until(lambda: len(sent) == 4)
+        await states_become(log, waiting=22, pending=1)
+        (probe,) = await log.list_runs(state="pending")
+        movable_clock.advance(3)
+        record = await reached(await log.get_run(probe.id), "waiting")
+    assert record.due_at.timestamp() - movable_clock.wall() > 15
+
+
 async def test_a_success_does_not_end_an_operators_pause(log: EffectLog, movable_clock: MovableClock) -> None:
     errors.update(dict.fromkeys((1, 2, 3), DOWN))
     gates[0] = asyncio.Event()
