@@ -238,6 +238,19 @@ async def test_a_task_that_fails_in_doubt_is_not_heard(kind, log, lenient):
     assert agent.requests == 1
 
 
+async def test_a_purged_run_is_not_heard(kind, log):
+    def ship_once(order: str) -> str:
+        return ship.once(order, order)
+
+    await asyncio.to_thread(ship_once, "A")
+    await log.purge(0, keep_keys=3600)
+    agent = scripted(kind, call("ship_once"))
+    agent.build([ship_once], {"ship_once": "unrecorded"}, outer=[errors_become_text(kind)])
+    with pytest.raises(RunFailed, match="RunPurged"):
+        await log.run(talk, "help")
+    assert (agent.requests, len(sent())) == (1, 1)
+
+
 # --- rules ---
 
 

@@ -85,6 +85,8 @@ class WithALogOfTheClass(Twice, TestCase):
     def check(self, cents):
         assert (get_log(), keys(), self.log.sync.list_doubts()) == (self.log, ["of the class"], [])
         super().check(cents)
+        assert echo.once("erased", cents) == cents
+        assert self.log.sync.erase([self.log.sync.find_run(echo, "erased").id]).erased
         with suppress(RunHeld):
             echo.once("held", None)
 

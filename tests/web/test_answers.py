@@ -330,6 +330,14 @@ async def test_a_failure_is_answered_after_its_undo_whoever_executes_that(log, m
 
 
 @on_sqlite
+async def test_a_repeat_after_a_purge_is_a_410(log: EffectLog) -> None:
+    await post("expired")
+    assert await log.purge(0, keep_keys=3600) == 1
+    problem(await post("expired"), 410, "purged")
+    assert bank.requests.total() == 1
+
+
+@on_sqlite
 async def test_a_cancelled_run_is_a_410_until_it_is_retried(log: EffectLog) -> None:
     await post("busy 30")
     run = await the_run(log)

@@ -13,6 +13,7 @@ from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
 from effectlog._core.runs.patience import REQUEST_MARK
 from effectlog._core.worker.maintenance import ENDED
+from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
 from effectlog.store.protocol import RunFilter
@@ -172,4 +173,7 @@ async def erase(log: RunService, plan: Plan) -> Erasure:
             await engine.commit(c.Purge(-CENTURY, ENDED, BATCH, some, plan.keep_keys, True, shared))
             for run_id in await engine.read(engine.store.states(some)):
                 plan.skip(run_id, "it was changed or locked during the erase; erase it again")
-    return plan.outcome(await engine.read(key_keeper(engine.store, "erase").wipe()))
+    try:
+        return plan.outcome(await engine.read(key_keeper(engine.store, "erase").wipe()))
+    except StoreError as error:  # The caller must still learn which runs have gone.
+        return plan.outcome(f"the store's files may still hold the erased data, so erase again: {error}")

@@ -9,6 +9,8 @@ from msgspec.structs import replace
 from effectlog._base.model import AttemptOutcome, ErrorInfo, Policy, RunState
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import key_keeper
+from effectlog.store.rules.kept_keys import SHARED
 from effectlog.testing.conformance.bench import ENDED, Topic, accepted, equal, expect, expect_refused
 
 if TYPE_CHECKING:
@@ -494,3 +496,49 @@ async def _(bench: Bench) -> None:
     equal(accepted(outcomes[0], c.Purged).count, 1, "the number of purged runs")
     for outcome in outcomes[1:]:
         expect_refused(outcome, c.Refusal.NOT_FOUND)
+
+
+@PURGE.guarantee("a store that keeps keys creates nothing under a kept key, until a purge after its time")
+async def _(bench: Bench) -> None:
+    if not getattr(bench.store, "keeps_keys", False):
+        return
+    scope, prints, tick = f"task:{bench.name()}", '{"n":"1"}', "tick:2030-01-01T00:00:00Z"
+    runs = {
+        "purged": (bench.new_run(), bench.new_run()),
+        "erased": (bench.new_run(),),
+        tick: (bench.new_run(),),
+    }
+    keep_keys = bench.deadline()
+    for key, own in runs.items():
+        await bench.do(c.CreateRuns(own, scope, key, prints))
+        await bench.batch(*(c.CancelRun(run.id) for run in own))
+        await bench.do(replace(_purge(own[0].id), keep_keys=keep_keys, erase=key == "erased"))
+    await bench.do(_purge(runs["purged"][1].id))
+
+    async def repeat(key: str) -> c.Created:
+        outcomes = await bench.batch(_purge(), c.CreateRuns((bench.new_run(),), scope, key))
+        return accepted(outcomes[1], c.Created)
+
+    expect((await repeat(tick)).created, "the key of a tick was kept")
+    for key, compared in ("purged", prints), ("erased", "null"):
+        ended = {run.id: (run.task, RunState.CANCELLED) for run in runs[key]}
+        equal(await repeat(key), c.Created(tuple(ended), False, compared), f"a repeat of the {key} key")
+        rows = await key_keeper(bench.store, "keep_keys").kept_keys([scope], key)
+        equal([row.ended for row in rows], [ended], "the ends of the key's runs")
+    await bench.pass_deadline()
+    while accepted(await bench.do(replace(_purge(), limit=500)), c.Purged).expired:
+        pass  # A live store may have older keys to delete first.
+    expect((await repeat("purged")).created and (await repeat("erased")).created, "a key outlived its time")
+
+
+@PURGE.guarantee("a store that keeps keys erases no parent before its child, unless it marks that as shared")
+async def _(bench: Bench) -> None:
+    if not getattr(bench.store, "keeps_keys", False):
+        return
+    parent = await bench.create()
+    child = await bench.create(parent_id=parent, depth=1)
+    await bench.batch(c.CancelRun(parent), replace(_purge(parent), erase=True))
+    await bench.stored(parent)
+    await bench.do(replace(_purge(parent), erase=True, shared=(child,)))
+    equal(await bench.store.get(parent), None, "the erased run")
+    equal([mark.key for mark in (await bench.stored(child)).marks], [SHARED], "the shared run's marks")

@@ -128,7 +128,7 @@ def test_a_migration_that_fails_leaves_the_tables_strict(
 # --- Beside earlier builds ----------------------------------------------------------------------------------
 
 BUSY = """
-import asyncio, sys
+import asyncio, sys, uuid
 from effectlog import EffectLog, durable_task, effect
 
 sent = []
@@ -152,7 +152,8 @@ async def main():
             orders = 0
             while not stop.done() or orders < 3:
                 orders += 1
-                await (await log.enqueue(buy, [name, orders])).result(60)
+                keyed = buy.with_options(idempotency_key=uuid.uuid4().hex)
+                await (await log.enqueue(keyed, [name, orders])).result(60)
             return orders
 
         orders = 1 + sum(await asyncio.gather(*map(customer, range(8))))

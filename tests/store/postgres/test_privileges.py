@@ -190,3 +190,18 @@ async def test_migrating_again_changes_nothing(postgres_database: str) -> None:
     _migrate(postgres_database)
     async with EffectLog(postgres_database) as log:
         assert [record.id for record in await log.list_runs()] == [run.id]
+
+
+async def test_keys_are_kept_without_the_right_to_update_them(
+    postgres_database: str, worker_url: str
+) -> None:
+    role = urlsplit(worker_url).username
+    async with EffectLog(postgres_database), psql(postgres_database) as owner:
+        await owner.execute(GRANTS.format(role=role))
+        await owner.execute(f"REVOKE UPDATE ON effectlog.idempotency_keys, effectlog.marks FROM {role}")
+    async with EffectLog(worker_url) as log:
+        runs = await log.enqueue_many(writes, [(), ()], ["a", "b"])
+        await log.cancel_runs(state="pending")
+        assert (await log.erase([runs[0].id])).erased
+        assert await log.purge(0, keep_keys=3600) == 1
+        assert await log.enqueue_many(writes, [(), ()], ["a", "b"]) == runs

@@ -6,6 +6,7 @@ are kept only as far as they decide something.
 
 from __future__ import annotations
 
+import math
 from typing import Any, NamedTuple
 
 import msgspec
@@ -14,6 +15,7 @@ from msgspec.structs import astuple, replace
 from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import AttemptRow, EffectRow, LimitRow, MarkRow, RequestClock, RunRow, StoredRun
+from effectlog.store.rules import kept_keys
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.approvals import newest, question_of
 from effectlog.store.rules.execute import execute
@@ -77,6 +79,8 @@ class Rows(NamedTuple):
     undos: tuple[Undoing, ...] = ()
     awaited: bool = False
     """Whether a run that hasn't ended waits for this one."""
+    kept_key: tuple[str, RunState | None] | None = None
+    """The fingerprints that a repeat must match, and the run's last state, if its key has outlived it."""
 
     def row(self) -> RunRow:
         assert self.run is not None
@@ -157,6 +161,25 @@ class Purged(NamedTuple):
 
     It stays while it is being undone. Statements decide that, so only the played traces check it.
     """
+
+    keep_keys: float | None = None
+    erase: bool = False
+
+    def command(self, run_id: str) -> c.Purge:
+        return c.Purge(0.0, tuple(state for state in RunState if state.ended), 10, (run_id,), *self)
+
+
+PRINTS = '{"cents":"1"}'
+PURGES = {
+    "purge": Purged(),
+    "a purge that keeps the key": Purged(1e9),
+    "a purge after the key's time": Purged(0.0),
+    "erase": Purged(math.inf, erase=True),
+}
+
+
+def kept_key(key: KeyRow, run_id: str) -> tuple[str, RunState | None]:
+    return kept_keys.to_compare(key), key.ended.get(run_id, ("", None))[1]
 
 
 class UndoEnds(NamedTuple):
@@ -258,8 +281,14 @@ def perform_on(rows: Rows, command: Any) -> tuple[Rows, Any]:
         case Purged() if rows.being_undone:
             return rows, None
         case Purged():
-            children = tuple(identity for identity in rows.children if identity != IDENTITY)
-            return Rows(None, None, (), (), children, undos=rows.undos), None
+            run = kept_keys.Deleted(RUN, *IDENTITY, "task", rows.row().state, rows.now, None)
+            key = kept_keys.after_purge(
+                KeyRow((RUN,), PRINTS), [run], command.command(RUN), rows.now, has_runs=False
+            )
+            children = tuple(identity for identity in rows.children if key or identity != IDENTITY)
+            return Rows(
+                None, None, (), (), children, undos=rows.undos, kept_key=key and kept_key(key, RUN)
+            ), None
     working_set = pages_of(rows)
     if isinstance(command, c.Claim):
         claimed = run_rules.claim(working_set, command, [RUN])
@@ -295,7 +324,19 @@ def kept(rows: Rows, working_set: WorkingSet) -> Rows:
         Undoing(new.task, new.args) for new in working_set.new_runs if is_child(RUN, new.idempotency_key)
     )
     awaited = rows.awaited or any(awaited == RUN for _, awaited, _ in working_set.new_waits)
-    return Rows(run, result, tuple(attempts), effects, children, marks, rows.now, limited, undos, awaited)
+    return Rows(
+        run,
+        result,
+        tuple(attempts),
+        effects,
+        children,
+        marks,
+        rows.now,
+        limited,
+        undos,
+        awaited,
+        rows.kept_key,
+    )
 
 
 def timeless(run: RunRow, now: float) -> RunRow:

@@ -14,6 +14,7 @@ from store.rules.exploration.ledger import (
     CLOCK,
     IDENTITY,
     LATER,
+    PRINTS,
     RUN,
     Due,
     Lapse,
@@ -152,6 +153,10 @@ async def play(doors: Doors, traces: list[Trace], *, batched: bool, name: str) -
             rows = rows._replace(
                 children=DEAD_LETTER, undos=undos if child.idempotency_key == child_key(run) else ()
             )
+        if stored is None:
+            (repeat,) = await doors.apply([_creation(run)])
+            if not repeat.created:  # The conformance suite checks the stored state.
+                rows = rows._replace(kept_key=(repeat.fingerprints, *(trace[-1].rows.kept_key or ())[1:]))
         children = DEAD_LETTER if set(trace[-1].rows.children) - {IDENTITY} else ()
         if rows != trace[-1].rows._replace(children=children, awaited=False):
             wrong.append(
@@ -198,7 +203,7 @@ def _part(steps: Trace, most: int) -> list[Step]:
 
 
 def _creation(run: str) -> c.CreateRuns:
-    return c.CreateRuns((NewRun(run, "task", b"[]"),), IDENTITY[0], f"key of {run}")
+    return c.CreateRuns((NewRun(run, "task", b"[]"),), IDENTITY[0], f"key of {run}", PRINTS)
 
 
 def _child(run: str) -> str:
@@ -228,8 +233,7 @@ def _for_run(step: Step, run: str) -> Any:
     """The command of a trace as it is sent for one run of the real store."""
     command = step.command
     if isinstance(command, Purged):
-        states = tuple(state for state in RunState if state.ended)
-        return c.Purge(0.0, states, 10, run_ids=(run,))
+        return command.command(run)
     fields: dict[str, Any] = {}
     if getattr(command, "fence", None) is not None:
         fields["fence"] = replace(command.fence, run_id=run)

@@ -86,7 +86,8 @@ class Probes:
         game = self._game
         facts = game.fact(world.rows)
         created = self._outcome(world, _creation(IDENTITY, RUN, None))
-        if created[0] != "created" or (created[2] is (facts.run is not None)):
+        is_taken = facts.run is not None or game.ledger.rows.things[world.rows].kept_key is not None
+        if created[0] != "created" or created[2] is is_taken:
             return "the same enqueue makes a second run, or none after a purge"
         if facts.run is None:
             sent = self._outcome(world, _signal("first"))

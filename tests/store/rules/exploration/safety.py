@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from store.rules.exploration.command_promises import done_as_asked
-from store.rules.exploration.ledger import PAUSES, Due, Lapse, Later, Purged, Rows, UndoEnds, UsedUp
+from store.rules.exploration.ledger import PAUSES, PRINTS, Due, Lapse, Later, Purged, Rows, UndoEnds, UsedUp
 from store.rules.exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 from store.rules.exploration.undo_promises import undo_changes
 
@@ -30,6 +30,9 @@ def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
         return "a request was refused without a no that is recorded"
     if wrongly := _taken_late(before, command, outcome):
         return wrongly
+    if isinstance(command, Purged) and after.run is None:
+        wanted = ("null" if command.erase else PRINTS, before.row().state) if command.keep_keys else None
+        return "" if after.kept_key == wanted else "a purge left another key than it was asked to"
     if isinstance(command, Lapse | Due | Later | Purged | UndoEnds | UsedUp):
         return ""
     if before.run is None:

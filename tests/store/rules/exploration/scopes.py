@@ -3,6 +3,7 @@ mutants."""
 
 from __future__ import annotations
 
+from store.rules.exploration.ledger import PURGES
 from store.rules.exploration.owners import Case
 from store.rules.exploration.world import FORGOTTEN, MISLED, PAUSED, REFUSED, REPEATED, Scope
 
@@ -56,6 +57,9 @@ DEFAULT: dict[str, Scope] = {
     "a sleep after an effect": Scope(PARKED, 2, 1, left=(0, 0, 0, 0, 0), refusals=False),
     "a signal, operators": Scope(SENT, 2, 0, left=(0, 1, 1, 0, 0), signals=2, refusals=False),
     "an approval": Scope(APPROVED, 2, 1, left=(0, 0, 0, 0, 0), answers=1, refusals=False),
+    "kept keys": Scope(
+        HOLD, 1, 1, left=(1, 2, 0, 0, 0), crashes=False, actions=("force cancel", "retry", *PURGES)
+    ),
     "an approval, operators": Scope(
         APPROVED,
         2,

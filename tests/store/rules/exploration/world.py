@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from store.rules.exploration.ledger import (
     KEY,
+    PURGES,
     RUN,
     Due,
     Lapse,
     Later,
     Ledger,
-    Purged,
     UndoEnds,
     UsedUp,
     claim_by,
@@ -140,7 +140,7 @@ class Game:
         self.windows: set[str] = set()
         """The known windows that were found open."""
         self.command = self.ledger.command
-        self.lapse, self.due, self.purge = self.command(Lapse()), self.command(Due()), self.command(Purged())
+        self.lapse, self.due = self.command(Lapse()), self.command(Due())
         self.owner_states = self.owners.states.things
         self.later = self.command(Later(scope.exactly))
         self.used_up, self.has_room = self.command(UsedUp(True)), self.command(UsedUp(False))
@@ -311,6 +311,7 @@ class Game:
                 getattr(thing, "outcome", None),
                 getattr(thing, "state", None),
                 getattr(thing, "applied", None),
+                getattr(thing, "keep_keys", None),
             )
             found = self._kinds[rows, command] = (type(thing).__name__, of_command, told, shapes)
         return found
@@ -781,10 +782,10 @@ class Game:
 
     def acts(self, world: World, facts: Facts, dead: frozenset[str]) -> Iterator[Move]:
         for action in self.scope.actions:
-            if action == "purge":
+            if action in PURGES:
                 if not (facts.ended and not facts.unsettled):
                     continue
-                command = self.purge
+                command = self.command(PURGES[action])
             elif "cancel" in action:
                 command = self.command(c.CancelRun(RUN, force="force" in action, dead_owners=dead))
             else:
