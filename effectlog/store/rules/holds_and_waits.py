@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from effectlog._base.model import UNFIT_SIGNAL, AttemptOutcome, MarkKind, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow, WaitRow
-from effectlog.store.rules.rate_limits import is_stopped
+from effectlog.store.rules.rate_limits import keep_slot
 from effectlog.store.working_set import move_run
 
 if TYPE_CHECKING:
@@ -156,7 +156,7 @@ def _parked(working_set: WorkingSet, run_id: str, wait: c.Wait) -> WaitRow | Non
         return _parked_for_runs(working_set, run_id, wait)
     if wait.kind is MarkKind.RATE:
         turn = (working_set.now + wait.delay) // TOGETHER * TOGETHER
-        resumed = wait.stopped and not is_stopped(working_set, wait.key)
+        resumed = wait.stopped and not keep_slot(working_set, wait)
         return None if resumed else WaitRow(wait.kind, wait.key, working_set.now, turn, lane=wait.lane)
     if wait.kind is MarkKind.DOUBT:
         next_look_up = WaitRow(wait.kind, wait.key, working_set.now, working_set.now + wait.delay)

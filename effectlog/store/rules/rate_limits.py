@@ -130,6 +130,20 @@ def is_stopped(working_set: WorkingSet, name: str) -> bool:
     return row is not None and row.stopped
 
 
+def keep_slot(working_set: WorkingSet, wait: c.Wait) -> bool:
+    """Return False if the stop has ended. Otherwise make sure that the queue includes the parking run.
+
+    Slots may have been reassigned since the run got its own, and upkeep finds it only by the queue's end.
+    """
+    if not is_stopped(working_set, wait.key):
+        return False
+    row, slot = _current(working_set, c.Limit(wait.key)), working_set.lease_now + wait.delay
+    if slot > max(row.places):
+        row.places[NEW] = slot
+        working_set.change_limit(row)
+    return True
+
+
 def count_look_up(working_set: WorkingSet, command: c.CountLookUp) -> c.Outcome:
     """Count a look-up against the rate limit, or refuse it as ``LATER`` with a slot."""
     if (turn := count(working_set, command.limit, urgent=True)) is not None:

@@ -32,6 +32,7 @@ BANK = "bank"
 """The destination, and its limit."""
 PAUSE = 1000.75
 """Seconds until a used-up limit lets the next request go."""
+BY_OPERATOR, DOWN = "by an operator", "down"
 
 _FINGERPRINTS = EffectRow.__struct_fields__.index("fingerprints")
 _FIRST = EffectRow.__struct_fields__.index("first_request")
@@ -81,6 +82,8 @@ class Rows(NamedTuple):
     """Whether a run that hasn't ended waits for this one."""
     kept_key: tuple[str, RunState | None] | None = None
     """The fingerprints that a repeat must match, and the run's last state, if its key has outlived it."""
+    stop: str = ""
+    """``BY_OPERATOR`` or ``DOWN``. In an outage, ``limited`` lasts until the next probe is due."""
 
     def row(self) -> RunRow:
         assert self.run is not None
@@ -257,7 +260,14 @@ def pages_of(rows: Rows) -> WorkingSet:
         working_set.keys[identity] = KeyRow((RUN if identity == IDENTITY else "child",), "{}")
     for mark in rows.marks:
         working_set.marks[mark_id(mark)] = mark
-    if rows.limited:
+    if rows.stop == BY_OPERATOR:
+        working_set.limits[BANK] = LimitRow(BANK, clock=CLOCK, paused_by="ann")
+    elif rows.stop == DOWN:
+        until = PAUSE if rows.limited else 0.0
+        working_set.limits[BANK] = LimitRow(
+            BANK, clock=CLOCK, down_since=0.0, paused_until=until, stopped_until=until
+        )
+    elif rows.limited:
         working_set.limits[BANK] = LimitRow(BANK, clock=CLOCK, full_at=PAUSE, paused_until=PAUSE)
     return working_set
 
@@ -275,6 +285,8 @@ def perform_on(rows: Rows, command: Any) -> tuple[Rows, Any]:
             return rows if moment is None else rows._replace(now=moment), None
         case UsedUp(limited):
             return rows._replace(limited=limited), None
+        case c.DealPlaces():
+            return rows, c.Done()  # Slots are left to ``pause_queue``.
         case UndoEnds(result):
             undos = tuple(undo._replace(result=result) for undo in rows.undos)
             return rows._replace(undos=undos, awaited=False), None
@@ -319,7 +331,11 @@ def kept(rows: Rows, working_set: WorkingSet) -> Rows:
     children = rows.children + tuple(identity for identity, _ in working_set.new_keys)
     stay = [mark for mark in rows.marks if mark_id(mark) not in working_set.removed_marks]
     marks = tuple(sorted((*stay, *working_set.new_marks), key=mark_id))
-    limited = rows.limited or any(limit.paused_until for limit in working_set.limits.values())
+    limited, stop = rows.limited, rows.stop
+    if BANK in working_set.changed_limits:
+        limit = working_set.limits[BANK]
+        stop = BY_OPERATOR if limit.paused_by else DOWN if limit.stopped else ""
+        limited = limit.paused_until > 0 and stop != BY_OPERATOR
     undos = rows.undos + tuple(
         Undoing(new.task, new.args) for new in working_set.new_runs if is_child(RUN, new.idempotency_key)
     )
@@ -336,6 +352,7 @@ def kept(rows: Rows, working_set: WorkingSet) -> Rows:
         undos,
         awaited,
         rows.kept_key,
+        stop,
     )
 
 
@@ -355,8 +372,8 @@ def timeless(run: RunRow, now: float) -> RunRow:
 
 def outcome_key(outcome: Any) -> Any:
     match outcome:
-        case c.EffectStored(row, late):
-            return ("effect", frozen_effect(row), late)
+        case c.EffectStored(row, late, probe):
+            return ("effect", frozen_effect(row), late, probe)
         case c.MarkStored(mark, state, _):
             return ("mark", mark, state)
         case c.Refused(reason, state, row, mark, turn):
@@ -374,8 +391,10 @@ def outcome_key(outcome: Any) -> Any:
 def outcome_of(key: Any) -> Any:
     """A fresh outcome, because an owner goes on changing the row that it is handed."""
     match key:
-        case ("effect", row, late):
-            return c.EffectStored(thawed_effect(row), late)
+        case ("Probing",):
+            return c.Probing()
+        case ("effect", row, late, probe):
+            return c.EffectStored(thawed_effect(row), late, probe)
         case ("mark", mark, state):
             return c.MarkStored(mark, state, 0.0)
         case ("refused", reason, state, row, mark, turn):

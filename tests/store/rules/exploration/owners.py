@@ -224,10 +224,10 @@ class FakeEngine:
         self.posted: list[Any] = []
         self.resolves: list[Any] = []
 
-    def post(self, command: Any, *, until: float, resolve: Any, chain: Any = None) -> None:
+    def post(self, *commands: Any, until: float, resolve: Any, chain: Any = None) -> None:
         del until, chain
-        self.posted.append(command)
-        self.resolves.append(resolve)
+        self.posted += commands
+        self.resolves += [resolve] * len(commands)
 
     async def read(self, reading: Any) -> Any:
         return await reading
@@ -559,6 +559,7 @@ class _Driven:
             others=lambda: 0,
             lease_until=float("inf"),
             make_call=lambda *_: None,
+            host=SimpleNamespace(is_worker=True),
         )
         self.interrupted = False
         self.attempt.interrupt = self._interrupt
@@ -875,6 +876,12 @@ def _plain(name: str, value: Any) -> Any:
         return (name, value.left > 0, value.owner_dead)
     if hasattr(value, "dead_since"):
         times = (_since(value.dead_since), _since(value.unknown_since), bool(value.look_up_error))
-        kept = (_since(value.sent_since), _since(value.looking_since), value.lane, value.unapproved)
+        kept = (
+            _since(value.sent_since),
+            _since(value.looking_since),
+            value.lane,
+            value.unapproved,
+            value.probes,
+        )
         return (name, times, min(value.look_ups, 2), value.tries, value.exists, value.in_flight, *kept)
     return name

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
-from store.rules.exploration.ledger import IDENTITY, KEY, RUN, claim_by, owner_name
+from store.rules.exploration.ledger import BY_OPERATOR, IDENTITY, KEY, RUN, claim_by, owner_name
 from store.rules.exploration.owners import AS_BEFORE, OTHERWISE, SETTLE, SIGNAL
 from store.rules.exploration.safety import was_refused
 from store.rules.exploration.undo_runs import keys_undone
@@ -272,6 +272,8 @@ class Probes:
         game = self._game
         settled = tuple(r._replace(status=VANISHED) if r.status == FLYING else r for r in world.requests)
         world = game.apply(world._replace(requests=settled), game.has_room)[0]
+        if game.ledger.rows.things[world.rows].stop == BY_OPERATOR:
+            world = game.apply(world, game.resume)[0]
         others, had_ended = len(world.actors), game.fact(world.rows).ended
         for _ in range(_STEPS):
             facts = game.fact(world.rows)
@@ -296,6 +298,8 @@ class Probes:
         """One owner whom nobody disturbs, whose destination answers and whom a person says yes, succeeds."""
         rows = self._game.ledger.rows.things[world.rows]
         run, effect = rows.row(), rows.effect()
+        if rows.stop and rows.limited:
+            return "an outage goes on after its probe was answered"
         if run.state is not RunState.FAILED or run.attempt <= others or self._impatient:
             return ""
         if (effect and effect.final) or was_refused(rows) or "fail" in self._game.scope.case.body:

@@ -6,7 +6,18 @@ from __future__ import annotations
 from typing import Any
 
 from store.rules.exploration.command_promises import done_as_asked
-from store.rules.exploration.ledger import PAUSES, PRINTS, Due, Lapse, Later, Purged, Rows, UndoEnds, UsedUp
+from store.rules.exploration.ledger import (
+    BY_OPERATOR,
+    PAUSES,
+    PRINTS,
+    Due,
+    Lapse,
+    Later,
+    Purged,
+    Rows,
+    UndoEnds,
+    UsedUp,
+)
 from store.rules.exploration.request_promises import is_timely, noted_as_sent, outcome_noted
 from store.rules.exploration.undo_promises import undo_changes
 
@@ -28,7 +39,7 @@ def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
         and not was_refused(after)
     ):
         return "a request was refused without a no that is recorded"
-    if wrongly := _taken_late(before, command, outcome):
+    if wrongly := _taken_late(before, command, outcome) or _stops_hold(before, command, outcome, after):
         return wrongly
     if isinstance(command, Purged) and after.run is None:
         wanted = ("null" if command.erase else PRINTS, before.row().state) if command.keep_keys else None
@@ -59,6 +70,19 @@ def check_edge(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
     ):
         if broken := check(before, command, outcome, after):
             return broken
+    return ""
+
+
+def _stops_hold(before: Rows, command: Any, outcome: Any, after: Rows) -> str:
+    if isinstance(command, c.StartEffect | c.CountLookUp) and outcome[0] != "refused" and before.stop:
+        if before.stop == BY_OPERATOR or before.limited:
+            return "a request or a look-up starts while its destination is paused"
+        return "" if after.limited else "a probe starts without the next pause"
+    if isinstance(command, c.EndAttempt) and outcome[0] == "moved" and command.wait and command.wait.stopped:
+        if after.row().waiting is not None and not after.stop:
+            return "a run parks for a pause that has ended"
+        if after.row().errors > before.row().errors:
+            return "a pause uses up an attempt"
     return ""
 
 

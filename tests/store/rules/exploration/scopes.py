@@ -31,6 +31,8 @@ UNDOABLE = Case("hold", body=("charge", "fail"), undo=True)
 UNDONE = UNDOABLE._replace(undoes=True, max_attempts=1)
 RESENT_AND_UNDONE = UNDONE._replace(policy="resend", max_attempts=2, max_crashes=2)
 KEYED_AND_UNDONE = RESENT_AND_UNDONE._replace(keyed=True)
+STOPPED = Scope(KEYED, 2, 2, 1, (0, 0, 0, 0, 0), pauses=1, stops=True, refusals=False, crashes=False)
+STOPPED_LOOK_UP = STOPPED._replace(case=LOOK_UP, requests=1)
 
 # left: decisions, actions of operators, lost answers, disturbances, look-ups that can't tell.
 DEFAULT: dict[str, Scope] = {
@@ -93,6 +95,8 @@ DEFAULT: dict[str, Scope] = {
         disturbances=(),
     ),
     "a limit": Scope(LIMITED, 2, 2, left=(0, 0, 0, 0, 0), pauses=1, refusals=False, crashes=False),
+    "a paused destination": STOPPED,
+    "a paused destination, a look-up": STOPPED_LOOK_UP,
     "a look-up that parks": Scope(WAITED_OUT, 3, 1, left=(0, 0, 0, 0, 0), refusals=False, crashes=False),
     "a resend that parks": Scope(SETTLING, 3, 2, left=(0, 0, 0, 0, 0), refusals=False, crashes=False),
     "undo on failure, a person who may err": Scope(UNDONE, 2, 1, left=(1, 0, 0, 0, 0), errs=True),
@@ -156,6 +160,7 @@ LARGE: dict[str, Scope] = {
     "a look-up that parks beside an effect": Scope(
         LOOKED_UP_BESIDE._replace(parks=True), 3, 1, left=(1, 0, 0, 1, 0), refusals=False, crashes=False
     ),
+    "a paused destination, crashes": STOPPED._replace(owners=2, pauses=2, crashes=True),
     "a limit, crashes": Scope(LIMITED, 3, 2, left=(0, 0, 0, 0, 0), pauses=2),
     "a look-up that parks, crashes": Scope(WAITED_OUT, 3, 1, left=(0, 0, 0, 0, 0), refusals=False),
     "a resend that parks, crashes": Scope(SETTLING, 3, 2, left=(1, 0, 0, 0, 0), refusals=False),
@@ -241,6 +246,7 @@ PLAYED = [
     scope._replace(exactly=False)
     for scope in DEFAULT.values()
     if not (scope.case.parks or scope.case.limited or scope.case.within)  # All runs of a store share a limit.
+    and not scope.stops
     and not scope.case.undo
 ]
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from store.rules.exploration.ledger import (
+    BANK,
+    BY_OPERATOR,
     KEY,
     PURGES,
     RUN,
@@ -105,6 +107,8 @@ class Scope(NamedTuple):
     """How often people answer a question."""
     pauses: int = 0
     """How often the destination takes no requests for a while."""
+    stops: bool = False
+    """Those pauses are an operator's, or outages that other runs have noticed."""
     exactly: bool = True
     """Time may stand at the very moment at which a timer ends. A real store's clock goes on."""
     crashes: bool = True
@@ -144,6 +148,7 @@ class Game:
         self.owner_states = self.owners.states.things
         self.later = self.command(Later(scope.exactly))
         self.used_up, self.has_room = self.command(UsedUp(True)), self.command(UsedUp(False))
+        self.resume = self.command(c.PauseLimit(BANK, None))
         self.deduplicates = scope.case.keyed
         # Elsewhere a request that is lost is one that never arrives, and nobody can tell the two apart.
         self.waits_for_silence = scope.case.retention or scope.case.policy == Policy.LOOK_UP
@@ -328,6 +333,8 @@ class Game:
         yield from self.of_requests(world)
         yield from self.of_crashes(world)
         yield from self.of_people(world)
+        if self.scope.stops:
+            yield from self.of_stops(world)
         if self.scope.case.undo:
             yield from self.of_the_undo(world)
 
@@ -347,7 +354,7 @@ class Game:
             yield from self.claims(world, facts)
         if facts.limited:
             yield Move("the destination takes requests again", self.apply(world, self.has_room)[0])
-        elif world.left[PAUSES] and not facts.ended:
+        elif world.left[PAUSES] and not facts.ended and not self.scope.stops:
             after = self.spend(self.apply(world, self.used_up)[0], PAUSES)
             yield Move("others use up the destination's limit", after)
         if facts.running:
@@ -369,6 +376,19 @@ class Game:
                     for r in world.requests
                 )
                 yield Move("the destination forgets its keys", world._replace(horizon=2, requests=stale))
+
+    def of_stops(self, world: World) -> Iterator[Move]:
+        """A stop begins or ends. An outage also ends if the explored run's own probe is answered."""
+        moves: dict[str, Any] = {}
+        if self.ledger.rows.things[world.rows].stop == BY_OPERATOR:
+            moves["an operator resumes the destination"] = c.PauseLimit(BANK, None)
+        elif world.left[PAUSES] and not self.fact(world.rows).ended:
+            world = self.spend(world, PAUSES)
+            moves["an operator pauses the destination"] = c.PauseLimit(BANK, "ann")
+            moves["other runs find the destination down"] = c.NoteOutage(BANK, down=True)
+        for text, command in moves.items():
+            after, _, broken = self.apply(world, self.command(command))
+            yield Move(text, after, broken=broken)
 
     def claims(self, world: World, facts: Facts) -> Iterator[Move]:
         processes = {actor.process for actor in world.actors}
@@ -958,7 +978,7 @@ def told(outcome: Any) -> str:
     match outcome:
         case ("refused", reason, *_):
             return f" and is refused ({reason.value})"
-        case ("effect", _, True):
+        case ("effect", _, True, _):
             return " as evidence"
         case ("moved", state, _):
             return f": the run is {state.value}"
