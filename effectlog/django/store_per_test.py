@@ -37,7 +37,7 @@ def _new_rows() -> set[Any]:
     """Return the ids of new runs, and new keys as (scope, key). A test may have purged a key's runs."""
     log = opened_for_good(logs[True])
     engine: Any = log.run_service.engine
-    keys = engine.call(engine.store._rows("all_keys")).result()  # noqa: SLF001 - ours
+    keys = engine.call(engine.store._all_keys()).result()  # noqa: SLF001 - ours
     runs = log.sync.list_runs(limit=1_000_000, values=False)
     return {*keys, *(run.id for run in runs)}.difference(*kept.values())
 

@@ -488,7 +488,7 @@ class PausesDestinations(Protocol):
 
 @runtime_checkable
 class KeepsKeys(Protocol):
-    """A store whose ``Purge`` follows ``rules.kept_keys``. Other stores refuse ``keep_keys=`` and ``erase``."""
+    """A store whose ``Purge`` follows ``rules.kept_keys``. Others refuse ``keep_keys=`` and ``erase``."""
 
     keeps_keys: bool
 

@@ -414,6 +414,10 @@ class SqliteStore(SqlReads):
     def _age(self, column: float | None) -> float:
         return 0.0 if column is None else max(0.0, self._clock.wall() - column)
 
+    async def _all_keys(self) -> list[tuple[str, str]]:
+        """Return each (scope, key), so that Django's tests can delete their own."""
+        return await self._rows("all_keys")
+
     async def keys_like(self, key: str, blanks: str) -> list[str]:
         # A matching key has a blank where it first differs from ``key``, so scan only those index prefixes.
         starts = [
