@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
+from asyncio import CancelledError
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -102,7 +103,9 @@ def note_response(state: CallState, request: Request, error: BaseException | Non
 
 def _shows_outage(state: CallState, request: Request, error: BaseException) -> bool | None:
     if not isinstance(error, Exception):
-        return state.attempt.stop_reason is StopReason.TIMED_OUT or None  # The task's timeout= cancelled it.
+        # The task's timeout= or the body's own gave up on it. A shutdown or an operator proves nothing.
+        gave_up = state.attempt.stop_reason in (None, StopReason.OVER, StopReason.TIMED_OUT)
+        return (gave_up and isinstance(error, CancelledError)) or None
     return is_down(error, seen=request.status)
 
 

@@ -108,3 +108,25 @@ async def test_a_caller_without_a_worker_probes_though_others_have_left_their_sl
     movable_clock.advance(5)
     await asyncio.wait_for(calling, 30)
     assert "leaves behind" not in caplog.text
+
+
+SILENT = Destination("silent bank", pause_after=2)
+
+
+@effect(key="hang", destination=SILENT, in_doubt="hold")
+async def hang() -> None:
+    bodies.pop().reschedule(0)
+    await asyncio.Event().wait()
+
+
+@durable_task
+async def gives_up() -> None:
+    async with asyncio.timeout(None) as limit:
+        bodies.append(limit)
+        await hang()
+
+
+async def test_requests_that_the_bodys_own_timeout_cancels_show_an_outage(log: EffectLog) -> None:
+    async with log.worker(tasks=[gives_up]):
+        for state in ("held", "held", "waiting"):
+            await reached(await log.enqueue(gives_up), state)
