@@ -67,6 +67,9 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
         return None
     if lane == NEW and limit.lane is not None and _next_slot(row, AGAIN) <= now + max(_SOON, row.interval):
         lane = AGAIN
+    if row.stopped and limit.lane is not None and now < free <= now + _SOON:
+        # A parked run resumes early. At the end of the queue, it would leave the probe to a later one.
+        return c.Turn(free - now, limit.lane, stopped=True)
     at = _next_slot(row, lane)
     row.places[lane] = at
     working_set.change_limit(row)

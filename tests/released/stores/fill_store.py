@@ -97,13 +97,18 @@ runs = Runs()
 def begin_without_a_secret(log: SyncLog) -> None:
     """Make runs of the time before ``fingerprint_secret`` was set, and before a task was renamed."""
     runs.enqueue(log, app.buy, "purged")
+    runs.enqueue(log, app.buy, "erased")
     runs.enqueue(log, app.lingers, "released")
     with worker("first") as first:
-        runs.reach("succeeded", "purged")
+        runs.reach("succeeded", "purged", "erased")
+        log.erase(run_ids=[runs["erased"].id])
+        log.purge(0, keep_keys=0)
+        runs.enqueue(log, app.buy, "kept")
+        runs.reach("succeeded", "kept")
         runs.reach("running", "released")
         first.terminate()
         first.wait()
-    log.purge(0)
+    log.purge(0, keep_keys=app.LONG)
     placed = json.dumps([{"id": "renamed", "lines": [], "placed": "2026-01-01T00:00:00Z"}])
     renamed = command("enqueue", "compat_app:invoice", placed, "--key", "renamed", COMPAT_BEFORE_RENAMING="1")
     assert renamed.wait() == 0
@@ -151,6 +156,7 @@ def enqueue_all(log: SyncLog) -> None:
     token = app.tenant.set("acme")
     runs.enqueue(log, app.keeps_codes, "acme")
     app.tenant.reset(token)
+    log.pause_destination(app.PAUSED_BANK, by="Ada")
     for order in QUESTIONS:
         runs.enqueue(log, app.asks, order, 11)
     for task, orders in {
@@ -160,6 +166,7 @@ def enqueue_all(log: SyncLog) -> None:
         app.waits_within: ("within", "too-late"),
         app.waits_for_a_child: ("parent", "bereaved"),
         app.trickles: ("trickle-1", "trickle-2", "trickle-3"),
+        app.meets_a_pause: ("paused", "down-1", "down-2"),
     }.items():
         for order in orders:
             runs.enqueue(log, task, order)
@@ -185,10 +192,10 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("failed", "failed", "retried", "answered-wrongly", "bereaved", "timed-out", "mislaid")
     runs.reach("held", "asked-again", "held", "held-applied", "held-not", "held-anew")
     runs.reach("waiting", "answered-last", "unanswered", "asleep", "asked-bank", "parent")
-    runs.reach("failed", "undoable", "undone")
+    runs.reach("failed", "undoable", "undone", "down-1", "down-2")
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
     runs.reach("succeeded", "shared")
-    runs.reach("waiting", "sharing", "later-values")
+    runs.reach("waiting", "sharing", "later-values", "paused")
     until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)

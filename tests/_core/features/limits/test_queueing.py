@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from rate_app import most_within
 
 from effectlog.store import commands as c
-from effectlog.store.rules.rate_limits import count, dealt_at, put_last_places, slow_down
+from effectlog.store.rules.rate_limits import count, dealt_at, note_outage, put_last_places, slow_down
 from effectlog.store.working_set import WorkingSet
 
 if TYPE_CHECKING:
@@ -159,3 +159,12 @@ def test_a_reboot_begins_anew() -> None:
     play.run(until=START + 0.1)
     play.rows.lease_now, play.rows.lease_clock = 3.0, "another boot"
     assert count(play.rows, LIMIT, urgent=False) is None
+
+
+def test_a_run_that_resumes_just_before_a_probe_keeps_its_turn() -> None:
+    rows = Play().rows
+    note_outage(rows, c.NoteOutage("bank", down=True))
+    turns = [count(rows, c.Limit("bank"), urgent=True) for _ in range(4)]
+    assert [turn.delay for turn in turns] == [5, 6, 7, 8]
+    rows.lease_now += 4.5
+    assert count(rows, c.Limit("bank", lane=turns[0].lane), urgent=True).delay == 0.5
