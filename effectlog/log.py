@@ -1024,8 +1024,11 @@ def opened_for_good(log: EffectLog) -> EffectLog:
 def log_of_environment(store: str) -> EffectLog:
     """Return the process's open log for the store in ``EFFECTLOG_STORE``."""
     if store not in environment_log.logs:
-        codec = named_codec(os.environ.get("EFFECTLOG_CODEC"))
-        environment_log.logs.setdefault(store, EffectLog(store, codec=codec))
+        codec = os.environ.get("EFFECTLOG_CODEC")
+        # Earlier builds ignore both variables here, and couldn't repeat a call that has used the secret.
+        secret = (codec and os.environ.get("EFFECTLOG_FINGERPRINT_SECRET")) or None
+        log = EffectLog(store, codec=named_codec(codec), fingerprint_secret=secret)
+        environment_log.logs.setdefault(store, log)
     return opened_for_good(environment_log.logs[store])
 
 

@@ -178,7 +178,7 @@ def _described(
             f"its undo is a run of its own:\n    effectlog show {around.undo.run_id}{commands.store}"
         )
     elif record.dead_letter and not doubts and around.undo is None:
-        parts.append(f"to dismiss it, which deletes it:\n    effectlog erase {record.id}{commands.store}")
+        parts.append(f"to dismiss and delete it: effectlog erase {shell_word(record.id)}{commands.store}")
         parts.append(_another_round(record, commands.store))
     return "\n\n".join(parts)
 

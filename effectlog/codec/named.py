@@ -1,4 +1,4 @@
-"""Finds the codec that ``--codec`` or ``EFFECTLOG_CODEC`` names."""
+"""Finds the codec that ``--codec`` or ``EFFECTLOG_CODEC`` names, and notices a missing one."""
 
 from __future__ import annotations
 
@@ -7,10 +7,24 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, cast
 
 from effectlog.codec.json_codec import Codec, JsonCodec
-from effectlog.errors import ConfigurationError
+from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+
+NAME_IT = "name the application's codec with --codec MODULE:NAME or EFFECTLOG_CODEC"
+OTHER_CODEC = f"not in the built-in format, and perhaps encrypted; {NAME_IT}"
+_NONCE_AND_TAG = 28
+
+
+def check_codec(args: bytes, codec: Codec) -> None:
+    """Raise if a cipher seems to have written a run's arguments. Less than its nonce and tag is damage."""
+    if type(codec) is JsonCodec and not args.startswith(b'{"') and len(args) >= _NONCE_AND_TAG:
+        try:
+            codec.decode(args)
+        except DecodingError as error:
+            if error.damaged:
+                raise CodecUnavailable(f"the arguments are {OTHER_CODEC}") from None
 
 
 def named_codec(address: str | None, load: Callable[[str], Any] = import_module) -> Codec:

@@ -2,6 +2,7 @@
 
 import sys
 from contextlib import suppress
+from copy import deepcopy
 from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
@@ -12,7 +13,7 @@ from django.conf import settings
 from django.utils.timezone import now
 from msgspec import structs
 
-from effectlog import durable_task
+from effectlog import CodecUnavailable, durable_task
 from effectlog._base.error_info import describe
 from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
 from effectlog._base.user_warnings import logger, warn
@@ -22,6 +23,7 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import variant
 from effectlog._core.effects.journal import released
 from effectlog._core.features.undo.declared import undos
+from effectlog._core.runs.records import Unreadable
 from effectlog.codec import Codec
 from effectlog.django.project import enqueue, get_log
 from effectlog.store.rows import StoredRun
@@ -85,6 +87,8 @@ class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
         service = (log := get_log()).run_service
         for run in log.sync.list_runs(idempotency_key=result_id) if is_storable(result_id) else ():
             if run.task in _declared:
+                if isinstance(value := run.args.get("unreadable", run.result), Unreadable):
+                    raise CodecUnavailable(f"result {result_id} can't be read: {value.reason}")
                 task = _declared[run.task][0]
                 if len(settings.TASKS) > 1:
                     with suppress(Exception):  # The alias or the run may be gone.
@@ -134,7 +138,8 @@ hooks.task_of_run = _task_of_run
 def _execute(args: list[Any], kwargs: dict[str, Any]) -> Any:
     attempt = cast("Attempt", attempt_or_none())
     run = get_log().sync.get_run(attempt.run_id).record()
-    result = _result(_as_enqueued(attempt.run, attempt.runtime.codec), run.idempotency_key, run.args, run)
+    call = deepcopy({"args": args, "kwargs": kwargs})  # The record lacks them if the codec has just failed.
+    result = _result(_as_enqueued(attempt.run, attempt.runtime.codec), run.idempotency_key, call, run)
     _signals.task_started.send(TaskBackend, task_result=result)
     context = [_base.TaskContext(task_result=result)] if result.task.takes_context else []
     try:

@@ -92,10 +92,8 @@ async def switch_destination(request: Request) -> Response:
     log: EffectLog = request.app.state.log
     visitor, act = Visitor(request), request.url.path.rpartition("/")[2]
     await visitor.require(Action.LOOK)
-    limit = {digest(one.name): one for one in await log.list_limits(unused=True)}.get(
-        request.query_params.get("id", "")
-    )
-    if limit is None:
+    found = {digest(one.name): one for one in await log.list_limits(unused=True)}
+    if (limit := found.get(request.query_params.get("id", ""))) is None:
         raise HTTPException(404, "The store has no such destination. Choose one on the page Limits.")
     who = await visitor.require(Action.PAUSE_DESTINATION, limit.name)
     seen = digest(limit.paused_by or "")

@@ -112,7 +112,8 @@ def answer_errors(app: Starlette, *, final: Mapping[type[BaseException], int] | 
     vars(app)["build_middleware_stack"] = build_stack
     app.user_middleware.append(Middleware(_Innermost, is_final))
     of_runs = (RunUnderWay, errors.RunHeld, errors.RunCancelled, errors.RunFailed, errors.RunPurged)
-    for handled in (BadKeyError, errors.IdempotencyConflict, errors.StoreError, *of_runs):
+    outages = (errors.StoreError, errors.CodecUnavailable)
+    for handled in (BadKeyError, errors.IdempotencyConflict, *outages, *of_runs):
         app.add_exception_handler(handled, answer)
 
 

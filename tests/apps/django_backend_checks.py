@@ -4,6 +4,7 @@ import os
 import signal
 import time
 from importlib import import_module
+from unittest import mock
 
 from django.conf import settings
 from django.test import TestCase, override_settings
@@ -11,7 +12,7 @@ from django.utils import timezone
 from shop.models import Order
 from shop.tasks import task
 
-from effectlog import EffectLogWarning, current_attempt, durable_task
+from effectlog import CodecUnavailable, EffectLogWarning, JsonCodec, current_attempt, durable_task
 from effectlog.django import get_log
 from effectlog.django.testing import run_tasks, temporary_log
 
@@ -104,6 +105,19 @@ class Backend(TestCase):
             failed, done = self.finished(fail.enqueue(), poll.enqueue(103))
         assert [error.exception_class for error in failed.errors] == [KeyError] * 3
         assert (done.status, done.attempts) == ("SUCCESSFUL", 1)
+
+    def test_a_codec_outage_costs_no_attempt_and_gives_no_false_result(self):
+        def down(self, data, annotation=None):
+            if data == unreadable:
+                raise CodecUnavailable("the vault is sealed")
+            return JsonCodec().decode(data)
+
+        result, arguments = poll.enqueue(103), b'{"args":[103],"kwargs":{}}'
+        for unreadable in (arguments, b"null"):  # noqa: B007 - ``down`` reads it
+            with mock.patch.object(get_log().run_service, "codec", type("Vault", (), {"decode": down})()):
+                run_tasks()
+                self.assertRaisesRegex(CodecUnavailable, "sealed", poll.get_result, result.id)  # noqa: PT027
+        assert poll.get_result(result.id).attempts == 1
 
     def test_a_task_enqueues_its_next_round_for_ever(self):
         self.finished(poll.enqueue(1))

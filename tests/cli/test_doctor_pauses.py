@@ -49,6 +49,14 @@ async def test_doctor_runs_and_show_name_the_pause(tmp_path, store, manual):  # 
         assert "paused" not in terminal.inside("doctor").out.replace("paused.pays", "")
 
 
+async def test_the_advice_keeps_spaces_and_backslashes(tmp_path):
+    terminal, name = Wide(tmp_path), r"ann's   bank\1"
+    async with terminal.log() as log:
+        await log.run_service.engine.commit(c.PauseLimit(name, "ann"))
+    (advice,) = re.findall(r"until 'effectlog (.*)'", terminal.inside("doctor").out)
+    assert shlex.split(advice) == ["resume", "--destination", name, "--store", terminal.store]
+
+
 async def test_a_retry_after_needs_no_person(terminal):
     async with terminal.log() as log:
         await log.run_service.engine.commit(c.SlowDownAll(NAME, 600))

@@ -64,7 +64,7 @@ def finish(shop: Project) -> list[Any]:
 
 @pytest.mark.slow
 def test_aliases_receivers_and_rounds(shop: Project) -> None:
-    assert "Ran 7 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
+    assert "Ran 8 tests" in shop.run("manage.py", "test", "shop.backend_checks", "--shuffle")
 
 
 @pytest.mark.slow

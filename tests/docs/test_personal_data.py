@@ -176,12 +176,13 @@ def test_the_option_is_everywhere_and_refuses_mistakes(
 
 
 @pytest.mark.usefixtures("vault")
-def test_a_plain_call_takes_the_codec_from_the_environment(tmp_path: Path) -> None:
+def test_a_plain_call_takes_the_codec_and_the_secret_from_the_environment(tmp_path: Path) -> None:
     terminal, program = Terminal(tmp_path), f"import vault_shop; vault_shop.greet({marker('name')!r})"
-    environment = terminal.env | {"EFFECTLOG_CODEC": "vault:codec"}
+    environment = terminal.env | {"EFFECTLOG_CODEC": "vault:codec", "EFFECTLOG_FINGERPRINT_SECRET": OLD}
     subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env=environment, check=True, timeout=60)
     assert scan(terminal.store) == {}
     assert marker("name") in terminal.inside("runs", "--json", *CODEC).out
+    assert "another secret" in terminal.inside("enqueue", "vault_shop:greet", '["Ada"]', *CODEC).err
 
 
 @pytest.mark.slow

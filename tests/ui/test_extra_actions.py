@@ -122,7 +122,7 @@ async def test_erasing_dismisses_a_dead_letter_and_keeps_its_key(log, desk):
     text = await text_at(client, link)
     for expected in ("charge:<i>A-1", child.id[-8:], "dismisses the dead letter"):
         assert expected in text
-    assert "Erased 2 runs" in (await submit(client, link)).text
+    assert re.search(r"(?s)Erased 2 runs.*VACUUM", (await submit(client, link)).text)
     assert "Nothing needs a person" in await text_at(client, "/")
     with pytest.raises(RunPurged):
         await log.find_run(sells, "A-1")

@@ -45,12 +45,12 @@ class _Guarded:
     def encode(self, value: object) -> bytes:
         return self._call(self.codec.encode, value)
 
-    def decode(self, *args: Any, **_: Any) -> Any:
-        return self._call(self.codec.decode, *args)
+    def decode(self, *args: Any, **named: Any) -> Any:
+        return self._call(self.codec.decode, *args, **named)
 
-    def _call(self, method: Callable[..., T], *args: Any) -> T:
+    def _call(self, method: Callable[..., T], *args: Any, **named: Any) -> T:
         try:
-            return method(*args)
+            return method(*args, **named)
         except CodecUnavailable as error:
             if in_task_body():
                 raise _stopped(cast("Attempt", attempt_or_none()), error) from error

@@ -151,11 +151,14 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
 
 def read_fields(data: bytes | None, codec: Codec) -> Original | None:
     """Rebuild the error as far as this process can. Return None if nothing usable is stored."""
-    with suppress(Exception):
+    try:
         reader = _Reader(msgpack.decode(data or b"", type=list[_Stored]), codec)
         reader.part(0)
         return reader.built[0]
-    return None
+    except CodecUnavailable:
+        raise
+    except Exception:
+        return None
 
 
 class _Reader:
@@ -181,6 +184,8 @@ class _Reader:
         for name, part in stored.attributes.items():
             try:
                 value = self.part(part)
+            except CodecUnavailable:
+                raise
             except Exception:
                 original.lost.add(name)
                 continue

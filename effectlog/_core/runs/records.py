@@ -31,6 +31,7 @@ from effectlog.clock import utc
 from effectlog.codec import JsonCodec, StoredValue, decode_to_show
 from effectlog.codec.classes import RefusalError
 from effectlog.codec.forms import content_of, readable
+from effectlog.codec.named import NAME_IT, OTHER_CODEC
 from effectlog.errors import DecodingError
 from effectlog.store.rules.late_outcomes import executing_now
 
@@ -43,8 +44,6 @@ if TYPE_CHECKING:
 
 _OMITTED_MARK_KINDS = QUESTION_KINDS | {MarkKind.DOUBT}
 """Mark kinds that ``RunRecord.marks`` omits, because they describe approvals and doubts."""
-_NAME_IT = "name the application's codec with --codec MODULE:NAME or EFFECTLOG_CODEC"
-_OTHER_CODEC = f"not in the built-in format, and perhaps encrypted; {_NAME_IT}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +178,7 @@ def _value(data: bytes | None, codec: Codec) -> Any:
         return decode_to_show(codec, data)
     except DecodingError as error:
         foreign = error.damaged and type(codec) is JsonCodec and not data.startswith((b'{"', b"[", b'"'))
-        return Unreadable(_OTHER_CODEC if foreign else str(error), data.decode("utf-8", "replace"))
+        return Unreadable(OTHER_CODEC if foreign else str(error), data.decode("utf-8", "replace"))
 
 
 def codec_warning(run: StoredRun, codec: Codec) -> str | None:
@@ -190,7 +189,7 @@ def codec_warning(run: StoredRun, codec: Codec) -> str | None:
         if not isinstance(error.__context__, RefusalError):  # That only lacks a class.
             return (
                 f"this process can't read the arguments of run {run.row.id}, so the value that it stores may be "
-                f"unencrypted, or unreadable for workers; {_NAME_IT}"
+                f"unencrypted, or unreadable for workers; {NAME_IT}"
             )
     return None
 

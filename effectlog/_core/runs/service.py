@@ -42,10 +42,10 @@ F = TypeVar("F", bound="StoredRun | StoredSummary")
 class RunService:
     """Operations on stored runs, shared by ``EffectLog``, ``Run`` and the CLI."""
 
-    def __init__(self, runtime: Runtime, codec: Codec | None = None) -> None:
+    def __init__(self, runtime: Runtime, codec: Codec) -> None:
         self._runtime = runtime
         self.engine = runtime.engine
-        self.codec = codec or runtime.codec
+        self.codec = codec
         """Unlike the runtime's codec, it never releases the run that reads a record."""
         self.seals = runtime.seals
         self.warned_unserved: set[str] = set()

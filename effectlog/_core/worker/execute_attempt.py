@@ -45,6 +45,7 @@ from effectlog._core.worker.outcome import (
     undone,
     unreadable_arguments,
 )
+from effectlog.codec.named import check_codec
 from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rules.undo import begun_mark
@@ -376,6 +377,7 @@ class AttemptExecutor:
 
 
 def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    check_codec(attempt.run.args, attempt.runtime.codec)
     if is_undo_task(attempt.task):
         return (), {}
     return call_arguments(attempt.task, attempt.run.args, attempt.runtime.codec)

@@ -185,10 +185,8 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     error = body.error or _forgotten_effects(attempt)
     if error is None:
         return _success(attempt, body.value)
-    if all(
-        isinstance(leaf, CodecUnavailable) for leaf in _leaves(error)
-    ):  # An effect's function used the log.
-        return _without_codec(attempt, error)
+    if all(isinstance(leaf, CodecUnavailable) for leaf in _leaves(error)):
+        return _without_codec(attempt, error)  # An effect's function used the log.
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
         return _after_store_trouble(attempt, error)
     if attempt.waits.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import logging
 import time
 from contextlib import suppress
@@ -104,7 +103,7 @@ async def end_abandoned(engine: Engine, gone: Sequence[Abandoned]) -> frozenset[
 async def _trace(engine: Engine, gone: Abandoned) -> None:
     """Emit the span of an attempt that was taken over, because its own process could not."""
     run, dead = gone.run, gone.run.owner in gone.command.dead_owners
-    with contextlib.suppress(EffectLogError):
+    with suppress(EffectLogError):
         stored = await engine.read(engine.store.get(run.id))
         if stored is not None:
             telemetry.lost(stored, run.attempt, engine.store.name, dead=dead, released=run.releasing)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
@@ -408,7 +409,8 @@ def problems(found: Health, now: float, since: str = "7d", final: int = 0) -> li
 def _pause(limit: LimitRecord) -> str:
     runs = "runs that need it wait ('effectlog runs --state waiting')"
     if limit.paused_by:
-        resume = f"effectlog resume --destination {shell_word(limit.name)}"
+        # The report collapses repeated spaces, unless quotes separate them.
+        resume = re.sub(" (?= )", " ''", f"effectlog resume --destination {shell_word(limit.name)}")
         return f"destination {limit.name} is paused by {limit.paused_by}: {runs} until '{resume}'"
     return (
         f"destination {limit.name} is paused automatically, down since {moment(limit.down_since)}: {runs} "

@@ -8,7 +8,9 @@ from collections import Counter
 from contextvars import ContextVar
 from typing import Any
 
+import httpx
 import pytest
+from fastapi import FastAPI
 from msgspec.structs import replace
 from support.ghost import Ghost
 from support.on_each_store import reached, store
@@ -32,6 +34,7 @@ from effectlog import (
 from effectlog._core import carried
 from effectlog._core.engine.stand_back import StandBack
 from effectlog._core.worker import claim_loop, outcome
+from effectlog.web import answer_errors
 
 __all__ = ["own_schedules", "store"]
 pytestmark = pytest.mark.usefixtures("own_schedules")
@@ -312,3 +315,42 @@ async def test_the_result_of_an_erased_run_needs_the_codec_too() -> None:
         await log.erase(run_ids=[run.id for run in await log.list_runs()])
         codec.is_down = lambda data: data == b"null" and outages and outages.pop()
         assert (await log.run(repeat), outages) == ("None", [])
+
+
+@pytest.mark.usefixtures("due_at_once")
+async def test_a_worker_without_any_codec_makes_no_dead_letter(store: str) -> None:
+    @durable_task(retry=ONCE)
+    async def welcome(name: str) -> str:
+        return name
+
+    async with EffectLog(store, codec=Salted()) as log, EffectLog(store) as plain:
+        run = await log.enqueue(welcome, "Ada Lovelace")
+        async with plain.worker(), asyncio.timeout(30):
+            while not (ended := [one for one in (await run.record()).attempts if one.error]):
+                await asyncio.sleep(0.01)
+        assert "--codec" in ended[0].error.message
+        async with log.worker():
+            assert await run.result(30) == "Ada Lovelace"
+
+
+async def test_a_repeat_gets_503_instead_of_an_error_without_its_attributes() -> None:
+    @durable_task(key="{order}", retry=ONCE)
+    async def refuse(order: str) -> None:
+        raise DeclinedError
+
+    app, codec = FastAPI(), Salted()
+    answer_errors(app)
+
+    @app.post("/")
+    async def pay() -> int | None:
+        try:
+            return await refuse("A-1")
+        except DeclinedError as error:
+            return error.code
+
+    client = httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://localhost")
+    async with EffectLog(":memory:", codec=codec), client:
+        assert (await client.post("/")).json() == 51
+        codec.is_down = lambda data: data == b"51"
+        response = await client.post("/")
+    assert (response.status_code, response.headers["Retry-After"]) == (503, "5")
