@@ -16,7 +16,7 @@ from support.postgres_server import copied_database
 from support.released_stores import FOLDER, SAMPLES, contents, differences, expected, requests, restored
 from support.terminal import Terminal
 
-from effectlog import ActionRefused, Applied, EffectLog, IdempotencyConflict, NotApplied, Task
+from effectlog import ActionRefused, Applied, EffectLog, IdempotencyConflict, NotApplied, RunPurged, Task
 from effectlog._core import carried
 from effectlog.testing.crash_rounds import File
 from effectlog.testing.crash_schemas import Schema
@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 
 WITH_CONTEXT = [one for one in SAMPLES if one.parent.name not in ("647e976", "6eef58e", "9405030", "19ea5af")]
 """The stores that have the columns for carried values and error fields."""
+WITH_PAUSES = [one for one in WITH_CONTEXT if one.parent.name != "bfe8697"]
+"""The stores that have paused destinations and kept keys."""
 YEARS = 1e9
 """Seconds after which every sleep and deadline is over."""
 FAR_OFF = {"delayed", "later"}
@@ -59,6 +61,8 @@ ENDS = {
     "mislaid": "'found again'",
     "trickle-3": "'trickled trickle-3'",
     "put-off": "'served put-off'",
+    "paused": "'served paused'",
+    "down-1": "'served down-1'",
     "sharing": "['credited quick', 'credited slow-1', 'credited slow-2']",
     "later-values": str(
         [
@@ -140,6 +144,20 @@ def test_a_stored_failure_keeps_its_fields_and_its_tenant(store: str, app: Any) 
     assert raised.value.code == "run of acme"
 
 
+@pytest.mark.parametrize("sample", WITH_PAUSES, ids=name_of)
+def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
+    with EffectLog(store, fingerprint_secret=app.SECRET) as opened:
+        log = opened.sync
+        assert {one.name: one.paused_by for one in log.list_limits()}["paused-bank/v1"] == "Ada"
+        for key, order in (("kept", "kept"), ("erased", "any other order")):
+            with pytest.raises(RunPurged) as raised:
+                log.run(app.buy.with_options(idempotency_key=key), order)
+            assert raised.value.state == "succeeded"
+        with pytest.raises(IdempotencyConflict):
+            log.enqueue(app.buy.with_options(idempotency_key="kept"), "any other order")
+    assert not app.LEDGER.exists()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     # Commands are slow on PostgreSQL, and these stores have no other tables than the one before them.
@@ -149,7 +167,7 @@ def test_a_stored_failure_keeps_its_fields_and_its_tenant(store: str, app: Any) 
 )
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
-    first = "was up to date" if sample in WITH_CONTEXT else "is brought up to date by 00"
+    first = "was up to date" if sample in WITH_PAUSES else "is brought up to date by 00"
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
     assert {run["id"] for run in listed} == runs.keys()
@@ -224,6 +242,9 @@ def is_at_work(run: RunSummary) -> bool:
 
 def decide(log: SyncLog, runs: list[RunSummary]) -> None:
     """Approve, send, resolve and retry whatever waits for it."""
+    for limit in log.list_limits():
+        if limit.paused_by:
+            log.resume_destination(limit.name)
     for question in log.list_questions():
         log.approve(question.run_id, question.effect_key, by="Ada", question=question.id)
     for doubt in log.list_doubts():
