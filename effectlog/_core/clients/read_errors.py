@@ -90,7 +90,7 @@ _SMTP_DOWN: Final = (421, 451)  # RFC 5321: service not available, local error. 
 
 
 def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
-    """Return True after a 5xx or no response, False after another response, None if the error doesn't tell."""
+    """Return True after a 5xx or no response, False after another response, None if that is unknown."""
     from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
 
     for cause in (link for part in _parts(error, _CHAIN) for link in _chain(part)):

@@ -312,7 +312,7 @@ class AttemptExecutor:
         if timeout is None or took <= timeout:
             return
         # Async code gets a moment for its own clean-up.
-        allowed = timeout + (OVERRUN_GRACE if self._disturbed else 0.0)
+        allowed = timeout + self.attempt.resting.paused_seconds + (OVERRUN_GRACE if self._disturbed else 0.0)
         if took - await self.attempt.pause_credit_by_now() <= allowed:
             return
         message = (

@@ -88,12 +88,13 @@ async def in_a_hurry() -> None:
 
 @pytest.mark.paced
 async def test_a_pause_does_not_use_up_the_tasks_timeout(
-    log: EffectLog, monkeypatch: pytest.MonkeyPatch
+    log: EffectLog, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
 ) -> None:
-    monkeypatch.setattr(concurrent_work, "STALLED_AFTER", 1.5)
+    monkeypatch.setattr(concurrent_work, "STALLED_AFTER", 1.7)
     await log.pause_destination(BANK, by="ann")
     async with log.worker(tasks=[in_a_hurry]):
         await reached(await log.enqueue(in_a_hurry), "waiting")
+    assert not [one for one in recwarn if "can't be interrupted" in str(one.message)]
 
 
 async def test_a_caller_without_a_worker_probes_though_others_have_left_their_slots(

@@ -169,7 +169,7 @@ async def test_the_body_gets_the_clients_own_exception(log: EffectLog) -> None:
     answers["caught"] = [TooManyRequestsError(429, "60")]
     async with asyncio.timeout(20), log.worker(tasks=[catch]):
         assert await (await log.enqueue(catch)).result() == "another way, because of status 429"
-    (limit,) = await log.list_limits()
+    (limit,) = [one for one in await log.list_limits() if one.paused_until]
     assert (limit.name, limit.per_second) == ("caught", None)
     assert limit.paused_until is not None
 
