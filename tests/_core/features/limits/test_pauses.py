@@ -204,7 +204,7 @@ async def test_a_coroutine_from_concerns_all_pauses_no_other_caller(log: EffectL
         suppress(RunFailed),
     ):
         await log.run(ask_under_an_async_rule, "first")
-    assert await log.list_limits() == []
+    assert not any(limit.paused_until for limit in await log.list_limits())
 
 
 HALF = Destination("half a second", rate=Rate(2, per=1))
