@@ -162,7 +162,7 @@ def _limit(limit: LimitRecord) -> tuple[object, ...]:
     paused = "" if limit.paused_until is None else moment(limit.paused_until)
     goes = "now" if limit.queue_until is None and limit.paused_until is None else ago(limit.free_at)
     if limit.paused_by is not None:
-        paused, goes = f"resumed (paused by {limit.paused_by})", "after 'effectlog resume'"
+        paused, goes = f"further notice (paused by {limit.paused_by})", "after 'effectlog resume'"
     elif limit.down_since is not None:
         paused, goes = f"it answers (down since {moment(limit.down_since)})", "only as a probe"
     return limit.name, pace(limit.per_second), limit.burst, paused, goes

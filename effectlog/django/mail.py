@@ -124,7 +124,9 @@ class _Mail:
                 return 0  # A resend would first park the run.
         call = _declared(policy).call_with((key.removeprefix("mail:"), request), {}, None)
         stored = json.dumps(SMTP.to_json() | {BODY: body} | self._identify(key, record))
-        contract = dataclasses.replace(SMTP, classify=self._classify)
+        contract = dataclasses.replace(
+            SMTP, classify=self._classify, pause_after=setting("EMAIL_PAUSE_AFTER")
+        )
         call = replace(call, spec=replace(call.spec, destination=contract), noted_contract=stored)
         if is_unsent(record) and not (record and record.final):
             self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.

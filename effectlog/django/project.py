@@ -12,7 +12,16 @@ from effectlog._core.context import attempt_or_none
 from effectlog.django.address import default_database
 from effectlog.log import P, PreparedCall, opened_for_good
 
-_KEYS = ("STORE", "OPTIONS", "AUTHORIZE", "EXTRA_ACTIONS", "EMAIL_BACKEND", "EMAIL_IN_DOUBT", "CARRY_LOCALE")
+_KEYS = (
+    "STORE",
+    "OPTIONS",
+    "AUTHORIZE",
+    "EXTRA_ACTIONS",
+    "EMAIL_BACKEND",
+    "EMAIL_IN_DOUBT",
+    "EMAIL_PAUSE_AFTER",
+    "CARRY_LOCALE",
+)
 logs: dict[bool, EffectLog] = {}
 """The project's log, and under True the log of its tests."""
 kept: dict[object, set[str]] = {}
