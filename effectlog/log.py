@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from effectlog._base import environment_log
+from effectlog._base.internals.callers import waiting_at, waiting_line
 from effectlog._base.model import RunState
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import check_name, decode_cursor, seconds, whole
@@ -626,8 +627,8 @@ class EffectLog:
         """Delete these runs, or those with this correlation id, and their descendants, at any age.
 
         Their idempotency keys stay, without fingerprints: for ever, or for ``keep_keys`` from each run's end.
-        A run that a purge would keep is skipped with its ancestors, and the call warns. A run that a task
-        made with ``once`` is deleted only if its own id is given. If the call is interrupted, make it again.
+        A run that a purge would keep is skipped with its ancestors. A run that a task made with ``once`` is
+        deleted only if its own id is given. The call warns of both. If it is interrupted, make it again.
 
         Raises ConfigurationError unless exactly one of ``run_ids`` and ``correlation_id`` is given.
         """
@@ -638,10 +639,11 @@ class EffectLog:
         if correlation_id is not None:
             check_name("erase(correlation_id)", correlation_id)
         kept = math.inf if keep_keys is None else seconds(keep_keys, "erase(keep_keys")
-        done = await erase(self._service, await plan_erasure(self._service, ids, correlation_id, kept))
-        skipped = (f"run {run_id} is skipped: {reason}" for run_id, reason in done.skipped.items())
-        if problem := next(skipped, done.residue):
-            warn(f"erase() has not finished; its result lists what stays. First, {problem}")
+        with waiting_at(line := waiting_line()):
+            done = await erase(self._service, await plan_erasure(self._service, ids, correlation_id, kept))
+        reasons = done.skipped | done.left | dict.fromkeys(done.missing, "no stored run has this whole id")
+        if problem := done.residue or next((f"run {one}: {why}" for one, why in reasons.items()), None):
+            warn(f"erase() has not deleted everything; its result lists the rest. First, {problem}", line)
         return done
 
     async def backup(self, path: str | os.PathLike[str]) -> None:

@@ -16,13 +16,13 @@ import weakref
 from contextvars import Context
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
-from effectlog._base.internals.callers import users_line
+from effectlog._base.internals.callers import users_line, waiting_at
 from effectlog._compat.class_names import shown_in
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
 from effectlog._core.runs.callers_thread import BlockedCaller, blocked
-from effectlog._core.runs.run import Run, results_in_attempt, waiting_at
+from effectlog._core.runs.run import Run, results_in_attempt
 from effectlog._core.runs.within import BlockingWithin, Within
 from effectlog._core.worker.worker import Worker
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed
@@ -67,7 +67,8 @@ class _BlockingMethod:
 
         def call(self: Any, *args: Any, **kwargs: Any) -> Any:
             # Look the method up on each call, so that an override or a patch takes effect.
-            return self._call(getattr(self._async, name)(*args, **kwargs), twin)
+            with waiting_at(users_line()):
+                return self._call(getattr(self._async, name)(*args, **kwargs), twin)
 
         # Not ``functools.wraps``: a framework that follows ``__wrapped__`` would await the result.
         call.__module__ = owner.__module__

@@ -96,9 +96,7 @@ def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float 
         checked_keep_keys(log.run_service.engine, keep_keys, age.total_seconds(), "purge(keep_keys")
         if not yes and (ambiguity := minutes_or_months(older_than)):
             loss = await _loss(log.run_service, age, states)
-            risk = (
-                "though the keys would stay" if keep_keys else "so the same work could be done and paid again"
-            )
+            risk = "but keep the keys" if keep_keys else "so the same work could be done and paid again"
             raise Failure(
                 f"nothing was purged: --older-than {ambiguity}. It would forget {loss}, {risk}. Add --yes to "
                 "purge anyway"

@@ -500,8 +500,8 @@ class KeepsKeys(Protocol):
         """Map each of these runs that an unfinished run awaits to one such run."""
         ...
 
-    async def wipe(self) -> str | None:
-        """Remove what deleted rows have left in the store's files. Return why to try again, or None."""
+    async def wipe(self) -> None:
+        """Remove what deleted rows have left in the store's files, or raise StoreError."""
         ...
 
 

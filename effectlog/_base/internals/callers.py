@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 from abc import ABCMeta
+from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING
@@ -12,12 +14,14 @@ from typing import TYPE_CHECKING
 from effectlog.errors import EffectLogError
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
     from types import CodeType, FrameType
 
 _PACKAGE = f"{Path(__file__).parents[2]}{os.sep}"
 _DJANGO_MAIL = {"django.core.mail", "django.core.mail.message", "django.utils.deprecation"}
 """The modules between a user's ``send_mail`` and effectlog's backend."""
 _DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
+_waiting: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
 
 
 def _users_frame() -> tuple[FrameType, int]:
@@ -44,6 +48,20 @@ def users_line() -> tuple[str, int]:
     """Return the file and line of the nearest caller outside effectlog."""
     frame = _users_frame()[0]
     return frame.f_code.co_filename, frame.f_lineno
+
+
+@contextmanager
+def waiting_at(line: tuple[str, int]) -> Iterator[None]:
+    """Pass the user's line to ``waiting_line`` on other threads, whose stacks lack it."""
+    token = _waiting.set(line)
+    try:
+        yield
+    finally:
+        _waiting.reset(token)
+
+
+def waiting_line() -> tuple[str, int]:
+    return _waiting.get() or users_line()
 
 
 def users_module() -> str:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
-from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.model import EffectState, RunState
 from effectlog._base.validation import CENTURY, MOST, is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
@@ -98,16 +98,20 @@ async def plan_erasure(
 
     query = RunFilter(correlation_id=correlation_id, limit=MOST)
     matches = {run.row.id: run.parent_id for run in await log.find(query)} if correlation_id else {}
-    roots = [*named, *(run_id for run_id, parent_id in matches.items() if parent_id not in matches)]
-    todo: list[tuple[str, StoredRun | None]] = [(run_id, None) for run_id in reversed(roots)]
+    todo = [*named, *(run_id for run_id, parent_id in matches.items() if parent_id not in matches)][::-1]
+    parents: dict[str | None, tuple[StoredRun | None, set[str]]] = {}
     reasons: dict[str, str] = {}
     needed_by: dict[str, str] = {}
     while todo:
-        run_id, parent = todo.pop()
-        if run_id in plan.runs or (run := await get(run_id)) is None:
+        if (run_id := todo.pop()) in plan.runs or (run := await get(run_id)) is None:
             continue
-        parent = parent or await get(run.parent_id)
-        if run_id not in named and _made_by_once(run, parent):
+        if run.parent_id not in parents:  # It may have thousands of children, and a mark for each.
+            parent = await get(run.parent_id)
+            parents[run.parent_id] = parent, {mark.key for mark in parent.marks} if parent else set()
+        parent, marks = parents[run.parent_id]
+        # Go by the keys of marks, because this process may lack the codec for their values.
+        by_once = fact_key(run.row.task, run.idempotency_key or "") in marks
+        if run_id not in named and (by_once or any(mark.key == SHARED for mark in run.marks)):
             plan.left[run_id] = f"once made this run of {run.row.task}, so other callers may share it"
             plan.shared[run_id] = run.parent_id
         elif run_id not in named and run_id not in matches and not run.depth:
@@ -116,7 +120,7 @@ async def plan_erasure(
             done = tuple(one.key for one in run.effects if one.state is EffectState.COMPLETED)
             above = run.parent_id if run.depth else None
             plan.runs[run_id] = Found(run.row.task, run.row.state, above, run.idempotency_key, done)
-            todo += [(one.row.id, run) for one in await log.find(RunFilter(parent_id=run_id, limit=MOST))]
+            todo += [one.row.id for one in await log.find(RunFilter(parent_id=run_id, limit=MOST))]
             if reason := _why_kept(run, parent):
                 reasons[run_id] = reason
             elif parent is not None and _needs_children(parent, keep_keys):
@@ -125,19 +129,11 @@ async def plan_erasure(
         reasons.setdefault(run_id, f"run {waiter} has not ended, and needs it")
     for run_id, reason in reasons.items():
         plan.skip(run_id, reason)
-    for run_id, caller in needed_by.items():
-        if caller not in plan.runs or caller in plan.skipped:
-            plan.skip(run_id, f"its parent {caller} could start again and repeat it; erase them together")
+    while needed := [one for one, by in needed_by.items() if by not in plan.runs or by in plan.skipped]:
+        for one in needed:  # Its own children may be needed in turn.
+            plan.skip(one, f"its parent {needed_by.pop(one)} could start again and repeat it; erase both")
     plan.missing = tuple(run_id for run_id in named if run_id not in plan.runs)
     return plan
-
-
-def _made_by_once(run: StoredRun, parent: StoredRun | None) -> bool:
-    """Go by the keys of marks, because this process may lack the codec for their values."""
-    if parent is None:
-        return any(mark.kind is MarkKind.DOUBT and mark.key == SHARED for mark in run.marks)
-    key = fact_key(run.row.task, run.idempotency_key or "")
-    return any(mark.key == key for mark in parent.marks)
 
 
 def _why_kept(run: StoredRun, parent: StoredRun | None) -> str | None:
@@ -174,6 +170,7 @@ async def erase(log: RunService, plan: Plan) -> Erasure:
             for run_id in await engine.read(engine.store.states(some)):
                 plan.skip(run_id, "it was changed or locked during the erase; erase it again")
     try:
-        return plan.outcome(await engine.read(key_keeper(engine.store, "erase").wipe()))
+        await engine.read(key_keeper(engine.store, "erase").wipe())
     except StoreError as error:  # The caller must still learn which runs have gone.
         return plan.outcome(f"the store's files may still hold the erased data, so erase again: {error}")
+    return plan.outcome()

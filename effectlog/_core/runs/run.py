@@ -6,13 +6,12 @@ import asyncio
 import contextlib
 import re
 import time
-from contextvars import ContextVar
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
 from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
-from effectlog._base.internals.callers import users_line
+from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import RunRecord, RunState
 from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
 from effectlog._base.user_warnings import warn, warn_caller
@@ -57,7 +56,7 @@ from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.rules.undo import PREFIX
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Sequence
 
     from effectlog._base.model import ErrorInfo
     from effectlog._core.attempt.attempt import Attempt
@@ -126,7 +125,7 @@ class Run(Generic[R_co]):
             (end,) = await attempt.call_effect(_ends_call("result()", [self], is_async=True, timeout=timeout))
             return await Loaded(cast("Attempt", attempt), self._outcome(end)).wait()
         limit = timeout_seconds(timeout, "result(timeout")
-        check = _WorkerCheck(self._log, self.id, _waiting_line.get() or users_line())
+        check = _WorkerCheck(self._log, self.id, waiting_line())
         try:
             end = await (self._end() if limit is None else self._end_within(limit))
         finally:
@@ -483,18 +482,6 @@ AFTER = 5.0
 
 _BETWEEN = 0.02
 """Seconds between checks for live workers, so that thousands of callers don't query the store at once."""
-
-_waiting_line: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
-
-
-@contextlib.contextmanager
-def waiting_at(line: tuple[str, int]) -> Iterator[None]:
-    """Attribute "no live worker" warnings in this context to the given line of user code."""
-    token = _waiting_line.set(line)
-    try:
-        yield
-    finally:
-        _waiting_line.reset(token)
 
 
 class _WorkerCheck:

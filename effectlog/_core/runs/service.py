@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
+from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import RunRecord, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
@@ -247,7 +248,7 @@ class RunService:
         states: tuple[RunState, ...],
         progress: Callable[[int], object] | None = None,
         keep_keys: float | None = None,
-        say: Callable[[str], object] = warn,
+        say: Callable[[str], object] = lambda notice: warn(notice, waiting_line()),
     ) -> int:
         """Delete ended runs in batches, so that other writers aren't blocked, and return the count.
 

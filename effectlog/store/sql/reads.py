@@ -147,7 +147,7 @@ class SqlReads:
     async def waiters(self, run_ids: Sequence[str]) -> dict[str, str]:
         return dict(await self._rows("waiters", list(run_ids)))
 
-    async def wipe(self) -> str | None:
+    async def wipe(self) -> None:
         return None  # A server's vacuum is its operator's business.
 
     async def oldest_resumable(self, task: str, limit: int) -> tuple[list[str], int]:

@@ -15,6 +15,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from effectlog._base.internals.callers import waiting_line
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog.clock import Clock, SystemClock, TellsOfMoves
@@ -360,30 +361,31 @@ class SqliteStore(SqlReads):
                 f"{target} can't be written ({error.strerror}); nothing was copied", transient=False
             ) from error
 
-    async def wipe(self) -> str | None:
+    async def wipe(self) -> None:
         """Rebuild a small file, which clears the unused parts of its pages too, and empty the WAL."""
         if self._guard is None:
-            return None
+            return
         ((size, keyless),) = await self._rows("vacuum_facts")
-        if size <= _VACUUMED and not keyless:
-            await self._call(self._writer, self._vacuum, self._guard)
-        else:
-            why = (
-                "may renumber the rows of a table without a primary key" if keyless else "blocks all writers"
-            )
-            warn(
-                f"{self.name}: erased rows are overwritten, but unused parts of the file may hold older "
-                f"copies. To remove those, stop the workers and run SQLite's VACUUM, which {why}"
-            )
-        deadline = time.monotonic() + self._busy_timeout
-        while (await self._call(self._writer, fetch_rows, "PRAGMA wal_checkpoint(TRUNCATE)"))[0][0]:
-            if time.monotonic() > deadline:
-                return (
-                    f"{self.name}: another connection's open transaction keeps the erased data in the file "
-                    "and its WAL; erase again once that transaction has ended"
-                )
-            await asyncio.sleep(0.02)  # Other writes go on meanwhile.
-        return None
+        why = "may renumber the rows of a table without a primary key" if keyless else "blocks all writers"
+        try:
+            if size <= _VACUUMED and not keyless:
+                await self._call(self._writer, self._vacuum, self._guard)
+                return
+        except StoreError as error:
+            if "no such " not in str(error):  # A function or collation that only the application registers.
+                raise
+            why = f"needs your application's connection ({error})"
+        finally:  # Also after a failed rebuild, whose WAL may fill the disk.
+            deadline = time.monotonic() + self._busy_timeout
+            while (await self._call(self._writer, fetch_rows, "PRAGMA wal_checkpoint(TRUNCATE)"))[0][0]:
+                if time.monotonic() > deadline:
+                    raise StoreError(f"first end the open transaction on {self.name}", transient=True)
+                await asyncio.sleep(0.02)  # Other writes go on meanwhile.
+        warn(
+            f"{self.name}: erased rows are overwritten, but unused parts of the file may hold older copies. "
+            f"To remove those, stop the workers and run SQLite's VACUUM, which {why}",
+            waiting_line(),
+        )
 
     def _vacuum(self, connection: sqlite3.Connection, guard: FileGuard) -> None:
         with guard.own_write(begun=False):

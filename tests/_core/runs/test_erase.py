@@ -5,6 +5,7 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 from contextlib import closing
+from unittest import mock
 
 import pytest
 from support import markers
@@ -21,6 +22,7 @@ from effectlog import (
     effect,
 )
 from effectlog._core.runs.erase import erase, plan_erasure
+from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.sqlite import SqliteStore
 from effectlog.store.sqlite import store as sqlite_store
 
@@ -114,26 +116,67 @@ async def test_pages_freed_earlier_are_cleared_once_no_reader_holds_them(tmp_pat
         assert await node("b") == "b"
 
 
-@pytest.mark.parametrize("why", ["blocks all writers", "primary key"])
+@pytest.mark.parametrize("why", ["blocks all writers", "primary key", "no such function"])
 async def test_a_file_that_is_not_rebuilt_has_its_rows_overwritten(why, tmp_path, monkeypatch):
     path = tmp_path / "runs.db"
     async with EffectLog(path) as log:
-        if why == "primary key":
+        if why != "blocks all writers":
             with closing(sqlite3.connect(path)) as connection:
-                connection.execute("CREATE TABLE orders (name)")
+                connection.create_function("regexp", 2, max)  # Django's constraints use its own functions.
+                rule = "" if why == "primary key" else "PRIMARY KEY CHECK (name REGEXP 'a')"
+                connection.execute(f"CREATE TABLE orders (name {rule})")
         else:
             monkeypatch.setattr(sqlite_store, "_VACUUMED", 0)
         await log.run(node.with_options(correlation_id="ann"), "large", markers.marker("argument") * 9000)
-        with pytest.warns(EffectLogWarning, match=why):
-            await log.erase(correlation_id="ann")
+        with pytest.warns(EffectLogWarning, match=why) as said:
+            done = await log.erase(correlation_id="ann")
+        assert (in_files(path), done.residue, said[0].filename) == (set(), None, __file__)
+
+
+async def test_a_rebuild_that_fills_the_disk_still_empties_the_wal(tmp_path, monkeypatch):
+    def full(*_):
+        raise StoreError("the disk is full", transient=False, reason=StoreTrouble.TAKES_NO_WRITES)
+
+    monkeypatch.setattr(SqliteStore, "_vacuum", full)
+    async with EffectLog(path := tmp_path / "runs.db") as log:
+        await log.run(node.with_options(correlation_id="ann"), "large", markers.marker("argument") * 9000)
+        assert "disk is full" in (await log.erase(correlation_id="ann")).residue
         assert not in_files(path)
+
+
+def test_blocking_calls_warn_at_the_users_line():
+    with EffectLog(":memory:") as log:
+        run = log.sync.enqueue(node, "a")
+        run.cancel()
+        with pytest.warns(EffectLogWarning, match="whole id") as missing:
+            log.sync.erase([run.id[-8:]])
+        with pytest.warns(EffectLogWarning, match="has freed") as freed:
+            log.sync.purge(0)
+    assert missing[0].filename == freed[0].filename == __file__
+
+
+async def test_a_child_stays_with_its_skipped_parent_in_any_order_of_ids(log):
+    ids = await grow(log, a="child:b fail", b="child:c fail")
+    await log.erase([ids["c"], ids["b"]], keep_keys=0)
+    await log.retry_runs(state="failed")
+    await settle(log)
+    assert sorted(sent) == list("abc")
+
+
+async def test_the_parent_of_many_named_runs_is_read_once(log):
+    ids = await grow(log, a="child:b child:c child:d")
+    kind = type(log.run_service.engine.store)
+    with mock.patch.object(kind, "get", autospec=True, side_effect=kind.get) as get:
+        await log.erase([ids[name] for name in "bcd"])
+    assert get.call_count == 4
 
 
 async def test_a_shared_run_goes_only_by_its_id_also_after_its_caller(log):
     ids = await grow(log, a="child:b once:shared", shared="child:below")
     await node("other")
     for erased in {ids["a"], ids["b"]}, set():
-        done = await log.erase(correlation_id="ann")
+        with pytest.warns(EffectLogWarning, match="once made this run"):
+            done = await log.erase(correlation_id="ann")
         assert (set(done.erased), list(done.left), done.skipped) == (erased, [ids["shared"]], {})
     assert await node("shared") == "shared"
     await log.erase([ids["shared"]])
