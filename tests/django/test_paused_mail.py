@@ -16,7 +16,8 @@ from django.core import mail
 
 ours, outbox = "effectlog.django.mail.EmailBackend", "django.core.mail.backends.locmem.EmailBackend"
 chosen = {"MAILERS": {"default": {"BACKEND": ours}}} if django.VERSION >= (6, 1) else {"EMAIL_BACKEND": ours}
-settings.configure(INSTALLED_APPS=["effectlog.django"], EFFECTLOG={"EMAIL_BACKEND": outbox}, **chosen)
+options = {"EMAIL_BACKEND": outbox, "EMAIL_PAUSE_AFTER": 2}
+settings.configure(INSTALLED_APPS=["effectlog.django"], EFFECTLOG=options, **chosen)
 django.setup()
 
 @effectlog.durable_task(name="greet")
@@ -31,8 +32,17 @@ with effectlog.EffectLog("runs.db") as log, log.sync.worker():
     assert not mail.outbox
     log.sync.resume_destination("smtp")
     assert run.result() == len(mail.outbox) == 1
+
+    def refuse(self):
+        raise ConnectionRefusedError
+
+    mail.backends.locmem.EmailBackend.open = refuse
+    runs = [log.sync.enqueue(greet) for _ in range(2)]
+    while not log.sync.list_limits()[0].down_since:
+        assert all(run.record().state != "failed" for run in runs)
+        time.sleep(0.01)
 """
 
 
-def test_mail_can_be_paused_before_the_first_one(tmp_path: Path) -> None:
+def test_mail_can_be_paused_before_the_first_one_and_pauses_in_an_outage(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, check=True, timeout=50)

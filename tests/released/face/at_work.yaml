@@ -20,8 +20,8 @@ commands:
     status: 0
   doctor:
     object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
-      doubts, held, oldest_doubt_at, paused, pending, problems, questions, ring, schedules_ahead, states.failed,
-      states.held, states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt,
+      doubts, held, oldest_doubt_at, paused, paused_destinations, pending, problems, questions, ring, schedules_ahead,
+      states.failed, states.held, states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt,
       store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_schedules,
       unserved_waits, workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off, workers.host, workers.limits.released.face.shop.yearly,
       workers.name, workers.pid, workers.reported_at, workers.silent, workers.tasks]
@@ -41,14 +41,20 @@ commands:
     object: [args.order, attempts, correlation_id, created_at, dead_letter, due_at, effects, error, finished_at,
       id, idempotency_key, marks, parent_id, questions, result, state, task, waiting]
     status: 0
+  erase:
+    object: [erased, left, missing, preview, residue, skipped]
+    status: 0
   limits:
-    list: [burst, free_at, name, paused_until, per_second, queue_until]
+    list: [burst, down_since, free_at, name, paused_by, paused_until, per_second, queue_until]
     status: 0
   migrate:
     object: [migrated, store]
     status: 0
   pause:
     object: [paused, task]
+    status: 0
+  pause --destination:
+    object: [destination, paused, paused_by]
     status: 0
   purge:
     object: [purged]
@@ -70,6 +76,9 @@ commands:
     status: 1
   resume:
     object: [paused, task]
+    status: 0
+  resume --destination:
+    object: [destination, paused]
     status: 0
   retry:
     object: [done, refused]
@@ -132,6 +141,7 @@ metrics:
   effectlog.commit.batch_size in {command}: [effectlog.store]
   effectlog.commit.duration in s: [effectlog.store]
   effectlog.dead_letters in {run}: [effectlog.task]
+  effectlog.destinations.paused in {pause}: [effectlog.destination, effectlog.reason, effectlog.store]
   effectlog.doubt.oldest_age in s: [effectlog.store]
   effectlog.doubts.undecided in {effect}: [effectlog.store]
   effectlog.due.oldest_age in s: [effectlog.store, effectlog.task]
@@ -161,6 +171,7 @@ metrics page:
   counter effectlog_requests: [destination, effect]
   counter effectlog_resends: [destination, effect]
   counter effectlog_takeovers: [reason, task]
+  gauge effectlog_destinations_paused: [destination, reason]
   gauge effectlog_doubt_oldest_age_seconds: []
   gauge effectlog_doubts_undecided: []
   gauge effectlog_due_oldest_age_seconds: [task]
@@ -180,11 +191,14 @@ page:
   /cancel: [GET, HEAD, POST]
   /doubts: [GET, HEAD, status 200]
   /limits: [GET, HEAD, status 200]
+  /limits/pause: [GET, HEAD, POST]
+  /limits/resume: [GET, HEAD, POST]
   /retry: [GET, HEAD, POST]
   /runs: [GET, HEAD, status 200]
   /runs/unknown: 404
   /runs/{run_id}: [GET, HEAD, status 200]
   /runs/{run_id}/cancel: [GET, HEAD, POST]
+  /runs/{run_id}/erase: [GET, HEAD, POST]
   /runs/{run_id}/questions/{question_id}: [GET, HEAD, POST]
   /runs/{run_id}/resolve: [GET, HEAD, POST]
   /runs/{run_id}/retry: [GET, HEAD, POST]

@@ -1,22 +1,26 @@
 approve:
   --by: [text, EFFECTLOG_APPROVE_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_APPROVE_JSON]
   --question: [text, optional, EFFECTLOG_APPROVE_QUESTION]
   --store: [text, EFFECTLOG_STORE]
   arguments: (run_id, effect_key)
 ask:
   --before: [text, optional, EFFECTLOG_ASK_BEFORE]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --destination: [text, optional, EFFECTLOG_ASK_DESTINATION]
   --effect: [text, EFFECTLOG_ASK_EFFECT]
   --json: [flag, optional, EFFECTLOG_ASK_JSON]
   --store: [text, EFFECTLOG_STORE]
   arguments: (module)
 backup:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_BACKUP_JSON]
   --store: [text, EFFECTLOG_STORE]
   arguments: (file)
 cancel:
   --by: [text, optional, default cancel, EFFECTLOG_CANCEL_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --correlation: [text, optional, EFFECTLOG_CANCEL_CORRELATION]
   --error: [text, optional, EFFECTLOG_CANCEL_ERROR]
   --force: [flag, optional, EFFECTLOG_CANCEL_FORCE]
@@ -33,12 +37,14 @@ cancel:
   --until: [text, optional, EFFECTLOG_CANCEL_UNTIL]
   arguments: (*run_ids)
 check-store:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_CHECK_STORE_JSON]
   --store: [text, optional, EFFECTLOG_STORE]
   arguments: (url=...)
 demo:
   --json: [flag, optional, EFFECTLOG_DEMO_JSON]
 doctor:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_DOCTOR_JSON]
   --module: [text, optional, repeatable, EFFECTLOG_DOCTOR_MODULE]
   --retired: [text, optional, repeatable, EFFECTLOG_DOCTOR_RETIRED]
@@ -47,6 +53,7 @@ doctor:
 doubts:
   --after: [text, optional, EFFECTLOG_DOUBTS_AFTER]
   --before: [text, optional, EFFECTLOG_DOUBTS_BEFORE]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --destination: [text, optional, EFFECTLOG_DOUBTS_DESTINATION]
   --effect: [text, optional, EFFECTLOG_DOUBTS_EFFECT]
   --json: [flag, optional, EFFECTLOG_DOUBTS_JSON]
@@ -54,33 +61,52 @@ doubts:
   --module: [text, optional, repeatable, EFFECTLOG_DOUBTS_MODULE]
   --store: [text, EFFECTLOG_STORE]
 emit:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_EMIT_JSON]
   --key: [text, optional, EFFECTLOG_EMIT_KEY]
   --store: [text, EFFECTLOG_STORE]
   arguments: (event, payload)
 enqueue:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_ENQUEUE_JSON]
   --key: [text, optional, EFFECTLOG_ENQUEUE_KEY]
   --store: [text, EFFECTLOG_STORE]
   arguments: (task, arguments=...)
+erase:
+  --codec: [text, optional, EFFECTLOG_CODEC]
+  --correlation: [text, optional, EFFECTLOG_ERASE_CORRELATION]
+  --json: [flag, optional, EFFECTLOG_ERASE_JSON]
+  --keep-keys: [text, optional, EFFECTLOG_ERASE_KEEP_KEYS]
+  --store: [text, EFFECTLOG_STORE]
+  --yes: [flag, optional, EFFECTLOG_ERASE_YES]
+  arguments: (*run_ids)
 limits:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_LIMITS_JSON]
   --store: [text, EFFECTLOG_STORE]
 migrate:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_MIGRATE_JSON]
   --store: [text, EFFECTLOG_STORE]
 pause:
+  --by: [text, optional, EFFECTLOG_PAUSE_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
+  --destination: [text, optional, EFFECTLOG_PAUSE_DESTINATION]
   --json: [flag, optional, EFFECTLOG_PAUSE_JSON]
+  --module: [text, optional, repeatable, EFFECTLOG_PAUSE_MODULE]
   --store: [text, EFFECTLOG_STORE]
-  arguments: (task)
+  arguments: (task=...)
 purge:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_PURGE_JSON]
+  --keep-keys: [text, optional, EFFECTLOG_PURGE_KEEP_KEYS]
   --older-than: [text, EFFECTLOG_PURGE_OLDER_THAN]
   --state: [succeeded, failed, cancelled, optional, EFFECTLOG_PURGE_STATE]
   --store: [text, EFFECTLOG_STORE]
   --yes: [flag, optional, EFFECTLOG_PURGE_YES]
 questions:
   --after: [text, optional, EFFECTLOG_QUESTIONS_AFTER]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_QUESTIONS_JSON]
   --limit: [integer, optional, default 100, EFFECTLOG_QUESTIONS_LIMIT]
   --store: [text, EFFECTLOG_STORE]
@@ -89,6 +115,7 @@ reconcile:
   --apply: [text, optional, EFFECTLOG_RECONCILE_APPLY]
   --by: [text, EFFECTLOG_RECONCILE_BY]
   --checked: [text, optional, repeatable, EFFECTLOG_RECONCILE_CHECKED]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --complete-from: [text, optional, EFFECTLOG_RECONCILE_COMPLETE_FROM]
   --complete-until: [text, optional, EFFECTLOG_RECONCILE_COMPLETE_UNTIL]
   --csv: [text, repeatable, EFFECTLOG_RECONCILE_CSV]
@@ -107,6 +134,7 @@ reconcile:
   --where: [text, optional, repeatable, EFFECTLOG_RECONCILE_WHERE]
 reject:
   --by: [text, EFFECTLOG_REJECT_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_REJECT_JSON]
   --question: [text, optional, EFFECTLOG_REJECT_QUESTION]
   --reason: [text, optional, EFFECTLOG_REJECT_REASON]
@@ -115,6 +143,7 @@ reject:
 resolve:
   --applied: [text, optional, EFFECTLOG_RESOLVE_APPLIED]
   --by: [text, EFFECTLOG_RESOLVE_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --evidence: [text, optional, EFFECTLOG_RESOLVE_EVIDENCE]
   --if-requests: [integer, optional, EFFECTLOG_RESOLVE_IF_REQUESTS]
   --json: [flag, optional, EFFECTLOG_RESOLVE_JSON]
@@ -124,10 +153,14 @@ resolve:
   --store: [text, EFFECTLOG_STORE]
   arguments: (run_id, effect_key)
 resume:
+  --codec: [text, optional, EFFECTLOG_CODEC]
+  --destination: [text, optional, EFFECTLOG_RESUME_DESTINATION]
   --json: [flag, optional, EFFECTLOG_RESUME_JSON]
+  --module: [text, optional, repeatable, EFFECTLOG_RESUME_MODULE]
   --store: [text, EFFECTLOG_STORE]
-  arguments: (task)
+  arguments: (task=...)
 retry:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --correlation: [text, optional, EFFECTLOG_RETRY_CORRELATION]
   --error: [text, optional, EFFECTLOG_RETRY_ERROR]
   --force: [flag, optional, EFFECTLOG_RETRY_FORCE]
@@ -143,6 +176,7 @@ retry:
   arguments: (*run_ids)
 runs:
   --before: [text, optional, EFFECTLOG_RUNS_BEFORE]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --correlation: [text, optional, EFFECTLOG_RUNS_CORRELATION]
   --error: [text, optional, EFFECTLOG_RUNS_ERROR]
   --json: [flag, optional, EFFECTLOG_RUNS_JSON]
@@ -157,16 +191,19 @@ runs:
   --until: [text, optional, EFFECTLOG_RUNS_UNTIL]
   --watch: [flag, optional, EFFECTLOG_RUNS_WATCH]
 schedules:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_SCHEDULES_JSON]
   --store: [text, EFFECTLOG_STORE]
 send:
   --by: [text, EFFECTLOG_SEND_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --evidence: [text, optional, EFFECTLOG_SEND_EVIDENCE]
   --json: [flag, optional, EFFECTLOG_SEND_JSON]
   --store: [text, EFFECTLOG_STORE]
   arguments: (run_id, key, value)
 show:
   --all: [flag, optional, EFFECTLOG_SHOW_ALL]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_SHOW_JSON]
   --module: [text, optional, repeatable, EFFECTLOG_SHOW_MODULE]
   --store: [text, EFFECTLOG_STORE]
@@ -174,6 +211,7 @@ show:
   --watch: [flag, optional, EFFECTLOG_SHOW_WATCH]
   arguments: (run_id)
 ui:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_UI_JSON]
   --port: [integer, optional, default 8787, EFFECTLOG_UI_PORT]
   --read-only: [flag, optional, EFFECTLOG_UI_READ_ONLY]
@@ -181,6 +219,7 @@ ui:
   --values: [flag, optional, EFFECTLOG_UI_VALUES]
 undo:
   --by: [text, EFFECTLOG_UNDO_BY]
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --correlation: [text, optional, EFFECTLOG_UNDO_CORRELATION]
   --error: [text, optional, EFFECTLOG_UNDO_ERROR]
   --json: [flag, optional, EFFECTLOG_UNDO_JSON]
@@ -194,10 +233,12 @@ undo:
   --until: [text, optional, EFFECTLOG_UNDO_UNTIL]
   arguments: (*run_ids)
 worker:
+  --codec: [text, optional, EFFECTLOG_CODEC]
   --concurrency: [integer, optional, default 100, EFFECTLOG_WORKER_CONCURRENCY]
   --drain: [number, optional, EFFECTLOG_WORKER_DRAIN]
   --health: [text, optional, EFFECTLOG_WORKER_HEALTH]
   --json: [flag, optional, EFFECTLOG_WORKER_JSON]
+  --keep-keys: [text, optional, EFFECTLOG_WORKER_KEEP_KEYS]
   --lease: [number, optional, default 30.0, EFFECTLOG_WORKER_LEASE]
   --log: [text, optional, EFFECTLOG_WORKER_LOG]
   --log-format: [text, json, optional, default text, EFFECTLOG_LOG_FORMAT]

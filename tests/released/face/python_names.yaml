@@ -27,6 +27,10 @@ effectlog.BlockingSignal:
 effectlog.Codec:
   is: [Protocol]
   programs write: decode(data, annotation=None); encode(value)
+effectlog.CodecUnavailable:
+  is: [DecodingError, EffectLogError, Exception]
+  made: (message='a key or a service is missing', /, **fields)
+  values: [damaged, path, type_name, unknown_tag]
 effectlog.ConfigurationError:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
@@ -44,7 +48,7 @@ effectlog.Destination:
   made: (name, *, key_field=None, max_key_length=None, key_pattern=None, retention=None, margin=datetime.timedelta(days=-1),
     settle=datetime.timedelta(seconds=2), failure_rule='replayed', after_5xx='resend', on_repeat='replays', source=None,
     checked_on=None, key_in='header', in_flight_wait=datetime.timedelta(seconds=2), account=None, look_up=None,
-    classify=..., existing=..., rate=None, concerns_all=...)
+    classify=..., existing=..., rate=None, concerns_all=..., pause_after=None)
   methods:
     check_operation_id: (operation_id='7d444840-9dc0-51d1-b245-5ffdce74fad2')
     from_json: (data)
@@ -86,26 +90,29 @@ effectlog.EffectLog:
     emit: async (event, payload, *, idempotency_key=None, correlation_id=None)
     enqueue: async (task, /, *args, **kwargs)
     enqueue_many: async (task, calls, idempotency_keys=None)
+    erase: async (run_ids=None, *, correlation_id=None, keep_keys=None)
     find_run: async (task, idempotency_key)
     get_run: async (run_id)
     list_doubts: async (*, destination=None, effect=None, before=None, limit=100, after=None)
-    list_limits: async ()
+    list_limits: async (*, unused=False)
     list_questions: async (*, limit=100, after=None)
     list_runs: async (*, limit=100, before=None, values=True, state=None, task=None, idempotency_key=None, correlation_id=None,
       parent_id=None, error=None, message=None, since=None, until=None)
     list_schedules: async ()
     open: async ()
     pause: async (task)
-    purge: async (older_than, state=None)
+    pause_destination: async (destination, *, by)
+    purge: async (older_than, state=None, *, keep_keys=None)
     reject: async (run_id, key, *, by, reason=None, question=None)
     resolve: async (run_id=None, effect_key=None, answer=None, *, operation_id=None, by, evidence=None, if_requests=None)
     resume: async (task)
+    resume_destination: async (destination)
     retry_runs: async (*, limit=None, before=None, force=False, state=None, task=None, idempotency_key=None, correlation_id=None,
       parent_id=None, error=None, message=None, since=None, until=None)
     run: async (task, /, *args, **kwargs)
     send: async (run_id, key, value, *, by, evidence=None)
     within: (transaction)
-    worker: (*, tasks=None, concurrency=100, name=None, retention=None, drain=None)
+    worker: (*, tasks=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
   values: [sync]
 effectlog.EffectLogControl:
   is: [BaseException]
@@ -131,6 +138,9 @@ effectlog.EncodingError:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
   values: [effect_key, path, type_name]
+effectlog.Erasure:
+  is: [dataclass]
+  made: (erased, skipped, left, missing, residue=None)
 effectlog.ErrorInfo:
   is: [dataclass]
   values: [message, traceback, type]
@@ -152,7 +162,7 @@ effectlog.LeaseLost:
   values: [run_id]
 effectlog.LimitRecord:
   is: [dataclass]
-  values: [burst, free_at, name, paused_until, per_second, queue_until]
+  values: [burst, down_since, free_at, name, paused_by, paused_until, per_second, queue_until]
 effectlog.MarkKind:
   is: [StrEnum]
   values: [ANSWER=answer, DOUBT=doubt, FACT=fact, OVER=over, QUESTION=question, RATE=rate, RESULT=result, SIGNAL=signal,
@@ -220,6 +230,10 @@ effectlog.RunNotFound:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)
   values: [idempotency_key, run_id, task]
+effectlog.RunPurged:
+  is: [RunNotFound, EffectLogError, Exception]
+  made: (message, /, **fields)
+  values: [idempotency_key, run_id, state, task]
 effectlog.RunRecord:
   is: [RunSummary, dataclass]
   values: [args, attempts, correlation_id, created_at, dead_letter, due_at, effects, error, finished_at, id, idempotency_key,
@@ -445,26 +459,29 @@ effectlog.log.SyncLog:
     emit: (event, payload, *, idempotency_key=None, correlation_id=None)
     enqueue: (task, /, *args, **kwargs)
     enqueue_many: (task, calls, idempotency_keys=None)
+    erase: (run_ids=None, *, correlation_id=None, keep_keys=None)
     find_run: (task, idempotency_key)
     get_run: (run_id)
     list_doubts: (*, destination=None, effect=None, before=None, limit=100, after=None)
-    list_limits: ()
+    list_limits: (*, unused=False)
     list_questions: (*, limit=100, after=None)
     list_runs: (*, limit=100, before=None, values=True, state=None, task=None, idempotency_key=None, correlation_id=None,
       parent_id=None, error=None, message=None, since=None, until=None)
     list_schedules: ()
     open: ()
     pause: (task)
-    purge: (older_than, state=None)
+    pause_destination: (destination, *, by)
+    purge: (older_than, state=None, *, keep_keys=None)
     reject: (run_id, key, *, by, reason=None, question=None)
     resolve: (run_id=None, effect_key=None, answer=None, *, operation_id=None, by, evidence=None, if_requests=None)
     resume: (task)
+    resume_destination: (destination)
     retry_runs: (*, limit=None, before=None, force=False, state=None, task=None, idempotency_key=None, correlation_id=None,
       parent_id=None, error=None, message=None, since=None, until=None)
     run: (task, /, *args, **kwargs)
     send: (run_id, key, value, *, by, evidence=None)
     within: (transaction)
-    worker: (*, tasks=None, concurrency=100, name=None, retention=None, drain=None)
+    worker: (*, tasks=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
 effectlog.operation_id: ()
 effectlog.runs.create.within.BlockingWithin:
   is: [Within]
@@ -511,6 +528,9 @@ effectlog.store.protocol.JoinsTransactions:
 effectlog.store.protocol.KeepsContext:
   is: [Protocol]
   programs write: keeps_context
+effectlog.store.protocol.KeepsKeys:
+  is: [Protocol]
+  programs write: async kept_keys(scopes, key); async waiters(run_ids); async wipe(); keeps_keys
 effectlog.store.protocol.ListsDoubts:
   is: [Protocol]
   programs write: async unsettled(limit, *, after=None, operation_id=None)
@@ -535,6 +555,9 @@ effectlog.store.protocol.Liveness:
 effectlog.store.protocol.OpensForReading:
   is: [Protocol]
   programs write: for_reading()
+effectlog.store.protocol.PausesDestinations:
+  is: [Protocol]
+  programs write: pauses_destinations
 effectlog.store.protocol.RemembersProof:
   is: [Protocol]
   programs write: async mark(); async set_mark(mark)
@@ -674,7 +697,7 @@ effectlog.testing.destinations.RequestSeen:
 effectlog.testing.destinations.send: (url, payload, *, key=None, timeout=10.0)
 effectlog.testing.run_matrix: async (task, *args, faults=('crash', 'stale owner', 'lost answer', 'destination down'),
   kill=False, setup=None, store=None, signals=None, around=..., codec=..., **kwargs)
-effectlog.ui.asgi: (log, authorize)
+effectlog.ui.asgi: (log, authorize, *, extra_actions=())
 effectlog.web.IdempotencyKey:
   is: [Depends, dataclass]
   made: (*, scope)

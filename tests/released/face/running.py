@@ -209,6 +209,9 @@ def calls(runs: dict[str, str], folder: Path) -> dict[str, tuple[str, ...]]:
         "demo": (),
         "show, no such run": ("1234",),
         "resolve, not in doubt": (runs["bought"], "pay:second bought", "--not-applied", *by),
+        "erase": (runs["bought"], "--yes"),
+        "pause --destination": ("face-slow", *by),
+        "resume --destination": ("face-slow",),
         "runs, no such option": ("--nonsense",),
         "runs, no such state": ("--state", "lost"),
     }

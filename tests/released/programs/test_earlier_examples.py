@@ -16,7 +16,7 @@ import pytest
 from support.released_builds import FIRST, ROOT, SECOND, THIRD, environment_of, failed_tests, laid_out
 from support.snippets import run_snippet, snippets
 
-from effectlog import EffectLog, durable_task, effect
+from effectlog import ConfigurationError, EffectLog, durable_task, effect
 from effectlog.testing import MovableClock
 from effectlog.testing.conformance import check_store
 
@@ -152,8 +152,9 @@ async def ship(parcel: str) -> str:
 
 
 @pytest.mark.slow
-async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker() -> None:
-    example = runpy.run_path(str(laid_out(SECOND, EXAMPLE) / EXAMPLE))
+@pytest.mark.parametrize("commit", [SECOND, THIRD])
+async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker(commit: str) -> None:
+    example = runpy.run_path(str(laid_out(commit, EXAMPLE) / EXAMPLE))
     shared, clock = [example["Database"]()], MovableClock()
 
     async def open_store() -> Store:
@@ -163,3 +164,11 @@ async def test_the_example_of_the_page_gives_every_guarantee_and_serves_a_worker
     async with EffectLog(example["DictStore"]([])) as log, log.worker():
         run = await log.enqueue(ship, "lamp")
         assert await run.result(10) == "lamp packed"
+        for option, call in {
+            "erase": lambda: log.erase([run.id]),
+            "keep_keys": lambda: log.purge(0, keep_keys=60),
+            "pause_destination": lambda: log.pause_destination("bank", by="ann"),
+        }.items():
+            with pytest.raises(ConfigurationError, match=option):
+                await call()
+        assert await log.purge(0) == 1
