@@ -385,7 +385,7 @@ def names_from(text: str) -> tuple[str, ...]:
 
 
 def _error_from(columns: Sequence[Any]) -> ErrorInfo | None:
-    return None if columns[0] is None else ErrorInfo(columns[0], columns[1], columns[2])
+    return None if columns[0] is None else ErrorInfo(columns[0], columns[1], columns[2] or "")
 
 
 def _error_columns(error: ErrorInfo | None) -> Columns:
