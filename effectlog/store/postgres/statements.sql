@@ -421,11 +421,31 @@ FROM pg_catalog.unnest($1::text[]) AS wanted(id) LEFT JOIN seen ON seen.id = wan
 -- name: forget_waits
 DELETE FROM {schema}.waits WHERE run_id = ANY($1::text[]);
 
+-- include: unwarned
+-- commit_ends locks a run after it has taken its snapshot, so it can miss a wait that commits in between.
+-- Moving the due time of a running run makes it differ from its owner's cache, and that statement gives up.
+-- The wait on a run that can't be moved now must stay flagged.
+running AS (
+    SELECT r.id FROM wanted
+    CROSS JOIN LATERAL (SELECT id, state FROM {schema}.runs WHERE id = wanted.awaited OFFSET 0) AS r
+    WHERE r.state = 'running'
+), warned AS (
+    UPDATE {schema}.runs SET due_at = due_at - 1e-6::float8 WHERE id = ANY(ARRAY(
+        SELECT id FROM {schema}.runs WHERE id = ANY(ARRAY(SELECT id FROM running)) FOR NO KEY UPDATE SKIP LOCKED))
+    RETURNING id
+), unwarned AS (
+    SELECT id FROM running EXCEPT SELECT id FROM warned
+)
+
 -- name: insert_wait
-INSERT INTO {schema}.waits (run_id, awaited, look) SELECT * FROM unnest($1::text[], $2::text[], $3::bigint[]);
+WITH wanted(run_id, awaited, look) AS (SELECT * FROM unnest($1::text[], $2::text[], $3::bigint[])), {unwarned}
+INSERT INTO {schema}.waits (run_id, awaited, look)
+SELECT run_id, awaited, CASE WHEN awaited IN (SELECT id FROM unwarned) THEN 1 ELSE look END FROM wanted;
 
 -- name: note_look
-UPDATE {schema}.waits SET look = 0 WHERE run_id = ANY($1::text[]) AND look > 0;
+WITH wanted AS (SELECT awaited FROM {schema}.waits WHERE run_id = ANY($1::text[]) AND look > 0), {unwarned}
+UPDATE {schema}.waits SET look = 0
+WHERE run_id = ANY($1::text[]) AND look > 0 AND awaited NOT IN (SELECT id FROM unwarned);
 
 -- name: note_end
 UPDATE {schema}.waits SET look = look + 1 WHERE awaited = ANY($1::text[]);
