@@ -325,6 +325,10 @@ class AttemptOver(EffectLogControl):
     """No more effects may start, because the task body has finished or the run was drained or released."""
 
 
+class WithoutCodec(AttemptOver):
+    """Replaces CodecUnavailable in a body, which could catch that and take another path."""
+
+
 class EffectHeld(EffectLogControl):
     """An effect waits for a decision or an approval; the run will be ``held``. Field: ``effect_key``."""
 

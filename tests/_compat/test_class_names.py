@@ -35,6 +35,7 @@ STORED = {
 """As 23a7a89 stores them."""
 ERRORS = {
     "effectlog.effects.transactional.OvertakenError",
+    "effectlog.errors.WithoutCodec",
     "effectlog.keys.seals.OtherSecretError",
     "effectlog.runs.patience.RunUnderWay",
 }

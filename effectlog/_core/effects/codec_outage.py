@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec import Codec, JsonCodec
-from effectlog.errors import AttemptOver, CodecUnavailable
+from effectlog.errors import CodecUnavailable, WithoutCodec
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,12 +18,6 @@ if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
 
 T = TypeVar("T")
-
-
-class WithoutCodec(AttemptOver):
-    """Replaces CodecUnavailable in a body, which could catch that and take another path."""
-
-
 UNAVAILABLE = (WithoutCodec, CodecUnavailable)
 
 

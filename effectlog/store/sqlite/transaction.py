@@ -189,7 +189,10 @@ class Batch(SqlBatch):
     async def purgeable(self, command: c.Purge, /, **conditions: Any) -> list[Any]:
         booted = None if self._clock.identity == WALL_CLOCK else self._clock.identity
         ended_by_boot = self._clock.boot() - command.older_than + _CLOCKS_DIFFER
-        statement = "purgeable" if command.run_ids is None else "purgeable_among"
+        statement = "purgeable_among"
+        if command.run_ids is None:
+            statement = "purgeable"
+            del conditions["only"]
         rows = await self.fetch(statement, **conditions, booted=booted, ended_by_boot=ended_by_boot)
         self._live.removed(row[0] for row in rows)
         return rows

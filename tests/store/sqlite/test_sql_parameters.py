@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from effectlog import RunState
+from effectlog.store import commands as c
 from effectlog.store.sql.statements import statements
 from effectlog.store.sqlite.database_file import let_time_pass
 from effectlog.store.sqlite.store import SqliteStore
@@ -79,6 +81,8 @@ async def test_every_statement_gets_just_the_parameters_that_it_names(
     assert not await store.keys_like("R-1", " ")  # As --key does.
     assert not await store.has_keys("gone")  # As doctor --module does.
     assert await store.oldest_resumable("gone", 1) == ([], 0)
+    assert not await store.waiters(["gone"])  # As erase does.
+    await store.apply([c.Purge(0.0, (RunState.SUCCEEDED,), 1)])  # The suite purges only its own runs.
     await store.close()
     let_time_pass(str(tmp_path / "strict.db"), 1.0)  # As crash_matrix does.
     unseen = {
