@@ -158,14 +158,15 @@ class Upkeep:
             async for _ in purge(self._runtime, self._retention, ENDED, self._keep_keys):
                 pass
 
-    async def _gone(self) -> list[str]:
+    async def _gone(self) -> frozenset[str]:
         """Return the dead or long-silent workers that own no runs. Runs on the engine's loop."""
         store = self._engine.store
-        owners = await store.owners()
-        idle = {row.owner: row for row in await store.workers() if row.owner not in owners}
-        dead = await store.liveness.dead(frozenset(idle) - {self._owner.id})
+        rows = await store.workers()
+        dead = await store.liveness.dead(frozenset(row.owner for row in rows) - {self._owner.id})
         old = store.clock.wall() - FORGOTTEN_AFTER
-        return [owner for owner, row in idle.items() if owner in dead or row.beat_at < old]
+        gone = dead | {row.owner for row in rows if row.beat_at < old}
+        # Read the owners last: a worker can claim until it dies, and its takeover needs the proof of death.
+        return gone.difference(await store.owners())
 
     async def _every(self, seconds: float, action: Callable[[], Awaitable[None]]) -> None:
         while True:

@@ -7,6 +7,7 @@ import asyncio
 import os
 import signal
 import sqlite3
+import threading
 import time
 from collections import Counter
 from contextlib import AsyncExitStack, closing
@@ -22,7 +23,8 @@ from support.worker_processes import completed
 from worker_app import once, quick, slow, stays_once, two
 
 from effectlog import AttemptOutcome, EffectLog, RunState
-from effectlog._core.worker import takeover
+from effectlog._core.worker import maintenance, takeover
+from effectlog._core.worker.claim_loop import ClaimLoop
 from effectlog._tools.doctor.examination import examine, workers_of
 from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.store.protocol import RunFilter
@@ -96,6 +98,40 @@ async def test_a_killed_worker_is_forgotten_after_a_takeover_that_ends_late(
         assert await run.result() == "a:2"
         while [row.pid for row in await engine.read(engine.store.workers())] != [os.getpid()]:
             await asyncio.sleep(0.01)
+
+
+async def test_a_worker_that_claims_and_dies_during_a_cleanup_is_still_known_to_be_dead(
+    field: Field, log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    engine, doomed = log.run_service.engine, field.worker()
+    while not await engine.read(engine.store.workers()):
+        await asyncio.sleep(0.01)
+    asks, killed, cleaned = threading.Event(), threading.Event(), asyncio.Event()
+    dead, claim_round = engine.store.liveness.dead, ClaimLoop._round
+
+    async def dead_after_the_kill(owners: frozenset[str]) -> frozenset[str]:
+        asks.set()
+        assert await asyncio.to_thread(killed.wait, 20)
+        return await dead(owners)
+
+    async def forget(*arguments: Any) -> None:
+        await takeover.forget_owners(*arguments)
+        cleaned.set()
+
+    async def round_after_the_cleanup(self: ClaimLoop) -> float:
+        await cleaned.wait()
+        return await claim_round(self)
+
+    monkeypatch.setattr(engine.store.liveness, "dead", dead_after_the_kill)
+    monkeypatch.setattr(maintenance, "forget_owners", forget)
+    monkeypatch.setattr(ClaimLoop, "_round", round_after_the_cleanup)
+    async with log.worker(), EffectLog(field.db) as caller:
+        assert await asyncio.to_thread(asks.wait, 20)
+        run = await caller.enqueue(stays_once, "a")
+        await completed(run, 1)
+        await asyncio.to_thread(doomed.kill)
+        killed.set()
+        assert await run.result(10) == "a:2"  # Without the proof of death, it waits 30 s for the lease.
 
 
 def _stop_outside_transactions(field: Field, process: Process) -> None:
