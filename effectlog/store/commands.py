@@ -65,6 +65,7 @@ class Claim(Struct, frozen=True):
     """Lease up to ``limit`` due runs (or only ``run_id``) for ``lease`` seconds, within concurrency limits.
 
     A claim takes at most one run that has crashed ``SUSPECT_CRASHES`` times, and only if ``suspects`` is set.
+    A store may skip the runs that were due before ``due_from``, unless their task has a concurrency limit.
     """
 
     owner: str
@@ -74,6 +75,7 @@ class Claim(Struct, frozen=True):
     limit: int
     suspects: bool = True
     run_id: str | None = None
+    due_from: float = float("-inf")
 
 
 SUSPECT_CRASHES = 2

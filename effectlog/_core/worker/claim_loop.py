@@ -3,6 +3,7 @@
 The claim loop runs on the worker's event loop. It polls when the store changes, when a run becomes due, and
 at short intervals. It never claims more than the worker's capacity, and every claimed run is executed.
 An enqueue on the same event loop may send the claim itself. Only one claim is in flight at a time.
+If the store has a lookout, that decides when to poll and when to check other owners.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from effectlog._core.worker.execute_attempt import task_limits
 from effectlog._core.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.protocol import Concurrent
+from effectlog.store.protocol import Claimant, Concurrent, TakesTurns
 from effectlog.store.rules.claims import limited_names
 
 if TYPE_CHECKING:
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
     from effectlog._core.engine.engine import Runtime
     from effectlog._core.worker.execute_attempt import RunningAttempts
     from effectlog._core.worker.takeover import Abandoned
+    from effectlog.store.protocol import Due
     from effectlog.store.rows import StoredRun
 
 logger = logging.getLogger("effectlog")
@@ -57,7 +59,7 @@ class _Sent(NamedTuple):
 
     outcomes: asyncio.Future[list[c.Outcome]]
     tasks: Mapping[str, TaskSpec]
-    limit: int
+    claim: c.Claim
     at: float
 
 
@@ -106,15 +108,24 @@ class ClaimLoop:
         self._owners: dict[str, str] = {}
         self._unforgotten: dict[str, str] = {}
         """Dead owners whose takeover is unfinished. The store stops naming them when it ends."""
-        self._owners_changed = True
+        self._owners_changed = self._alarmed = True
         self._owners_at = self._leases_at = self._claim_at = 0.0
         self._lapse_at = math.inf
         self._wake_at = 0.0
         """When to next check the runs that await other runs."""
         self._takeovers = Takeovers(runtime.engine, self.look_around)
-        runtime.engine.changes.listen(self.poke)
-        runtime.engine.changes.listen(self.look_around, others=True)
+        self._lookout = None
+        if isinstance(runtime.store, TakesTurns):
+            owner = executor.owner
+            self._lookout = runtime.store.lookout(
+                Claimant(owner.id, owner.lease, tasks, self._rouse, self._alarm)
+            )
+        else:
+            runtime.engine.changes.listen(self.poke)
+            runtime.engine.changes.listen(self.look_around, others=True)
         self._running = self._loop.create_task(self._run())
+        if (lookout := self._lookout) is not None:
+            self._running.add_done_callback(lambda _: lookout.close())
         runtime.engine.workers.add(self)
 
     @property
@@ -157,8 +168,23 @@ class ClaimLoop:
         self._plenty = self._plenty or due
         if not self._poked:
             self._poked = True
+            self._rouse()
+
+    def _rouse(self, due: bool = False) -> None:
+        """Start a round, which asks the store nothing unless it is time to or a run is ``due``."""
+        if due:
+            self.poke(due)
+        else:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._wake.set)
+
+    def _alarm(self) -> None:
+        self._alarmed = True
+        self._rouse()
+
+    @property
+    def _look_at(self) -> float:
+        return math.inf if self._lookout is None else self._lookout.look_at
 
     async def _run(self) -> None:
         name = self._executor.owner.name
@@ -195,14 +221,21 @@ class ClaimLoop:
             self._claim_at = 0.0  # A claim stays due even if this round fails.
         taken_over = await self._take_over(tasks)
         created, tick_at = await self._tick(tasks)
-        if created or taken_over or time.monotonic() >= self._claim_at:
+        if created or taken_over or time.monotonic() >= min(self._claim_at, self._look_at):
             self._claim_at = 0.0
             next_in = await self._claim(tasks)
             self._claim_at = time.monotonic() + min(IDLE_INTERVAL, next_in)
-        next_look = self._owners_at + LIVENESS_INTERVAL if self._watching else self._leases_at
-        return min(next_look, self._leases_at, self._claim_at, tick_at) - time.monotonic()
+        next_at = min(self._claim_at, self._look_at, tick_at)
+        if self._alert:
+            owners_at = self._owners_at + LIVENESS_INTERVAL if self._watching else math.inf
+            next_at = min(next_at, owners_at, self._leases_at)
+        return next_at - time.monotonic()
 
     # --- others' runs --------------------------------------------------------------------------
+
+    @property
+    def _alert(self) -> bool:
+        return self._lookout is None or self._lookout.alert or self._alarmed
 
     @property
     def _watching(self) -> bool:
@@ -210,8 +243,10 @@ class ClaimLoop:
         return self._owners_changed or any(owner != self._executor.owner.id for owner in self._owners)
 
     async def _take_over(self, tasks: Mapping[str, TaskSpec]) -> bool:
+        if not self._alert:
+            return False
         now = time.monotonic()
-        leases_due = now >= self._leases_at
+        leases_due, self._alarmed = self._alarmed or now >= self._leases_at, False
         if not leases_due and not (self._watching and now >= self._owners_at + LIVENESS_INTERVAL):
             return False
         self._owners_at = now
@@ -258,22 +293,15 @@ class ClaimLoop:
 
     async def _claim(self, tasks: Mapping[str, TaskSpec]) -> float:
         """Claim while runs are due and the worker has capacity. Return the seconds until more are due."""
-        names = list(tasks)
-        next_in = IDLE_INTERVAL
+        next_in, lookout = IDLE_INTERVAL, self._lookout
         while not self._stopping.is_set():
             await self._await_claim()
-            wakes = time.monotonic() >= self._wake_at
-            polls = wakes or not self._plenty
-            if polls and (wakes or self._executor.room(self._concurrency) > 0):
-                due = await self._engine.read(
-                    self._engine.outage.tracked_quick(self._engine.store.due, names)
-                )
+            full = self._executor.room(self._concurrency) <= 0
+            # A full worker that others rely on has to tell them of the runs that it leaves.
+            polls = (lookout is not None and lookout.ready) if full else not self._plenty
+            if polls := polls or time.monotonic() >= min(self._wake_at, self._look_at):
+                due = await self._poll(list(tasks))
                 next_in = IDLE_INTERVAL if due.next_in is None else due.next_in
-                if wakes:
-                    self._wake_at = time.monotonic() + IDLE_INTERVAL
-                    if await wake_parents(self._engine, due.to_wake):
-                        self._wake_at = 0.0  # More runs may need waking.
-                        continue
                 if not due.now:
                     break
             if self._sent is not None:  # An enqueue has sent a claim meanwhile.
@@ -284,14 +312,35 @@ class ClaimLoop:
             outcomes = self._send(claim, tasks)
             await self._await_claim()
             # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
-            if polls and not _runs_of(outcomes.result()):
+            if not (runs := _runs_of(outcomes.result())) and polls:
                 break
             if not self._plenty:
-                next_in = _NEXT_LOOK  # Start the claimed runs now rather than after another poll.
+                # Only a claim of new runs surely leaves none behind. The lookout hears of later ones.
+                complete = lookout is not None and {run.row.attempt for run in runs} == {1}
+                next_in = IDLE_INTERVAL if complete else _NEXT_LOOK  # Start the claimed runs before a poll.
                 break
+        if lookout is not None and self._executor.room(self._concurrency) > 0:
+            lookout.set_ready(True)
         self.looked_at = self._engine.store.clock.wall()
         self.looked.set()
         return next_in
+
+    async def _poll(self, names: list[str]) -> Due:
+        """Ask whether runs are due. When it is time, first wake the runs whose awaited runs have ended."""
+        read = (self._lookout or self._engine.store).due
+        while True:
+            wakes = self._lookout is not None or time.monotonic() >= self._wake_at
+            if wakes:
+                self._wake_at = time.monotonic() + IDLE_INTERVAL
+            due = await self._engine.read(self._engine.outage.tracked_quick(read, names))
+            if not wakes or self._stopping.is_set() or not await wake_parents(self._engine, due.to_wake):
+                break
+            self._wake_at = 0.0  # More runs may need waking.
+        if not due.now:
+            self._plenty = self._plenty and self._poked
+        elif self._lookout is not None and self._executor.room(self._concurrency) <= 0:
+            self._lookout.set_ready(False)
+        return due
 
     def _executed(self, _: object) -> None:
         self._wake_at = 0.0  # Another run may await this run, or this run may now await others.
@@ -329,12 +378,13 @@ class ClaimLoop:
             if not (tasks := {name: one for name, one in tasks.items() if one.name not in left}):
                 return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect
-        return c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects)
+        due_from = -math.inf if self._lookout is None else self._lookout.due_from
+        return c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects, None, due_from)
 
     def _send(self, claim: c.Claim, tasks: Mapping[str, TaskSpec]) -> asyncio.Future[list[c.Outcome]]:
         at = time.monotonic()
         outcomes = self._engine.submit(claim)
-        self._sent = _Sent(outcomes, tasks, claim.limit, at)
+        self._sent = _Sent(outcomes, tasks, claim, at)
         outcomes.add_done_callback(self._start_claimed, context=self._context)
         return outcomes
 
@@ -358,7 +408,9 @@ class ClaimLoop:
             self.poke()
         else:
             self._shares = len(runs) <= 1
-            self._plenty = len(runs) == sent.limit
+            self._plenty = len(runs) == sent.claim.limit
+            if self._lookout is not None:
+                self._lookout.claimed(sent.claim, len(runs))
 
     async def _await_claim(self) -> None:
         """Wait until the runs of the claim in flight have started. Raise the error of a failed claim."""

@@ -14,6 +14,7 @@ from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.postgres.commits import Stalled, has_standby, reports_stored_state
 from effectlog.store.postgres.connection import LOCK_TIMEOUT, is_unstorable, sqlstate
+from effectlog.store.postgres.news import ANYTHING, Announcer, News
 from effectlog.store.postgres.optimistic_commit import Decided, KnownRuns
 from effectlog.store.postgres.transaction import (
     Batch,
@@ -26,7 +27,7 @@ from effectlog.store.postgres.transaction import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Mapping, Sequence
 
     from effectlog.store.postgres.commits import Transactions, TransactionState
     from effectlog.store.postgres.connection import Connection, Pool, ServerClock
@@ -57,9 +58,9 @@ class Applier:
         schema: str,
         name: str,
         clock: ServerClock,
-        freed: Callable[[], None],
+        announcer: Announcer,
     ) -> None:
-        """``clock`` receives the server's time. ``freed`` is called after stalled locks are cleared."""
+        """``clock`` receives the server's time."""
         self._commits = commits
         self._users = users
         self._beats = beats
@@ -69,7 +70,7 @@ class Applier:
         self._name = name
         self._clock = clock
         self.known = KnownRuns(clock.wall)
-        self._freed = freed
+        self._announcer = announcer
         self._stalled = Stalled(commits)
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
@@ -124,7 +125,7 @@ class Applier:
     async def free_skipped_runs(self) -> None:
         """End stalled transactions after an empty claim, since they may be locking the due runs."""
         if await self._stalled.end_in_the_way(self._users):
-            self._freed()
+            self._announcer.announce([ANYTHING])
 
     async def _wait_for(self, aside: SetAside, waited: float) -> None:
         """Wait briefly because every command is blocked. Raise StoreError once the timeout has passed."""
@@ -183,12 +184,12 @@ class Applier:
         empty = any(isinstance(outcome, c.Claimed) and not outcome.runs for outcome in outcomes)
         return empty and self._stalled.search_due
 
-    def committed(self, working_set: WorkingSet | None, *, news: bool) -> None:
+    def committed(self, working_set: WorkingSet | None, *, news: News) -> None:
         """Cache the committed rows, and notify other processes if there is ``news`` for them."""
         if working_set is not None:
             self.known.keep(working_set)
-        if news and (session := self._liveness.session) is not None:
-            session.announce()
+        if news:
+            self._announcer.announce(news)
 
     def _may_start(self) -> bool:
         """Whether this process may claim runs and start effects. Without its session it may look dead."""

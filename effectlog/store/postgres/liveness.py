@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import contextvars
 import logging
 import os
 import random
+import re
 import secrets
 import sys
 import time
@@ -23,10 +25,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreError
-from effectlog.store.postgres.connection import abandon, is_lost, time_limit
+from effectlog.store.postgres.connection import IDLE_LIFETIME, abandon, is_lost, time_limit
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Awaitable, Callable, Iterable, Mapping
     from weakref import WeakSet
 
     from effectlog.store.postgres.connection import Connection
@@ -35,9 +37,9 @@ logger = logging.getLogger("effectlog")
 T = TypeVar("T")
 
 # --- The liveness session -----------------------------------------------------------------------------------
-# While the store is open, the session is pinged regularly and reconnects with backoff. After connecting, the
-# session retakes the owners' advisory locks before it reports ``up``. While ``up`` is true, this process is
-# known to have held its locks within the last few seconds.
+# The session begins with the process's first owner or waiter, is pinged regularly and reconnects with
+# backoff. After connecting, the session retakes the owners' advisory locks before it reports ``up``. While
+# ``up`` is true, this process is known to have held its locks within the last few seconds.
 
 PING = 1.0
 """Seconds between pings, far below the grace period. A ping times out after twice this interval."""
@@ -49,16 +51,15 @@ _sessions: WeakSet[Session] = abandoned_in_child(methodcaller("abandon_in_child"
 
 
 class Session:
-    """Keeps one connection open, and exchanges change notifications with other processes over it.
+    """Keeps one connection open, and receives the notifications of other processes over it.
 
     Args:
         connect: opens a connection.
         channel: the LISTEN/NOTIFY channel.
-        token: identifies this process in notifications, so that it can ignore its own.
-        notify: the SQL statement that sends a notification.
+        needed: whether the process has owners. If not, the session ends a minute after the last ``start``.
         on_open: called with each new connection before the session reports ``up``.
         on_loss: called when an established connection breaks or stops responding.
-        on_news: called on a notification, and after connecting in case notifications were missed.
+        on_news: called with each payload, and with "" after connecting in case notifications were missed.
         described: formats an error for the log, with the server's address and without the password.
     """
 
@@ -67,27 +68,26 @@ class Session:
         connect: Callable[[], Awaitable[Connection]],
         *,
         channel: str,
-        token: str,
-        notify: str,
+        needed: Callable[[], bool],
         on_open: Callable[[Connection], Awaitable[None]],
         on_loss: Callable[[], None],
-        on_news: Callable[[], None],
+        on_news: Callable[[str], None],
         described: Callable[[BaseException], str],
     ) -> None:
         self._connect = connect
         self._channel = channel
-        self._token = token
-        self._notify = notify
+        self._needed = needed
+        self._keep_until = 0.0
         self._on_open = on_open
         self._on_loss = on_loss
         self._on_news = on_news
         self._outage = _Outage(described)
         self._connection: Connection | None = None
         self._task: asyncio.Task[None] | None = None
+        self._context = contextvars.copy_context()  # Keeps the pings out of the first user's traces.
         self._using = asyncio.Lock()
         self._up = asyncio.Event()
         self._wake = asyncio.Event()
-        self._pending = False
         self.attempts = self.opened = 0
         """How many times the session tried to connect, and how many times it succeeded."""
         _sessions.add(self)
@@ -99,13 +99,19 @@ class Session:
 
     async def wait_up(self, seconds: float) -> bool:
         """Wait at most ``seconds`` for the session to be up, and return whether it is."""
+        self.start()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._up.wait()
         return self.up
 
     def start(self) -> None:
-        self._task = asyncio.ensure_future(self._keep())
+        self._keep_until = time.monotonic() + IDLE_LIFETIME
+        if self._task is None or self._task.done():
+            self._task = asyncio.get_running_loop().create_task(self._keep(), context=self._context.copy())
+
+    def _is_wanted(self) -> bool:
+        return self._needed() or time.monotonic() < self._keep_until
 
     async def close(self) -> None:
         task, self._task = self._task, None
@@ -122,12 +128,6 @@ class Session:
             with contextlib.suppress(OSError):
                 os.close(socket.fileno())
 
-    def announce(self) -> None:
-        """Queue a change notification to other processes. It may be lost in an outage. Thread-safe."""
-        if not self._pending and (task := self._task) is not None:
-            self._pending = True
-            task.get_loop().call_soon_threadsafe(self._wake.set)
-
     async def run(self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
         """Run a short operation on the connection. Raise ConnectionError if the session is down."""
         async with self._using:
@@ -139,7 +139,7 @@ class Session:
 
     async def _keep(self) -> None:
         pause = _FIRST_PAUSE
-        while True:
+        while self._is_wanted():
             try:
                 await self._open()
                 pause = _FIRST_PAUSE
@@ -162,23 +162,19 @@ class Session:
             await self._on_open(connection)
         self._up.set()
         self._outage.ends()
-        self._on_news()  # Notifications may have been missed while disconnected.
+        self._on_news("")  # Notifications may have been missed while disconnected.
 
     async def _watch(self) -> None:
-        while True:
+        while self._is_wanted():
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(PING):
                     await self._wake.wait()
             self._wake.clear()
-            pending, self._pending = self._pending, False
             try:
-                await self.run(self._send_notification if pending else _ping, limit=PING * 2)
+                await self.run(_ping)
             except Exception:
                 self._on_loss()
                 raise
-
-    async def _send_notification(self, connection: Connection) -> None:
-        await connection.fetch(self._notify, self._channel, self._token)
 
     def _drop_connection(self) -> None:
         self._up.clear()
@@ -190,9 +186,8 @@ class Session:
         self._up.clear()
         self._wake.set()
 
-    def _on_notification(self, _connection: object, _pid: int, _channel: str, payload: object) -> None:
-        if payload != self._token:
-            self._on_news()
+    def _on_notification(self, _connection: object, _pid: int, _channel: str, payload: str) -> None:
+        self._on_news(payload)
 
 
 class _Outage:
@@ -232,7 +227,7 @@ async def _ping(connection: Connection) -> None:
 
 _WAIT_UP = 5.0
 _LOOK_AGAIN = 0.2
-"""Seconds to cache the result of a liveness check, because every worker checks constantly."""
+"""Seconds to cache the result of a liveness check, because a worker on alert checks constantly."""
 _HIDDEN = "?"
 _OVER = frozenset("ZX")
 
@@ -261,8 +256,9 @@ class PostgresLiveness:
         self._taken: dict[str, int] = {}
         """Maps each owner whose lock the current session holds to the key of that lock."""
         self._free_since: dict[tuple[str, float], float] = {}
-        self._neighbours: dict[str, tuple[int, str]] = {}
+        self._processes: dict[str, tuple[int, str]] = {}
         """The processes of other owners on this host, whose exit can be detected without a query."""
+        self.neighbours = Neighbours()
         self._last_look = (0.0, frozenset[str](), frozenset[str]())
         self._last_session: tuple[int, float] | None = None
         self.session: Session | None = None
@@ -328,13 +324,14 @@ class PostgresLiveness:
         if owner in self._taken:
             return
         key = secrets.randbits(63)
-        await connection.fetch(self._sql["hold_owner"], key)
+        await connection.fetch(self._sql["hold_owner"], key, f"{_greeting()}{os.getpid()}")
         await connection.fetch(self._sql["save_owner"], owner, key, *_this_process())
         self._taken[owner] = key
 
     def close(self) -> None:
         """Forget the closed session and its owners. Their remaining leases are left to expire."""
         self.session = None
+        self.neighbours = Neighbours()
         self._held.clear()
         self._taken.clear()
 
@@ -357,14 +354,14 @@ class PostgresLiveness:
 
     def _has_ended(self, owners: frozenset[str]) -> bool:
         """Whether any of these owners ran on this host and has exited, so that its lock will be free."""
-        asked = (self._neighbours[owner] for owner in owners if owner in self._neighbours)
+        asked = (self._processes[owner] for owner in owners if owner in self._processes)
         return any(process_start(pid) not in (start, _HIDDEN) for pid, start in asked)
 
     async def _look(self, others: frozenset[str]) -> frozenset[str]:
         found = await self._read("look_at_owners", sorted(others))
         now = time.monotonic()
         here = _this_process()[0]
-        self._neighbours = {row[0]: (row[2], row[3]) for row in found if here and row[1] == here}
+        self._processes = {row[0]: (row[2], row[3]) for row in found if here and row[1] == here}
         rows = [row for row in found if row[5]]
         free = {(row[0], row[4]): self._free_since.get((row[0], row[4]), now) for row in rows}
         self._free_since = {
@@ -386,13 +383,55 @@ class PostgresLiveness:
             await self._write("forget_owner", owner)
 
 
+# --- Processes on this host ---------------------------------------------------------------------------------
+
+EXIT_INTERVAL = 0.025
+"""Seconds between checks of whether the other owners' processes on this host still exist."""
+_PID = re.compile(r"[1-9][0-9]{0,7}")
+
+
+class Neighbours:
+    """Calls its listeners when an owner's process on this host exits. That costs the server nothing."""
+
+    def __init__(self) -> None:
+        self.listeners: set[Callable[[], None]] = set()
+        self._pids: set[int] = set()
+
+    def greeted(self, payload: str) -> bool:
+        """Whether the notification is a new owner's. If so, watch its process."""
+        if payload.startswith(_greeting()):
+            self.watch([payload.removeprefix(_greeting())])
+        return payload.startswith("@")
+
+    def watch(self, pids: Iterable[str]) -> None:
+        others = {int(pid) for pid in pids if _PID.fullmatch(pid)} - {os.getpid()}
+        if others and self.listeners and this_host():
+            if not self._pids:
+                asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
+            self._pids |= others
+
+    def _check(self) -> None:
+        # The link is much cheaper to read than the status, but only for the same user's processes.
+        unsure = [pid for pid in self._pids if not os.access(f"/proc/{pid}/root", os.F_OK)]
+        gone = {pid for pid in unsure if process_start(pid) is None}
+        self._pids = self._pids - gone if self.listeners else set()
+        if self._pids:
+            asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
+        for listener in self.listeners.copy() if gone else ():
+            listener()
+
+
+def _greeting() -> str:
+    return f"@{this_host()}:"
+
+
 def _this_process() -> tuple[str, int, str]:
     pid = os.getpid()
-    return _host(), pid, process_start(pid) or ""
+    return this_host(), pid, process_start(pid) or ""
 
 
 @cache
-def _host() -> str:
+def this_host() -> str:
     """Return an id for this boot and pid namespace, within which pids are comparable; empty if unknown."""
     try:
         boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()

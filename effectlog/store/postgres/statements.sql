@@ -90,15 +90,14 @@ FROM unnest($1::float8[], $2::text[], $3::text[], $4::text[], $5::text[], $6::te
      AS ended(ended_at, outcome, error_type, error_message, error_traceback, run_id, number)
 WHERE a.run_id = ended.run_id AND a.number = ended.number
 
--- include: own_lock
--- Finds the advisory lock of owner o. Any connected role could take that lock, so it counts only if the
+-- include: has_lock
+-- Whether owner o holds its advisory lock. Any connected role could take that lock, so it counts only if the
 -- holder is allowed to write effectlog's tables.
-SELECT 1 FROM pg_catalog.pg_locks AS l
-WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
-  AND l.database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())
-  AND l.classid::bigint = (o.lock_key >> 32) & 4294967295
-  AND l.objid::bigint = o.lock_key & 4294967295
-  AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_stat_get_activity(l.pid) AS a WHERE {is_stranger})
+o.lock_key = ANY(ARRAY(
+    SELECT (l.classid::bigint << 32) | l.objid::bigint FROM pg_catalog.pg_locks AS l
+    WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
+      AND l.database = (SELECT oid FROM pg_catalog.pg_database WHERE datname = pg_catalog.current_database())
+      AND NOT EXISTS (SELECT 1 FROM pg_catalog.pg_stat_get_activity(l.pid) AS a WHERE {is_stranger})))
 
 -- include: is_stranger
 -- True if neither the session's role nor any role it can assume may write effectlog's tables. The session's
@@ -688,6 +687,7 @@ FROM clock LEFT JOIN LATERAL (
     SELECT found.* FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
         SELECT * FROM {schema}.runs
         WHERE state IN ('pending', 'waiting', 'held') AND task = wanted.task AND due_at <= clock.now AND crashes < 2
+          AND due_at >= $4::float8
         ORDER BY due_at, seq LIMIT $2::bigint FOR UPDATE SKIP LOCKED
     ) AS found
     UNION ALL
@@ -881,22 +881,49 @@ WHERE r.state IS NULL OR (r.state <> 'pending' AND r.state <> 'running' AND r.st
 -- name: read_states
 SELECT id, state FROM {schema}.runs WHERE id = ANY($1::text[]);
 
--- name: next_due
+-- include: due_runs
 -- Uses min(), which an index can serve. With EXISTS, the server scans the whole table when no run is due.
-SELECT pg_catalog.bool_or(first_due_at <= now.at), pg_catalog.min(next_due_at - now.at),
-       ARRAY(SELECT DISTINCT run_id FROM {schema}.waits WHERE look > 0 LIMIT $2::bigint)
-FROM (SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8 AS at) AS now
-CROSS JOIN LATERAL (
-    SELECT least((SELECT pg_catalog.min(due_at) FROM {schema}.runs
-                  WHERE state IN ('pending', 'waiting', 'held') AND crashes < 2 AND task = wanted.task),
-                 (SELECT pg_catalog.min(due_at) FROM {schema}.runs
-                  WHERE state IN ('pending', 'waiting', 'held') AND crashes >= 2 AND task = wanted.task)) AS first_due_at,
+-- Under an old snapshot the index keeps every run that has ended since, and $3 skips those. Subqueries hide
+-- the parameters from the planner, or it would plan each call anew, which costs more than executing it.
+WITH now AS MATERIALIZED (SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8 AS at)
+SELECT coalesce(pg_catalog.array_agg(task) FILTER (WHERE first_due_at <= now.at), '{}'),
+       pg_catalog.min(next_due_at - now.at),
+       ARRAY(SELECT DISTINCT run_id FROM {schema}.waits WHERE look > 0 LIMIT (SELECT $2::bigint)),
+       coalesce(pg_catalog.min(first_due_at), 'Infinity'), (SELECT at FROM now) AS at,
+       pg_catalog.pg_relation_size('{schema}.runs') + pg_catalog.pg_relation_size('{schema}.waits') + 70000
+FROM now CROSS JOIN LATERAL (
+    SELECT task,
            least((SELECT pg_catalog.min(due_at) FROM {schema}.runs
-                  WHERE state IN ('pending', 'waiting', 'held') AND crashes < 2 AND task = wanted.task AND due_at > now.at),
+                  WHERE {awaits_claim} AND crashes < 2 AND due_at >= (SELECT $3::float8)),
                  (SELECT pg_catalog.min(due_at) FROM {schema}.runs
-                  WHERE state IN ('pending', 'waiting', 'held') AND crashes >= 2 AND task = wanted.task AND due_at > now.at)) AS next_due_at
-    FROM pg_catalog.unnest($1::text[]) AS wanted(task)
-) AS each_task;
+                  WHERE {awaits_claim} AND crashes >= 2)) AS first_due_at,
+           least((SELECT pg_catalog.min(due_at) FROM {schema}.runs
+                  WHERE {awaits_claim} AND crashes < 2 AND due_at > now.at),
+                 (SELECT pg_catalog.min(due_at) FROM {schema}.runs
+                  WHERE {awaits_claim} AND crashes >= 2 AND due_at > now.at)) AS next_due_at
+    FROM pg_catalog.unnest((SELECT $1::text[])) AS wanted(task) OFFSET 0
+) AS each_task
+
+-- include: awaits_claim
+state IN ('pending', 'waiting', 'held') AND task = wanted.task
+
+-- name: next_due
+{due_runs};
+
+-- name: survey
+-- Adds the seconds until the first lease expires, whether a run's owner has lost its lock, the processes of
+-- the owners on the host $4, and the number of workers.
+WITH leases AS MATERIALIZED (
+    SELECT owner, pg_catalog.min(lease_expires) FILTER (WHERE lease_clock = 'server') AS expires
+    FROM {schema}.runs WHERE state = 'running' GROUP BY owner
+), seen AS MATERIALIZED (SELECT o.*, {has_lock} AS locked FROM {schema}.owners AS o)
+SELECT due.*, coalesce((SELECT pg_catalog.min(expires) FROM leases) - due.at, 'Infinity'),
+       EXISTS (SELECT 1 FROM seen JOIN leases USING (owner) WHERE NOT locked),
+       ARRAY(SELECT pid::text FROM seen WHERE locked AND host = (SELECT $4::text)),
+       (SELECT pg_catalog.count(*) FROM {schema}.workers WHERE beat_at > due.at - 30)
+FROM (
+    {due_runs}
+) AS due;
 
 -- name: load_owners
 SELECT DISTINCT owner, lease_clock FROM {schema}.runs WHERE state = 'running';
@@ -1208,7 +1235,7 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
 ORDER BY asked.task;
 
 -- name: hold_owner
-SELECT pg_catalog.pg_advisory_lock($1::bigint);
+SELECT pg_catalog.pg_advisory_lock($1::bigint), pg_catalog.pg_notify('{schema}', $2::text);
 
 -- name: drop_owner
 SELECT pg_catalog.pg_advisory_unlock($1::bigint);
@@ -1250,16 +1277,12 @@ DELETE FROM {schema}.owners WHERE owner = $1::text RETURNING 1;
 
 -- name: look_at_owners
 SELECT o.owner, o.host, o.pid, o.process_start, o.held_at,
-       o.server_start = extract(epoch FROM pg_catalog.pg_postmaster_start_time())::float8 AND NOT EXISTS (
-           {own_lock}
-       ) AS free
+       o.server_start = extract(epoch FROM pg_catalog.pg_postmaster_start_time())::float8 AND NOT {has_lock} AS free
 FROM {schema}.owners AS o WHERE o.owner = ANY($1::text[]);
 
 -- name: workers_without_session
 SELECT o.owner FROM {schema}.owners AS o JOIN {schema}.workers AS w ON w.owner = o.owner
-WHERE NOT EXISTS (
-    {own_lock}
-);
+WHERE NOT {has_lock};
 
 -- name: lock_owners
 -- Returns the owners that hold their liveness lock. Any other owner must update its row before it resumes, so
@@ -1267,9 +1290,24 @@ WHERE NOT EXISTS (
 WITH asked AS MATERIALIZED (
     SELECT owner, lock_key FROM {schema}.owners WHERE owner = ANY($1::text[]) ORDER BY owner FOR SHARE
 )
-SELECT o.owner FROM asked AS o WHERE EXISTS (
-    {own_lock}
-);
+SELECT o.owner FROM asked AS o WHERE {has_lock};
+
+-- name: show_ready
+SELECT CASE WHEN $2::boolean THEN pg_catalog.pg_try_advisory_lock(key) ELSE pg_catalog.pg_advisory_unlock(key) END
+FROM pg_catalog.hashtextextended($1::text, 0) AS key;
+
+-- name: notify_in_turn
+-- Appends to each payload a ready worker for each of its runs, and a deputy. The sender's own workers ($4)
+-- come first, because they are claiming already.
+SELECT pg_catalog.pg_notify($1::text, pg_catalog.array_to_string(hint.payload || ARRAY(
+    SELECT w.owner FROM {schema}.workers AS w
+    WHERE hint.task = ANY(w.tasks) AND w.beat_at > extract(epoch FROM pg_catalog.now())::float8 - 30
+      AND (w.owner = ANY(own.owners)
+           OR NOT pg_catalog.pg_try_advisory_xact_lock_shared(pg_catalog.hashtextextended(w.owner, 0)))
+    ORDER BY w.owner = ANY(own.owners) DESC, pg_catalog.random()
+    LIMIT pg_catalog.split_part(hint.payload, ' ', 4)::bigint + 1), ' '))
+FROM unnest((SELECT $2::text[]), (SELECT $3::text[])) AS hint(payload, task),
+     (SELECT $4::text[] OFFSET 0) AS own(owners);
 
 -- name: notify
 SELECT pg_catalog.pg_notify($1::text, $2::text);

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
-import secrets
 import threading
 import time
 from functools import partial
@@ -37,6 +37,8 @@ from effectlog.store.postgres.contention import Applier
 from effectlog.store.postgres.earlier_stores import first_connection
 from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
+from effectlog.store.postgres.lookout import PostgresLookout
+from effectlog.store.postgres.news import Announcer
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
 from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
 from effectlog.store.postgres_url import checked_schema, parse_url
@@ -56,7 +58,7 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.connection import Database
     from effectlog.store.postgres.effect_transactions import BlockingTransaction, OpenTransaction
     from effectlog.store.probe import DryRunTarget
-    from effectlog.store.protocol import Apply
+    from effectlog.store.protocol import Apply, Claimant, Lookout
     from effectlog.store.rows import RunEnd, RunRow
     from effectlog.store.sql.statements import Fetch
 
@@ -160,6 +162,9 @@ class PostgresStore(SqlReads):
         self._liveness = PostgresLiveness(
             self._sql, grace=self._grace, read=self._rows, write=self._write_one
         )
+        self._announcer = Announcer(
+            self._sql, self._schema, self._liveness, partial(self._commits.fetch, self._users)
+        )
         self._applier = Applier(
             self._commits,
             self._users,
@@ -169,7 +174,7 @@ class PostgresStore(SqlReads):
             self._schema,
             self.name,
             self._server_clock,
-            freed=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
+            self._announcer,
         )
         self._session: Session | None = None
         self._thread: CommitThread | None = None
@@ -216,9 +221,9 @@ class PostgresStore(SqlReads):
         self._news = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._open = True
+        self._announcer.open()
         if not self._pooled:
             self._session = self._liveness.session = self._new_session()
-            self._session.start()
         elif self._url.pooled is None:
             self._liveness.advice = (
                 f"{self.name} seems to be behind a transaction pooler, so a killed worker's runs wait for "
@@ -279,13 +284,18 @@ class PostgresStore(SqlReads):
         return Session(
             lambda: connect(self._url, pooled=False, application=SESSION_APPLICATION),
             channel=self._schema,
-            token=secrets.token_hex(8),
-            notify=self._sql["notify"],
+            needed=lambda: self._liveness.holds,
             on_open=self._liveness.take_again,
             on_loss=self._suspicion.record_timeout,
-            on_news=lambda: self._news.set(),  # noqa: PLW0108 - open() replaces the event
+            on_news=self._on_notification,
             described=lambda error: f"{self.name}: {self._url.hide(str(error)) or type(error).__name__}",
         )
+
+    def _on_notification(self, payload: str) -> None:
+        if not payload:
+            self._announcer.announce([])  # A new connection lacks the locks of the ready workers.
+        if not self._liveness.neighbours.greeted(payload) and self._announcer.receive(payload):
+            self._news.set()
 
     async def migrate(self) -> None:
         """Create or update the schema under a lock. Works without ``open``. Raises StoreRefused."""
@@ -302,6 +312,7 @@ class PostgresStore(SqlReads):
         if thread is not None:
             await thread.close()
         await self._shield.settle(self._users.limit)
+        await self._announcer.close()
         if self._session is not None:
             await self._session.close()
             self._session = None
@@ -471,10 +482,21 @@ class PostgresStore(SqlReads):
 
     async def changed(self) -> None:
         """Wait for another process's change notification, for at most ``POLL_INTERVAL`` seconds."""
+        if self._session is not None:
+            self._session.start()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(POLL_INTERVAL):
                 await self._news.wait()
         self._news.clear()
+
+    def lookout(self, worker: Claimant) -> Lookout:
+        async def fetch(query: str, *args: Any) -> list[Any]:
+            read = self._commits.read(
+                self._users, lambda lent: lent.fetch(query, *args), bare=not self._pooled
+            )
+            return await self._call(read)
+
+        return PostgresLookout(worker, self._sql, self._announcer, self._liveness, fetch)
 
     async def _read(self, use: Callable[[Connection], Awaitable[T]], limit: float | None = None) -> T:
         """Run ``use`` in one snapshot, retrying if the connection breaks."""
@@ -490,7 +512,7 @@ class PostgresStore(SqlReads):
         return await self._read(lambda lent: read(partial(self._fetch, lent)), limit=limit)
 
     async def _next_due(self, tasks: list[str], most: int) -> tuple[Any, ...]:
-        return tuple((await self._rows("next_due", tasks, most))[0])
+        return tuple((await self._rows("next_due", tasks, most, -math.inf))[0][:3])
 
     def _age(self, column: float | None) -> float:
         return max(0.0, column or 0.0)  # The server has computed the age.

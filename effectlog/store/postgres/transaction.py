@@ -11,14 +11,16 @@ locked rows, so workers wait for each other only to claim a task with a concurre
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from effectlog._base.model import MarkKind, RunState
+from effectlog._base.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.connection import LostRaceError, is_unstorable
+from effectlog.store.postgres.news import ANYTHING, CHANGED, Hint, News, hints, merged
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
 from effectlog.store.rules import claims
 from effectlog.store.rules.claims import limited_names
@@ -134,6 +136,7 @@ class Batch(SqlBatch):
         self._locking = locking
         self.working_set = WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK)
         self.wrote = False
+        self._hints: dict[str, Hint] = {}
         self._new: dict[str, tuple[Columns, Columns]] = {}
         """The row and the payload of each of the current claim's candidates that has had no attempt yet."""
 
@@ -169,7 +172,15 @@ class Batch(SqlBatch):
         await self.write_rows(statement, columns)
 
     async def flushed(self) -> None:
-        self.news = self.news or is_news(self.working_set)
+        self._hints |= hints(self.working_set)
+        for attempt in self.working_set.begun:
+            if attempt.run_id in self._hints:  # The batch has claimed a run that it made due.
+                self._hints[attempt.run_id] = CHANGED
+
+    @property
+    def news(self) -> News:
+        """What to announce after the commit."""
+        return merged(self._hints.values()) + [ANYTHING] * self.dealt
 
     async def lock_limits(self, names: Iterable[str]) -> None:
         """Stop other workers from claiming these concurrency-limited tasks until the transaction ends."""
@@ -249,10 +260,13 @@ class Batch(SqlBatch):
 
     async def claim(self, command: c.Claim) -> c.Outcome:
         self._new.clear()
+        self._claim = command
         return c.Claimed((), self.working_set.now) if self.aside.claims else await super().claim(command)
 
     async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
-        rows = await self.fetch("claimable", list(query.names), query.limit, int(query.suspects))
+        # Under a concurrency limit, no run may overtake one whose notification is still on its way.
+        due_from = -math.inf if query.names[0] in limited_names([self._claim]) else self._claim.due_from
+        rows = await self.fetch("claimable", list(query.names), query.limit, int(query.suspects), due_from)
         self.working_set.now = self.working_set.lease_now = rows[0][0]
         found = [(row[_CANDIDATE], row[_RUN], row[_PAYLOAD]) for row in rows if row[1] is not None]
         # The scan sees marks as they were before it locked the run, and an attempt may have added some since.
@@ -301,14 +315,9 @@ def _reads_clock(command: c.Claim) -> bool:
     return isinstance(next(claims.candidates(command), None), claims.FindDue)
 
 
-def is_news(working_set: WorkingSet) -> bool:
-    """Whether something has changed that other processes may be waiting for."""
-    runs = map(working_set.runs.__getitem__, working_set.changed_runs)
-    return (
-        bool(working_set.new_runs)
-        or any(mark.kind is MarkKind.SIGNAL for mark in working_set.new_marks)
-        or any(run.state is not RunState.RUNNING or run.cancel_requested for run in runs)
-    )
+def is_news(working_set: WorkingSet) -> News:
+    """Return what to announce after the working set's pending changes are committed."""
+    return merged(hints(working_set).values())
 
 
 def _is_asleep(run: RunRow) -> bool:

@@ -33,8 +33,8 @@ class SqlBatch(ABC):
     """One transaction's working set, and the steps that fill and flush it. Each dialect has a subclass."""
 
     working_set: WorkingSet
-    news = False
-    """Whether other processes may be waiting for a change of this batch, for a dialect that notifies them."""
+    dealt = False
+    """Whether the batch has moved the due times of runs that the working set lacks."""
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands in order. The caller begins and ends the transaction."""
@@ -59,7 +59,7 @@ class SqlBatch(ABC):
                     await self.write("deal_places", name=command.name, now=now, interval=interval)
                     last = await self.fetch("last_places", name=command.name)
                     limits.put_last_places(self.working_set, command, last)
-                    self.news = True
+                    self.dealt = True
             case c.Subscribe():
                 rows = {(s.event, s.task): row_mapping.subscription_insert(s) for s in command.subscriptions}
                 await self.write("remove_subscriptions", list(command.tasks))
