@@ -37,11 +37,15 @@ async def driver_connection(transaction: Any) -> Any:
         )
     if hasattr(transaction, "get_raw_connection"):
         # SQLAlchemy doesn't begin the transaction on the server until the first statement.
-        await transaction.exec_driver_sql("SELECT 1")
-        return (await transaction.get_raw_connection()).driver_connection
+        driver = (await transaction.get_raw_connection()).driver_connection
+        if not (transaction.in_transaction() and in_postgres_transaction(driver)):
+            await transaction.exec_driver_sql("SELECT 1")
+        return driver
     if hasattr(transaction, "exec_driver_sql"):
-        transaction.exec_driver_sql("SELECT 1")
-        return transaction.connection.driver_connection
+        driver = transaction.connection.driver_connection
+        if not (transaction.in_transaction() and in_postgres_transaction(driver)):
+            transaction.exec_driver_sql("SELECT 1")
+        return driver
     if hasattr(transaction, "in_atomic_block"):
         return _under_django(transaction)
     if hasattr(transaction, "driver_connection"):  # SQLAlchemy's ``engine.raw_connection()``.
@@ -54,6 +58,16 @@ async def driver_connection(transaction: Any) -> Any:
         inner = of_session()
         return await driver_connection(await inner if inspect.isawaitable(inner) else inner)
     return transaction
+
+
+def in_postgres_transaction(driver: Any) -> bool:
+    """Whether a connection of psycopg or asyncpg has a transaction. Takes no round trip and no lock."""
+    try:
+        if hasattr(driver, "pgconn"):
+            return driver.pgconn.transaction_status in (1, 2, 3)  # Active, waiting or aborted.
+        return bool(driver.is_in_transaction()) and not driver.is_closed()
+    except Exception:  # It is another driver's, is back in its pool, or has been collected.
+        return False
 
 
 def _under_django(connection: Any) -> Any:

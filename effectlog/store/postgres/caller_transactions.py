@@ -1,7 +1,7 @@
 """Applies commands inside a PostgreSQL transaction that user code writes in too.
 
-The store never begins or ends the caller's transaction here. After a conflict, it rolls back to its own
-savepoint and retries. The commands are stored if and only if the caller's transaction commits.
+The store never begins or ends the caller's transaction here. After a conflict, it undoes its own writes
+and retries. The commands are stored if and only if the caller's transaction commits.
 """
 
 from __future__ import annotations
@@ -18,30 +18,37 @@ from effectlog.store.caller_transactions import driver_connection, is_stale, no_
 from effectlog.store.postgres.commits import has_standby
 from effectlog.store.postgres.connection import (
     TRANSACTION_ABORTED,
+    Database,
     LostRaceError,
+    Querying,
     sqlstate,
     translated,
     which_database,
 )
 from effectlog.store.postgres.transaction import Batch, BlockedError, SetAside, apply_batch
+from effectlog.store.rules.execute import execute, needs
+from effectlog.store.sql.row_mapping import COLUMNS, key_from
 from effectlog.store.sql.transaction import check_commands
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from concurrent.futures import Future
 
-    from effectlog.store.postgres.connection import Database
+    from effectlog.store.postgres.after_commit import AfterCommit
     from effectlog.store.postgres_url import PostgresUrl
 
 _TRIES = 20
 _PAUSE = 0.01
 _IDLE = 0
 """psycopg's transaction status of a connection without a transaction."""
+_Applied = tuple[list[c.Outcome], str | None]
+"""The outcomes, and the transaction's id if its commit must be announced."""
 
 
 class Borrowed(Protocol):
     """A driver-independent wrapper around the caller's connection."""
 
+    driver: Any
     waits: bool
     """Whether the driver is asynchronous. With a blocking driver, ``fetch`` never suspends."""
 
@@ -54,17 +61,17 @@ class _Asyncpg:
     def __init__(self, connection: Any) -> None:
         if not connection.is_in_transaction():
             raise no_transaction()
-        self._connection = connection
+        self.driver = connection
 
     async def fetch(self, query: str, *args: Any) -> list[Any]:
-        return list(await self._connection.fetch(query, *args))
+        return list(await self.driver.fetch(query, *args))
 
 
 class _Psycopg:
     def __init__(self, connection: Any) -> None:
         if connection.autocommit and connection.info.transaction_status == _IDLE:
             raise no_transaction()
-        self._connection = connection
+        self.driver = connection
         self.waits = inspect.iscoroutinefunction(connection.execute)
 
     async def fetch(self, query: str, *args: Any) -> list[Any]:
@@ -73,10 +80,10 @@ class _Psycopg:
 
         values = [list(arg) if isinstance(arg, tuple) else arg for arg in args]
         if not self.waits:
-            with RawCursor(self._connection, row_factory=tuple_row) as cursor:
+            with RawCursor(self.driver, row_factory=tuple_row) as cursor:
                 cursor.execute(query.encode(), values)
                 return cursor.fetchall() if cursor.description else []
-        async with AsyncRawCursor(self._connection, row_factory=tuple_row) as waiting:
+        async with AsyncRawCursor(self.driver, row_factory=tuple_row) as waiting:
             await waiting.execute(query.encode(), values)
             return await waiting.fetchall() if waiting.description else []
 
@@ -104,6 +111,7 @@ async def apply(
     url: PostgresUrl,
     database: Database,
     refresh: Callable[[], Future[Database]],
+    after_commit: AfterCommit,
 ) -> list[c.Outcome]:
     """Apply the commands on the caller's connection. Undo all of them if any is refused or late.
 
@@ -112,9 +120,9 @@ async def apply(
     try:
         connection = await borrow(transaction)
         check_commands(commands)
-        if not _finishes_effects(commands):  # Effects use our pool.
-            await _check_database(connection, sql, url, database, refresh)
-        return await _apply(connection, commands, sql, schema)
+        ours = _finishes_effects(commands)  # Effects use our pool.
+        now = 0.0 if ours else await _check_database(connection, sql, url, database, refresh)
+        return await _apply(connection, commands, sql, schema, now, after_commit)
     except EffectLogError:
         raise
     except Exception as error:
@@ -154,8 +162,11 @@ async def _check_database(
     url: PostgresUrl,
     database: Database,
     refresh: Callable[[], Future[Database]],
-) -> None:
-    """Raise ConfigurationError if the caller's connection is not to the store's database."""
+) -> float:
+    """Return the server's time. Raise ConfigurationError if the connection is not to the store's database."""
+    ((name, oid, runs, _, started, now),) = await connection.fetch(sql["database_and_time"])
+    if Database(name, oid, runs, None, started).is_same(database):
+        return float(now)
     there = await which_database(connection, sql)
     if not there.is_same(database):
         database = await asyncio.wrap_future(refresh()) if connection.waits else refresh().result()
@@ -164,21 +175,29 @@ async def _check_database(
             f"the connection is to {there}, and the store {url.name} is {database}; to commit your writes "
             "together with effectlog's, use a connection to the store's own database"
         )
+    return float(now)
 
 
 async def _apply(
-    connection: Borrowed, commands: Sequence[c.Command], sql: Mapping[str, str], schema: str
+    connection: Borrowed,
+    commands: Sequence[c.Command],
+    sql: Mapping[str, str],
+    schema: str,
+    now: float,
+    after_commit: AfterCommit,
 ) -> list[c.Outcome]:
     # Creating runs doesn't lock the parent run, because a long transaction would block its heartbeats. For
     # the same reason, a refused batch releases its locks at once by rolling back to the savepoint.
     locking = any(isinstance(command, c.FinishEffect | c.SettleEffect) for command in commands)
+    creates = len(commands) == 1 and isinstance(commands[0], c.CreateRuns) and commands[0].runs
     for tries in range(1, _TRIES + 1):
-        await connection.fetch("SAVEPOINT effectlog")
+        batch = Batch(connection, sql, schema, SetAside(), locking=locking)
+        batch.working_set.now = now
         try:
-            batch = Batch(connection, sql, schema, SetAside(), locking=locking)
-            outcomes = await apply_batch(batch, commands, verify_dead=False)
+            outcomes, transaction_id = await (_create if creates else _in_savepoint)(batch, commands, sql)
         except (LostRaceError, BlockedError) as error:
-            await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
+            if not creates:
+                await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
             if tries == _TRIES:
                 raise StoreError(
                     f"another transaction holds a lock that this one needs ({error}); roll back and try "
@@ -190,21 +209,52 @@ async def _apply(
             else:
                 time.sleep(_PAUSE)  # noqa: ASYNC251 - a blocking driver's caller has no loop to yield to
         else:
-            if any(map(is_stale, outcomes)):
-                await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
-            elif not batch.wrote and await has_standby(connection, sql):
-                await _write_something(connection, sql)
-            elif batch.news:
-                await connection.fetch(sql["notify"], schema, "")
-            # An effect's COMMIT follows at once. If its process stalls before that, ``end_stalled`` finds it
-            # by the savepoint's transaction id, which pg_locks shows only until the savepoint is released.
-            if not _finishes_effects(commands):
-                await connection.fetch("RELEASE SAVEPOINT effectlog")
+            if transaction_id:
+                after_commit.announce(batch.news, transaction_id, connection.driver)
             return outcomes
     raise AssertionError  # The last try raised.
 
 
-async def _write_something(connection: Borrowed, sql: Mapping[str, str]) -> None:
+async def _create(batch: Batch, commands: Sequence[c.Command], sql: Mapping[str, str]) -> _Applied:
+    """Presume that the key is free. One statement checks that and writes, so it needs no savepoint."""
+    rows, wanted = batch.working_set, needs(commands)
+    if wanted.runs:
+        await batch.load_runs(wanted)
+    if is_stale(outcome := execute(rows, commands[0])):
+        return [outcome], None
+    keys = [*batch.arrays(wanted.keys), *batch.arrays(map(COLUMNS["insert_key"], rows.new_keys))] or [()] * 6
+    runs = batch.arrays(map(COLUMNS["insert_run"], rows.new_runs))
+    found = await batch.fetch("create_unless_taken", *keys, *runs)
+    transaction_id, standby, scope = found[0][:3]
+    if transaction_id:
+        await batch.flushed()
+        return [outcome], transaction_id
+    if scope is None:
+        raise LostRaceError("an idempotency key was taken by another process")
+    if standby:
+        await _write_something(batch.connection, sql)
+    rows.keys = {(row[2], row[3]): key_from(row[2:]) for row in found}
+    return [execute(rows, commands[0])], None
+
+
+async def _in_savepoint(batch: Batch, commands: Sequence[c.Command], sql: Mapping[str, str]) -> _Applied:
+    connection, transaction_id = batch.connection, None
+    await connection.fetch("SAVEPOINT effectlog")
+    outcomes = await apply_batch(batch, commands, verify_dead=False)
+    if any(map(is_stale, outcomes)):
+        await connection.fetch("ROLLBACK TO SAVEPOINT effectlog")
+    elif not batch.wrote and await has_standby(connection, sql):
+        await _write_something(connection, sql)
+    elif batch.news:
+        ((transaction_id,),) = await connection.fetch(sql["transaction_id"])
+    # An effect's COMMIT follows at once. If its process stalls before that, ``end_stalled`` finds it by the
+    # savepoint's transaction id, which pg_locks shows only until the savepoint is released.
+    if not _finishes_effects(commands):
+        await connection.fetch("RELEASE SAVEPOINT effectlog")
+    return outcomes, transaction_id
+
+
+async def _write_something(connection: Querying, sql: Mapping[str, str]) -> None:
     """Make a dummy write, because a commit without any writes wouldn't wait for the standby."""
     passing = secrets.randbits(62)
     await connection.fetch(sql["add_writer"], passing)

@@ -168,7 +168,7 @@ SELECT pg_catalog.current_setting('server_version_num')::bigint AS version,
        pg_catalog.current_setting('server_encoding') AS encoding,
        pg_catalog.current_setting('default_transaction_read_only') AS read_only;
 
--- name: which_database
+-- include: database_facts
 -- Reads only public catalogs, so it works even if effectlog's schema is missing or inaccessible.
 SELECT d.datname::text, d.oid::bigint,
        (SELECT c.oid::bigint FROM pg_catalog.pg_class AS c
@@ -177,6 +177,12 @@ SELECT d.datname::text, d.oid::bigint,
        pg_catalog.has_function_privilege('pg_catalog.pg_control_system()', 'EXECUTE'),
        extract(epoch FROM pg_catalog.pg_postmaster_start_time())::float8
 FROM pg_catalog.pg_database AS d WHERE d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database();
+
+-- name: which_database
+{database_facts};
+
+-- name: database_and_time
+SELECT *, extract(epoch FROM pg_catalog.clock_timestamp())::float8 FROM ({database_facts}) AS facts;
 
 -- name: which_cluster
 SELECT system_identifier FROM pg_catalog.pg_control_system();
@@ -473,10 +479,13 @@ SELECT run_id, number, owner, worker, started_at, ended_at, outcome,
 FROM {schema}.attempts WHERE run_id = ANY($1::text[]) ORDER BY run_id, number;
 
 -- name: load_keys
+{stored_keys};
+
+-- include: stored_keys
 SELECT scope, idempotency_key, run_ids, fingerprints, ended, kept_until FROM {schema}.idempotency_keys
 WHERE (scope, idempotency_key) OPERATOR(pg_catalog.=) ANY (SELECT * FROM unnest($1::text[], $2::text[]));
 
--- name: insert_run
+-- include: new_runs
 INSERT INTO {schema}.runs (id, task, state, due_at, created_at, event, scope, idempotency_key,
                             correlation_id, parent_id, depth, concurrency_key, trace, args, carried)
 SELECT id, task, 'pending', due_at, created_at, event, scope, idempotency_key,
@@ -486,7 +495,32 @@ FROM unnest($1::text[], $2::text[], $3::float8[], $4::float8[], $5::text[], $6::
      WITH ORDINALITY
      AS new(id, task, due_at, created_at, event, scope, idempotency_key,
             correlation_id, parent_id, depth, concurrency_key, trace, args, carried, place)
+
+-- name: insert_run
+{new_runs}
 ORDER BY place;
+
+-- name: create_unless_taken
+-- Stores runs and their key, and returns this transaction's id. If the key is stored, returns its rows
+-- instead. Does neither if another transaction commits the key meanwhile.
+WITH taken AS ({stored_keys}), key AS (
+    INSERT INTO {schema}.idempotency_keys (scope, idempotency_key, run_ids, fingerprints)
+    SELECT * FROM unnest($3::text[], $4::text[], $5::text[], $6::text[]) WHERE NOT EXISTS (SELECT FROM taken)
+    ON CONFLICT (scope, idempotency_key) DO NOTHING RETURNING 1
+), made AS (
+    {new_runs+}
+    WHERE idempotency_key IS NULL OR EXISTS (SELECT FROM key) ORDER BY place RETURNING 1
+)
+SELECT (SELECT pg_catalog.pg_current_xact_id()::text FROM made LIMIT 1), standby, taken.*
+FROM pg_catalog.current_setting('synchronous_standby_names') AS standby LEFT JOIN taken ON TRUE;
+
+-- name: transaction_id
+SELECT pg_catalog.pg_current_xact_id()::text;
+
+-- name: ended_transactions
+-- The condition also leaves out an id that a failover has taken back, for which pg_xact_status would raise.
+SELECT id, pg_catalog.pg_xact_status(id::pg_catalog.xid8) = 'committed' FROM pg_catalog.unnest($1::text[]) AS id
+WHERE pg_catalog.pg_visible_in_snapshot(id::pg_catalog.xid8, pg_catalog.pg_current_snapshot());
 
 -- include: new_keys
 INSERT INTO {schema}.idempotency_keys (scope, idempotency_key, run_ids, fingerprints)

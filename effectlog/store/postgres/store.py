@@ -19,6 +19,7 @@ from effectlog.errors import ConfigurationError, StoreClosed
 from effectlog.store.caller_transactions import refuse_awaited, without_waiting
 from effectlog.store.postgres import caller_transactions
 from effectlog.store.postgres import schema as postgres_schema
+from effectlog.store.postgres.after_commit import AfterCommit
 from effectlog.store.postgres.commits import Confirmation, Transactions, TransactionState
 from effectlog.store.postgres.connection import (
     SESSION_APPLICATION,
@@ -38,7 +39,7 @@ from effectlog.store.postgres.earlier_stores import first_connection
 from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
 from effectlog.store.postgres.lookout import PostgresLookout
-from effectlog.store.postgres.news import Announcer
+from effectlog.store.postgres.news import Announcer, News
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
 from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
 from effectlog.store.postgres_url import checked_schema, parse_url
@@ -162,9 +163,7 @@ class PostgresStore(SqlReads):
         self._liveness = PostgresLiveness(
             self._sql, grace=self._grace, read=self._rows, write=self._write_one
         )
-        self._announcer = Announcer(
-            self._sql, self._schema, self._liveness, partial(self._commits.fetch, self._users)
-        )
+        self._announcer = Announcer(self._sql, self._schema, self._liveness, self._fetch_for_news)
         self._applier = Applier(
             self._commits,
             self._users,
@@ -176,6 +175,7 @@ class PostgresStore(SqlReads):
             self._server_clock,
             self._announcer,
         )
+        self._after_commit: AfterCommit | None = None
         self._session: Session | None = None
         self._thread: CommitThread | None = None
         self._pooled = False
@@ -221,7 +221,9 @@ class PostgresStore(SqlReads):
         self._news = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._open = True
+        self._news_turn = asyncio.Lock()
         self._announcer.open()
+        self._after_commit = AfterCommit(self._fetch_for_news, self._on_callers_commit)
         if not self._pooled:
             self._session = self._liveness.session = self._new_session()
         elif self._url.pooled is None:
@@ -297,6 +299,14 @@ class PostgresStore(SqlReads):
         if not self._liveness.neighbours.greeted(payload) and self._announcer.receive(payload):
             self._news.set()
 
+    def _on_callers_commit(self, news: News) -> None:
+        self._announcer.announce(news)
+        self._news.set()
+
+    async def _fetch_for_news(self, statement: str, *args: Any) -> list[Any]:
+        async with self._news_turn:  # Two statements at once would open a second connection.
+            return await self._commits.fetch(self._users, statement, *args)
+
     async def migrate(self) -> None:
         """Create or update the schema under a lock. Works without ``open``. Raises StoreRefused."""
         try:
@@ -312,6 +322,8 @@ class PostgresStore(SqlReads):
         if thread is not None:
             await thread.close()
         await self._shield.settle(self._users.limit)
+        if self._after_commit is not None:
+            await self._after_commit.close()
         await self._announcer.close()
         if self._session is not None:
             await self._session.close()
@@ -410,11 +422,18 @@ class PostgresStore(SqlReads):
         database. Other values raise ConfigurationError. If any outcome is ``Refused`` or late, this call
         stores nothing and the caller must roll back. The caller must also roll back after a StoreError.
         """
-        if self._database is None:
+        if self._database is None or self._after_commit is None:
             self._check_usable()
             raise AssertionError  # An open store has always identified its database.
         return await caller_transactions.apply(
-            transaction, commands, self._sql, self._schema, self._url, self._database, self._refresh_database
+            transaction,
+            commands,
+            self._sql,
+            self._schema,
+            self._url,
+            self._database,
+            self._refresh_database,
+            self._after_commit,
         )
 
     def _refresh_database(self) -> Future[Database]:

@@ -39,6 +39,8 @@ GRAMMAR = {
 """Words before a parenthesis that name no function, or one that no schema can redefine."""
 CALLERS = (
     "add_writer",
+    "create_unless_taken",
+    "database_and_time",
     "effect_settings",
     "existing_runs",
     "insert_attempt",
@@ -48,11 +50,11 @@ CALLERS = (
     "load_keys",
     "load_unsettled",
     "lock_runs",
-    "notify",
     "remove_writer",
     "save_effect",
     "see_runs",
     "standby_names_length",
+    "transaction_id",
     "update_run",
     "which_cluster",
     "which_database",
