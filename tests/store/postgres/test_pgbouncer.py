@@ -17,6 +17,7 @@ import pytest
 from support.orders import aorder, order, orders
 from support.postgres_commands import create, do, finish, new_run, psql, running, start
 from support.postgres_server import database_url, free_port, quiet, run_as, scratch_folder
+from support.round_trips import RoundTrips
 
 from effectlog import EffectLog
 from effectlog.errors import ConfigurationError
@@ -162,3 +163,21 @@ async def test_a_callers_transaction_behind_it_is_one_on_the_stores_own_database
                     await store.apply_within(connection, [create(new_run())])
         await connection.close()
     await store.close()
+
+
+async def test_an_enqueue_behind_it_takes_four_round_trips_and_notifies_direct_workers(
+    pooler: str, postgres_url: str, postgres_schema: str
+) -> None:
+    """Without its statement cache, asyncpg takes two round trips for each statement."""
+    store, trips, heard = await _open(pooler, postgres_schema), RoundTrips(pooler), asyncio.Event()
+    async with trips.running() as url, psql(postgres_url) as listener:
+        await listener.add_listener(postgres_schema, lambda *_: heard.set())
+        connection = await asyncpg.connect(url, statement_cache_size=0)
+        for key in ("first", "repeated", "repeated"):
+            async with connection.transaction():
+                with trips.counted():
+                    await store.apply_within(connection, [create(new_run(), key=key)])
+        await asyncio.wait_for(heard.wait(), 20)
+        await connection.close()
+    await store.close()
+    assert max(trips.counts[1:]) <= 4
