@@ -84,7 +84,7 @@ def _parser() -> argparse.ArgumentParser:
             flag, nargs="+", choices=names, default=names, metavar="NAME", help=", ".join(names)
         )
     parser.add_argument(
-        "--before", type=_checkout, metavar="CHECKOUT", help="measure this checkout's effectlog too, in turns"
+        "--before", type=checkout, metavar="CHECKOUT", help="measure this checkout's effectlog too, in turns"
     )
     parser.add_argument(
         "--runs", type=_positive, default=2000, help="runs of five effects each, 100 at a time"
@@ -105,7 +105,7 @@ def _positive(text: str) -> int:
     return int(text)
 
 
-def _checkout(text: str) -> Path:
+def checkout(text: str) -> Path:
     if not Path(text, "effectlog", "__init__.py").is_file():
         raise argparse.ArgumentTypeError(f"{text} has no package effectlog")
     return Path(text).resolve()

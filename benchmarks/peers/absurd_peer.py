@@ -36,7 +36,7 @@ async def _trivial() -> int:
 
 
 @contextlib.asynccontextmanager
-async def _installed(url: str) -> AsyncIterator[tuple[Any, Any]]:
+async def installed(url: str) -> AsyncIterator[tuple[Any, Any]]:
     """A connection to a database with its schema, and a client that uses this connection."""
     async with await import_module("psycopg").AsyncConnection.connect(url, autocommit=True) as connection:
         # Its command "init" runs the same statements, but needs the program psql.
@@ -92,7 +92,7 @@ async def _fetch_all(client: Any, tasks: list[Any]) -> None:
 
 
 async def _side_by_side(url: str, runs: int) -> Rate:
-    async with _installed(url) as (connection, client), _clients(url, _WORKERS) as workers:
+    async with installed(url) as (connection, client), _clients(url, _WORKERS) as workers:
         watch = Stopwatch()
         async with connection.transaction():  # One commit for all.
             tasks = [await _spawn(client) for _ in range(runs)]
@@ -103,7 +103,7 @@ async def _side_by_side(url: str, runs: int) -> Rate:
 
 async def _one_by_one(url: str, runs: int) -> Rate:
     async with (
-        _installed(url) as (_, client),
+        installed(url) as (_, client),
         _clients(url, CALLERS) as callers,
         _clients(url, _WORKERS) as workers,
         _working(workers, _BUSY_POLL),
@@ -116,7 +116,7 @@ async def _one_by_one(url: str, runs: int) -> Rate:
 
 async def _executed(url: str, timed: LongRun) -> LongRun:
     async with (
-        _installed(url) as (_, client),
+        installed(url) as (_, client),
         _clients(url, 1) as workers,
         _working(workers, POLL, timed.attempt),
     ):
@@ -133,7 +133,7 @@ async def _replay(url: str, effects: int) -> Rate:
 
 
 async def _latency(url: str, samples: int) -> Rate:
-    async with _installed(url) as (_, client), _clients(url, 1) as workers, _working(workers, POLL):
+    async with installed(url) as (_, client), _clients(url, 1) as workers, _working(workers, POLL):
 
         async def run() -> None:
             await _result(client, await _spawn(client), POLL)
