@@ -381,7 +381,11 @@ async def _(bench: Bench) -> None:
     await bench.do(c.CancelRun(children[2].run_id, force=True))
     await bench.crash(children[3], state=RunState.FAILED)
     equal(await _wake(bench, parent.run_id), RunState.PENDING, "the parent's state after all have ended")
-    equal(await bench.claim(), [parent.run_id], "the runs claimed")
+    for _try in range(50):  # A live store's workers wake the run too, and a claim skips it while one does.
+        if claimed := await bench.claim():
+            break
+        await bench.pass_time(0.05)
+    equal(claimed, [parent.run_id], "the runs claimed")
 
 
 @CHILDREN.guarantee("a run that waits for some of several goes on after that many, or at its time")
