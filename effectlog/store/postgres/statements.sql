@@ -1115,6 +1115,7 @@ ORDER BY beat_at DESC;
 
 -- name: purgeable
 -- A request's failed run keeps its children, or a repeat would restart it and create them again.
+-- OFFSET 0 keeps a subquery a look-up by key. The planner would otherwise hash all runs, in each batch.
 SELECT id, scope, idempotency_key, task, state, finished_at, parent_id FROM {schema}.runs
 WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND ($4::text[] IS NULL OR id = ANY($4::text[]))
@@ -1123,13 +1124,14 @@ WHERE finished_at <= $1::float8 AND state = ANY($2::text[])
   AND NOT EXISTS (SELECT 1 FROM {schema}.runs AS parent
                   WHERE parent.id = {schema}.runs.parent_id AND (parent.finished_at IS NULL
                     OR parent.state = 'failed' AND parent.idempotency_key LIKE '%effectlog:http:%'
-                       AND NOT (parent.finished_at <= $1::float8 AND 'failed' = ANY($2::text[]))))
+                       AND NOT (parent.finished_at <= $1::float8 AND 'failed' = ANY($2::text[]))) OFFSET 0)
   AND (state = 'succeeded' OR NOT EXISTS (
       SELECT 1 FROM {schema}.runs AS undo
-      WHERE undo.idempotency_key = 'dead:' || {schema}.runs.id || ':undo' AND undo.state <> 'succeeded'))
+      WHERE undo.idempotency_key = 'dead:' || {schema}.runs.id || ':undo' AND undo.state <> 'succeeded' OFFSET 0))
   AND (state <> 'failed' OR NOT EXISTS (
       SELECT 1 FROM {schema}.runs AS undone
-      WHERE undone.id = {schema}.runs.parent_id AND {schema}.runs.idempotency_key = 'dead:' || undone.id || ':undo'))
+      WHERE undone.id = {schema}.runs.parent_id
+        AND {schema}.runs.idempotency_key = 'dead:' || {schema}.runs.parent_id || ':undo' OFFSET 0))
 ORDER BY finished_at LIMIT $3::bigint FOR UPDATE SKIP LOCKED;
 
 -- name: purge_runs
