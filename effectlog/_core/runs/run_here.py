@@ -116,11 +116,15 @@ class RunHere:
         return run
 
     async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
+        outcome = None
         if claimed is not None:
-            await self._execute(claimed, self._spec, sent)
+            outcome = await self._execute(claimed, self._spec, sent)
         elif run.created or await self._patience.resume(self._service, run, self._spec):
             self._patience.begin()
-        state = await self._finish(_Next(run.id, self._spec))
+        if isinstance(outcome, c.RunMoved) and outcome.state.ended:
+            state = outcome.state
+        else:
+            state = await self._finish(_Next(run.id, self._spec))
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
             note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
@@ -181,7 +185,7 @@ class RunHere:
             released = [c.EndAttempt(f, AttemptOutcome.RELEASED, RunState.PENDING) for f in fences]
             await self._engine.commit(*released)
 
-    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> None:
+    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> c.Outcome | None:
         execution = self._executor.start(claimed, task, sent, *self._callers)
         try:
             while (self._patience.limited or self._callers) and not execution.done():
@@ -197,6 +201,7 @@ class RunHere:
             await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
             raise
         self._patience.begin()
+        return execution.result()
 
     async def _wait_until_claimable(self, run: _Next, watcher: Watcher) -> _Next | RunState:
         """Return a run that may be claimed, or this run's state once it has ended or is held."""

@@ -15,28 +15,32 @@ import time
 from concurrent.futures import Future
 from functools import partial
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
-from effectlog.store.postgres.connection import IDLE_LIFETIME, is_lost, sqlstate
+from effectlog.store.postgres.commits import COMMITS_PER_ROW
+from effectlog.store.postgres.connection import IDLE_LIFETIME, SHORT_WAIT, is_lost, sqlstate
 from effectlog.store.postgres.pipeline import Pipeline, RejectedError, UnencodableError
-from effectlog.store.postgres.transaction import Batch, SetAside, is_news
+from effectlog.store.postgres.transaction import Batch, SetAside, news_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping, Sequence
 
     from effectlog.store.postgres.commits import Transactions, Writer
-    from effectlog.store.postgres.connection import Pool
+    from effectlog.store.postgres.connection import Pool, ServerClock
     from effectlog.store.postgres.contention import Applier
     from effectlog.store.protocol import Apply
     from effectlog.store.sql.row_mapping import Columns
     from effectlog.store.working_set import RowsNeeded
 
+T = TypeVar("T")
 logger = logging.getLogger("effectlog")
 
 SIZE_CHECK_INTERVAL = 0.25
 """Minimum seconds between checks of whether the tables have outgrown the session's plans."""
+_MOST_READS = 8
+"""The statements that the thread takes off the pool. A process that sends more would delay its commits."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 600.0
 """Seconds for which the loop commits alone after the thread has failed to connect."""
 
@@ -51,6 +55,7 @@ class CommitThread:
         pool: Pool,
         sql: Mapping[str, str],
         schema: str,
+        clock: ServerClock,
         on_loop: Callable[[Coroutine[Any, Any, Any]], Future[Any]],
     ) -> None:
         self._applier = applier
@@ -58,6 +63,7 @@ class CommitThread:
         self._pool = pool
         self._sql = sql
         self._schema = schema
+        self._clock = clock
         self._on_loop = on_loop
         # The session has no other user, so each transaction's settings can be made once for all.
         self._begin, *self._settings = commits.begin.replace("SET LOCAL", "SET").split(";")
@@ -66,10 +72,11 @@ class CommitThread:
         self._pipeline: Pipeline | None = None
         self._timeouts = 0
         """The store's count of timeouts when the connection was opened."""
-        self._reachable = False
-        """Whether the loop has applied a batch since the last failure, so that connecting won't hang."""
+        self._reachable = True
+        """Whether the loop has reached the server since the last failure, so that connecting won't hang."""
         self._connect_at, self._pause = 0.0, _FIRST_PAUSE
         self._sizes_checked_at = 0.0
+        self._reads = 0
         self._work: SimpleQueue[Callable[[Apply], None] | None] = SimpleQueue()
         self.put = self._work.put
         pool.suspicion.on_crowded = lambda: self.put(self._make_room)
@@ -86,11 +93,37 @@ class CommitThread:
         if ended:
             self._thread.join()
 
+    async def fetch(self, statement: str, *args: Any) -> list[Any] | None:
+        """Run a short statement between two commits. Return None if the thread is busy or fails."""
+        self._reads += 1
+        if self._reads > _MOST_READS:
+            return None
+        rows: Future[list[Any] | None] = Future()
+
+        def work(_: Apply) -> None:
+            if rows.set_running_or_notify_cancel():
+                rows.set_result(self._try(lambda pipeline: pipeline.fetch(self._sql[statement], *args)))
+
+        self.put(work)
+        await asyncio.wait({answer := asyncio.wrap_future(rows)}, timeout=SHORT_WAIT)
+        return None if rows.cancel() else await answer
+
+    def _try(self, use: Callable[[Pipeline], Coroutine[Any, Any, T]]) -> T | None:
+        """Use the connection, if there is one, for work whose outcome may stay unknown. None: it failed."""
+        if (pipeline := self._working()) is not None:
+            pipeline.deadline = time.monotonic() + self._pool.limit
+            try:
+                return without_waiting(use(pipeline))
+            except Exception as error:
+                self._roll_back(pipeline, error)
+        return None
+
     def _serve(self) -> None:
         try:
             while (work := self._next_work()) is not None:
                 work(self._apply)
                 del work  # Don't keep the caller's objects alive while the thread is idle.
+            self._try(self._commits.remove_writers)
         finally:
             self._disconnect()
             self._ended.set_result(None)
@@ -105,8 +138,12 @@ class CommitThread:
     # --- Committing -----------------------------------------------------------------------------------------
 
     def _apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        if len(commands) == 1 and isinstance(commands[0], c.ReportWorker) and self._report(commands[0]):
+            return [c.Done()]
         writer = self._commits.take_writer()
         try:
+            if writer.batch >= COMMITS_PER_ROW:
+                self._try(partial(self._commits.replace_if_worn, writer=writer))
             if writer.batch and not self._commits.orphans:  # The loop adds writer rows and ends orphans.
                 for way in (self._one_statement, self._transaction):
                     if (pipeline := self._connected(writer)) is None:
@@ -120,6 +157,13 @@ class CommitThread:
         by_loop: list[c.Outcome] = self._on_loop(self._applier.apply(commands)).result()
         self._reachable = True
         return by_loop
+
+    def _report(self, of: c.ReportWorker) -> bool:
+        """Store a worker's status in one statement. It may be repeated, so it needs no writer."""
+        row = of.owner, of.worker, of.host, of.pid, of.concurrency, None, of.claimed_at, of.tasks
+        if stored := self._try(lambda pipeline: pipeline.fetch(self._sql["commit_report"], *row)):
+            self._clock.seen(stored[0][0])
+        return bool(stored)
 
     def _one_statement(
         self, pipeline: Pipeline, writer: Writer, commands: Sequence[c.Command]
@@ -135,7 +179,7 @@ class CommitThread:
         pipeline.send(self._sql[decided.statement], (writer.id, writer.batch + 1, *decided.args), rows)
         if not self._lands(pipeline, writer, rows):
             return None
-        self._applier.committed(decided.working_set, news=is_news(decided.working_set))
+        self._applier.committed(decided.working_set, news=news_of(decided.working_set))
         return decided.outcomes
 
     def _transaction(
@@ -202,13 +246,17 @@ class CommitThread:
 
     # --- The connection -------------------------------------------------------------------------------------
 
+    def _working(self) -> Pipeline | None:
+        # A commit sent over a dead connection would have an unknown outcome until the server is back.
+        if self._pipeline and (
+            self._timeouts != self._pool.suspicion.raised or not self._pipeline.is_alive()
+        ):
+            self._disconnect()
+        return self._pipeline
+
     def _connected(self, writer: Writer) -> Pipeline | None:
         """Return a connection that is likely to work, or None if the loop has to commit."""
-        if self._pipeline is not None:
-            # A commit sent over a dead connection would have an unknown outcome until the server is back.
-            if self._timeouts != self._pool.suspicion.raised or not self._pipeline.is_alive():
-                self._disconnect()
-        elif self._reachable and time.monotonic() >= self._connect_at:
+        if self._working() is None and self._reachable and time.monotonic() >= self._connect_at:
             try:
                 self._connect(writer)
             except Exception as error:
@@ -255,6 +303,12 @@ class PipelinedBatch(Batch):
         super().__init__(pipeline, sql, schema, SetAside())
         self._pipeline = pipeline
         self._read_ahead: dict[str, tuple[tuple[Any, ...], list[Any]]] = {}
+        self._created: set[str] = set()
+
+    async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
+        if len(commands) == 1 and isinstance(commands[0], c.Subscribe):  # It needs no row and no time.
+            return [await self._perform(commands[0])]
+        return await super().apply(commands)
 
     async def load(self, wanted: RowsNeeded) -> None:
         # The server executes these in order, so it reads a run's effects only after locking the run.
@@ -272,6 +326,13 @@ class PipelinedBatch(Batch):
         await super().load(wanted)
         self._read_ahead.clear()
 
+    async def load_candidates(self, run_ids: set[str]) -> None:
+        """Read the payload of a run that this batch has created in the trip that locks the run."""
+        if len(run_ids) == 1 and run_ids <= self._created and run_ids.isdisjoint(self._new):
+            args, rows = self._read_ahead["load_payloads"] = (list(run_ids),), []
+            self._pipeline.send(self._sql["load_payloads"], args, rows)
+        await super().load_candidates(run_ids)
+
     async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         read_with, rows = self._read_ahead.pop(statement, (None, []))
         return rows if read_with == args else await super().fetch(statement, *args, **named)
@@ -281,4 +342,6 @@ class PipelinedBatch(Batch):
         self._pipeline.send(self._sql[statement], (*args, *named.values()))
 
     async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
+        if statement == "insert_run":
+            self._created = {row[0] for row in rows}
         await super().write_rows("insert_key_or_fail" if statement == "insert_key" else statement, rows)

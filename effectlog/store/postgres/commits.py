@@ -25,6 +25,7 @@ from effectlog.store.postgres.connection import (
     Connection,
     LostRaceError,
     abandon,
+    filled,
     is_conflict,
     is_lost,
     sqlstate,
@@ -76,6 +77,9 @@ def noticed(connection: Connection) -> Iterator[list[WaitCancelledError]]:
 FIND_OUT = 60.0
 """Seconds to keep checking whether a commit succeeded before reporting its outcome as unknown."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.005, 0.5
+COMMITS_PER_ROW = 200
+"""A writer's row is then replaced, because under an old snapshot each commit reads all its versions."""
+_LONG_AGO = 30 * 86400.0
 
 
 @dataclass(slots=True)
@@ -112,6 +116,26 @@ class Transactions:
         """The pids of backends that may still be running a transaction that this process abandoned."""
         self._writers: list[Writer] = []
 
+    async def open(self, connection: Connection) -> None:
+        """End the checks' transaction, add a writer, and delete the old rows of processes that never closed."""
+        writer = Writer(batch=1)
+        old = ["remove_old_writers"] if self.pooled else ["remove_old_writers", "remove_old_owners"]
+        steps = [filled(self._sql[name], _LONG_AGO) for name in old]
+        steps.append(filled(self._sql["replace_writer"], writer.id, writer.id))
+        try:
+            await connection.execute(";".join(["ROLLBACK", self.begin, *steps, "COMMIT"]))
+            self.return_writer(writer)
+        except (asyncpg.DiskFullError, asyncpg.LockNotAvailableError, asyncpg.DeadlockDetectedError):
+            await connection.execute("ROLLBACK")  # The first commit adds a writer, and a later open tidies.
+
+    async def replace_if_worn(self, connection: Querying, writer: Writer) -> None:
+        """Give the writer a new row between two commits. A late COMMIT fails without the old row too."""
+        if writer.batch >= COMMITS_PER_ROW:
+            old, new = writer.id, Writer().id
+            writer.id, writer.batch = Writer().id, 0  # If the response is lost, neither row can be trusted.
+            await connection.fetch(self._sql["replace_writer"], old, new)
+            writer.id, writer.batch = new, 1
+
     def take_writer(self) -> Writer:
         """Borrow a writer that no other transaction is using. Thread-safe."""
         try:
@@ -127,8 +151,8 @@ class Transactions:
         return await self._again(pool, lambda: self._read(pool, work, limit, bare=bare))
 
     async def fetch(self, pool: Pool, statement: str, *args: Any) -> list[Any]:
-        """Return the rows of one read-only statement."""
-        query = self._sql[statement]
+        """Return the rows of one read-only statement, given by name or as SQL."""
+        query = self._sql.get(statement, statement)
         return await self.read(pool, lambda lent: lent.fetch(query, *args), bare=not self.pooled)
 
     async def run(self, pool: Pool, work: Unit[T], *, limit: float | None = None) -> T:
@@ -161,13 +185,14 @@ class Transactions:
             try:
                 return await work(connection)
             finally:
-                await _roll_back(connection)
+                await _end(connection, "COMMIT")  # A rollback would discard a notification.
 
     async def _write(self, pool: Pool, work: Unit[T], limit: float | None) -> T:
         writer = self.take_writer()
         try:
             async with pool.lend(limit=limit) as connection:
                 await self._end_orphans(connection)
+                await self.replace_if_worn(connection, writer)
                 result, lost = await self._transact(connection, writer, work)
             if lost is not None and not await self.has_landed(pool, writer, lost):
                 raise lost
@@ -187,6 +212,7 @@ class Transactions:
                 return False
             async with pool.lend() as connection:
                 await self._end_orphans(connection)
+                await self.replace_if_worn(connection, writer)
                 writer.backend = connection.get_server_pid()
                 stored, lost = await _send(connection, statement, writer.id, writer.batch + 1, *args)
             if lost is not None:
@@ -218,7 +244,7 @@ class Transactions:
         except BaseException as error:
             if is_lost(error):
                 self.orphans.add(writer.backend)
-            await _roll_back(connection)
+            await _end(connection, "ROLLBACK")
             raise
         return result, await self._commit(connection, writer)
 
@@ -238,7 +264,7 @@ class Transactions:
             if is_lost(error):
                 abandon(connection)
                 return error
-            await _roll_back(connection)
+            await _end(connection, "ROLLBACK")
             if sqlstate(error) == DIVISION_BY_ZERO:
                 # Nothing was committed, because a cleanup deleted the writer row. Retry with a new row.
                 writer.id, writer.batch = Writer().id, 0
@@ -298,18 +324,22 @@ class Transactions:
             if cancelled:
                 raise cancelled[0]
         except BaseException:
-            await _roll_back(connection)
+            await _end(connection, "ROLLBACK")
             raise
         return given_up is None and number == batch
 
     async def close(self, pool: Pool) -> None:
         """Delete this process's writer rows, if the server is reachable."""
-        for writer in self._writers:
-            if writer.batch:
-                with contextlib.suppress(Exception):
-                    async with pool.lend() as connection:
-                        await connection.execute(self._sql["remove_writer"], writer.id)
+        if any(writer.batch for writer in self._writers):
+            with contextlib.suppress(Exception):
+                async with pool.lend() as connection:
+                    await self.remove_writers(connection)
         self._writers.clear()
+
+    async def remove_writers(self, connection: Querying) -> None:
+        while self._writers:
+            if (writer := self.take_writer()).batch:
+                await connection.fetch(self._sql["remove_writer"], writer.id)
 
 
 async def _send(connection: Connection, statement: str, *args: Any) -> tuple[bool, Exception | None]:
@@ -325,10 +355,10 @@ async def _send(connection: Connection, statement: str, *args: Any) -> tuple[boo
         return True, error
 
 
-async def _roll_back(connection: Connection) -> None:
-    """Roll back the transaction, and close the connection if the rollback fails."""
+async def _end(connection: Connection, how: str) -> None:
+    """End the transaction, and close the connection if that fails."""
     try:
-        await connection.execute("ROLLBACK")
+        await connection.execute(how)
     except Exception:
         abandon(connection)
 

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import re
 import socket
 import sys
 from dataclasses import dataclass
@@ -173,7 +174,11 @@ _TCP_OPTIONS = {
     "tcp_user_timeout": "TCP_USER_TIMEOUT",
 }
 IDLE_LIFETIME = 60.0
-"""Seconds after which an idle connection above the pool's minimum is closed."""
+"""Seconds after which an idle connection is closed."""
+TRIM_INTERVAL, _BUSY = 2.0, 8
+"""A pool is quiet, and keeps only one connection, unless this many loans overlap within these seconds."""
+SHORT_WAIT, _FIRST_WAIT = 0.05, 0.5
+"""Seconds to wait for a connection in use, or for the first to open, before a quiet pool opens another."""
 
 
 class Querying(Protocol):
@@ -188,6 +193,7 @@ class Connection(Querying, Protocol):
     async def execute(self, query: str, *args: Any) -> str: ...
     async def fetchval(self, query: str, *args: Any) -> Any: ...
     async def fetchrow(self, query: str, *args: Any) -> Any: ...
+    async def prepare(self, query: str, *, name: str) -> Any: ...
     async def add_listener(self, channel: str, callback: Callable[..., None]) -> None: ...
     def add_termination_listener(self, callback: Callable[..., None]) -> None: ...
     def add_log_listener(self, callback: Callable[..., None]) -> None: ...
@@ -198,9 +204,19 @@ class Connection(Querying, Protocol):
     async def close(self, *, timeout: float | None = None) -> None: ...
 
 
-async def _reach(url: PostgresUrl, pooled: bool, application: str, *_: Any, **options: Any) -> Connection:
+class _QuickToListen(asyncpg.Connection):  # type: ignore[misc]
+    """Saves the round trip in which ``add_listener`` would prepare its statement."""
+
+    def fetch(self, query: str, *args: Any, **options: Any) -> Any:
+        return self.execute(query) if query.startswith("LISTEN") else super().fetch(query, *args, **options)
+
+
+async def connect(
+    url: PostgresUrl, *, pooled: bool, application: str = APPLICATION, **options: Any
+) -> Connection:
     """Connect to the first suitable host. As in libpq, each host has its own timeout and password."""
     address = resolved(url)
+    options.setdefault("connection_class", _QuickToListen)
     if pooled:
         # A transaction pooler switches server connections, so prepared statements can't be reused.
         options["statement_cache_size"] = 0
@@ -246,17 +262,10 @@ def _keep_alive(connection: Any, options: dict[str, str]) -> None:
                     tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), int(options[key]))
 
 
-async def connect(url: PostgresUrl, *, pooled: bool, application: str = APPLICATION) -> Connection:
-    """Open a connection that belongs to no pool."""
-    connection = await _reach(url, pooled, application)
-    if not pooled:
-        try:
-            with time_limit(connection, CONNECT_TIMEOUT):
-                await _trust_catalog_alone(connection)
-        except BaseException:  # A cancelled caller never gets the connection, so it can't close it.
-            abandon(connection)
-            raise
-    return connection
+def filled(query: str, *args: float | str) -> str:
+    """Write the arguments into a statement, so that ``execute`` needs no round trip to prepare it."""
+    texts = [str(arg).replace("\\", "\\\\").replace("'", "''") for arg in args]
+    return re.sub(r"\$(\d+)", lambda found: f"E'{texts[int(found[1]) - 1]}'", query)
 
 
 @contextlib.asynccontextmanager
@@ -299,21 +308,14 @@ async def _keep_session(_: object) -> None:
     """Skip the reset of a returned connection: the store's transactions leave no session state."""
 
 
-async def _trust_catalog_alone(connection: Connection) -> None:
-    """Restrict ``search_path`` to pg_catalog, so that no other schema can shadow built-in functions.
-
-    This uses SET rather than a startup parameter, because every pooler forwards statements.
-    """
-    await connection.execute(statements("postgres")["trust_catalog_alone"])
-
-
 async def _learn_types(connection: Connection) -> None:
     """Make the driver look up parameter types now, rather than in the middle of a transaction."""
     await connection.fetch(statements("postgres")["learn_types"], [], [], [], [], [])
 
 
 async def _prepare(connection: Connection) -> None:
-    await _trust_catalog_alone(connection)
+    """Keep other schemas from shadowing built-in functions. Poolers may refuse a startup parameter."""
+    await connection.execute(statements("postgres")["trust_catalog_alone"])
     await _learn_types(connection)
 
 
@@ -381,29 +383,58 @@ class Pool:
         self.patience = patience
         self.limit = limit
         self._pool: Any = None
-        self._lent = self._reserved = 0
+        self._lent = self._reserved = self._borrowers = self._overlaps = self._latest = 0
+        self._connections: dict[int, Connection] = {}
+        self._trimming: asyncio.TimerHandle | None = None
+        self._spare: tuple[Connection, int, asyncio.TimerHandle] | None = None
+
+    def keep_spare(self, connection: Connection) -> None:
+        """Keep the connection that checked the store, for this pool or the session, whichever asks first."""
+        expiry = asyncio.get_running_loop().call_later(IDLE_LIFETIME, abandon, connection)
+        self._spare = connection, self.suspicion.raised, expiry
+
+    def take_spare(self) -> Connection | None:
+        if self._spare is None:
+            return None
+        (connection, timeouts, expiry), self._spare = self._spare, None
+        expiry.cancel()
+        if timeouts != self.suspicion.raised:
+            abandon(connection)
+        return None if connection.is_closed() else connection
 
     async def open(self, *, pooled: bool, reserved: int = 0) -> None:
         """``reserved`` of the ``size`` connections are left for the commit thread to open."""
         self._reserved = reserved
+        self._returned = asyncio.Event()
         self._pool = await asyncpg.create_pool(
             min_size=0,
             max_size=self._size - reserved,
             max_inactive_connection_lifetime=IDLE_LIFETIME,
-            init=functools.partial(self._begin, _prepare_shared if pooled or self._effects else _prepare),
             reset=None if self._effects else _keep_session,
-            connect=functools.partial(_reach, self.url, pooled, self._application),
+            connect=functools.partial(self._connect, pooled),
         )
 
-    async def _begin(
-        self, prepare: Callable[[Connection], Coroutine[Any, Any, None]], connection: Any
-    ) -> None:
+    async def _connect(self, pooled: bool, *_: Any, **options: Any) -> Connection:
+        spare = self.take_spare()
+        connection = spare or await connect(self.url, pooled=pooled, application=self._application, **options)
         raised, backend = self.suspicion.raised, connection.get_server_pid()
-        await prepare(connection)
-        if self._see is not None:
-            await self._see(connection)
-        self._trusted[backend] = raised
+        try:
+            with time_limit(connection, self.limit, self.suspicion) if spare else contextlib.nullcontext():
+                await (_prepare_shared if pooled or self._effects else _prepare)(connection)
+                if self._see is not None:
+                    await self._see(connection)
+        except BaseException:
+            abandon(connection)
+            raise
+        self._trusted[backend], self._connections[backend] = raised, connection
         connection.add_termination_listener(lambda _: self._trusted.pop(backend, None))
+        connection.add_termination_listener(lambda _: self._connections.pop(backend, None))
+        return connection
+
+    @property
+    def in_service(self) -> bool:
+        """Whether the pool has a connection, or is opening one."""
+        return bool(self._connections or self._borrowers)
 
     @property
     def idle(self) -> int:
@@ -415,7 +446,11 @@ class Pool:
         return self._lent
 
     async def close(self) -> None:
-        pool, self._pool = self._pool, None
+        if spare := self.take_spare():
+            abandon(spare)
+        if self._trimming is not None:
+            self._trimming.cancel()
+        pool, self._pool, self._trimming = self._pool, None, None
         if pool is None:
             return
         try:
@@ -429,19 +464,49 @@ class Pool:
 
         Raises StoreError if no connection becomes free in time. Driver errors propagate.
         """
+        if self._borrowers:
+            await self._wait_if_quiet()
         if self._pool is None:
             raise StoreClosed(f"{self.url.name} is not open; open the log with 'async with EffectLog(...)'")
-        connection = await self._acquire_trusted()
-        backend = connection.get_server_pid()
-        self._lent += 1
+        self._borrowers += 1
         try:
-            with time_limit(connection, limit or self.limit, self.suspicion):
-                yield connection
-            if backend in self._trusted:
-                self._trusted[backend] = self.suspicion.raised
+            connection = await self._acquire_trusted()
+            backend = connection.get_server_pid()
+            self._lent += 1
+            try:
+                with time_limit(connection, limit or self.limit, self.suspicion):
+                    yield connection
+                if backend in self._trusted:
+                    self._trusted[backend] = self.suspicion.raised
+            finally:
+                self._lent -= 1
+                await self._give_back(connection)
+                self._latest = backend
         finally:
-            self._lent -= 1
-            await self._give_back(connection)
+            self._borrowers -= 1
+            self._returned.set()
+
+    async def _wait_if_quiet(self) -> None:
+        """Give a connection time to come back, so that polls that happen to coincide don't open another."""
+        self._overlaps += 1
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(
+                0 if self._effects else SHORT_WAIT if self._connections else _FIRST_WAIT
+            ):
+                while self._overlaps < _BUSY and self._borrowers >= max(len(self._connections), 1):
+                    self._returned.clear()
+                    await self._returned.wait()
+        if self._trimming is None and self._pool is not None:
+            self._trimming = asyncio.get_running_loop().call_later(TRIM_INTERVAL, self._trim)
+
+    def _trim(self) -> None:
+        """Close all connections of a quiet pool except the last one returned, which asyncpg lends next."""
+        busy, self._overlaps, self._trimming = self._overlaps >= _BUSY, 0, None
+        if busy or self._borrowers:
+            self._trimming = asyncio.get_running_loop().call_later(TRIM_INTERVAL, self._trim)
+            return
+        for backend in self._connections.keys() - {self._latest}:
+            abandon(self._connections[backend])
 
     async def _give_back(self, connection: Connection) -> None:
         if self._pool is None:

@@ -22,8 +22,8 @@ from effectlog.store.postgres.transaction import (
     SessionLostError,
     SetAside,
     apply_batch,
-    is_news,
     is_start,
+    news_of,
 )
 
 if TYPE_CHECKING:
@@ -119,7 +119,7 @@ class Applier:
             self._users, self._sql[decided.statement], decided.args
         ):
             return None
-        self.committed(decided.working_set, news=is_news(decided.working_set))
+        self.committed(decided.working_set, news=news_of(decided.working_set))
         return decided.outcomes
 
     async def free_skipped_runs(self) -> None:
@@ -170,7 +170,8 @@ class Applier:
         outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
         if not batch.wrote and any(map(reports_stored_state, outcomes)):
             batch.wrote = await has_standby(batch.connection, self._sql)
-        self._clock.seen(batch.working_set.now)
+        if batch.working_set.now:
+            self._clock.seen(batch.working_set.now)
         return outcomes
 
     def time_limit(self, pool: Pool, commands: Sequence[c.Command]) -> float:

@@ -20,7 +20,13 @@ if TYPE_CHECKING:
 
 @contextlib.asynccontextmanager
 async def first_connection(url: PostgresUrl, sql: Mapping[str, str]) -> AsyncIterator[Connection]:
-    """Like ``apart``, but raise StoreRefused if the address used to lead to another store."""
+    await refuse_moved(url, sql)
+    async with apart(url) as connection:
+        yield connection
+
+
+async def refuse_moved(url: PostgresUrl, sql: Mapping[str, str]) -> None:
+    """Raise StoreRefused if the address used to lead to another store."""
     address = resolved(url)
     here, there = place(address.hosts, address.options["dbname"]), earlier_reading(url, password="").place
     if "role" in address.settings and "role=" not in url.earlier:
@@ -40,8 +46,6 @@ async def first_connection(url: PostgresUrl, sql: Mapping[str, str]) -> AsyncIte
             raise StoreRefused(refusal) from error
         if not same:
             raise StoreRefused(refusal)
-    async with apart(url) as connection:
-        yield connection
 
 
 async def _earlier_store(url: PostgresUrl, sql: Mapping[str, str], there: str) -> Database | None:

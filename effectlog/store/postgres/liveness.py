@@ -25,7 +25,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreError
-from effectlog.store.postgres.connection import IDLE_LIFETIME, abandon, is_lost, time_limit
+from effectlog.store.postgres.connection import (
+    IDLE_LIFETIME,
+    SESSION_APPLICATION,
+    abandon,
+    filled,
+    is_lost,
+    time_limit,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -301,16 +308,18 @@ class PostgresLiveness:
         if self.session is None or owner not in self._held:
             return
         self._held.discard(owner)
-        key = self._taken.pop(owner, None)
-        await self._write("remove_owner", owner)
-        with contextlib.suppress(Exception):  # A broken session has already released the lock.
-            await self.session.run(lambda connection: connection.fetch(self._sql["drop_owner"], key))
+        unlock = filled(self._sql["drop_owner"], self._taken.pop(owner, 0))
+        steps = self._sql["without_waits"], unlock, filled(self._sql["remove_owner"], owner)
+        try:
+            await self.session.run(methodcaller("execute", ";".join(steps)))
+        except Exception:  # The lock is free by now, even if the session has broken.
+            await self._write("remove_owner", owner)
 
     async def take_again(self, connection: Connection) -> None:
         """Retake every owner's lock on a new session, first terminating the old session if it remains."""
+        facts = await connection.fetchrow(self._sql["session_facts"], SESSION_APPLICATION)
         if self._last_session is not None:
-            await connection.fetch(self._sql["end_old_session"], *self._last_session)
-        facts = await connection.fetchrow(self._sql["session_facts"])
+            await connection.execute(filled(self._sql["end_old_session"], *self._last_session))
         self._last_session = (facts[0], facts[1])
         self._taken.clear()
         for owner in sorted(self._held):
@@ -324,8 +333,9 @@ class PostgresLiveness:
         if owner in self._taken:
             return
         key = secrets.randbits(63)
-        await connection.fetch(self._sql["hold_owner"], key, f"{_greeting()}{os.getpid()}")
-        await connection.fetch(self._sql["save_owner"], owner, key, *_this_process())
+        hold = filled(self._sql["hold_owner"], key, f"{_greeting()}{os.getpid()}")
+        save = filled(self._sql["save_owner"], owner, key, *_this_process())
+        await connection.execute(f"BEGIN; {hold}; COMMIT; {save}")  # The greeting must not wait for a flush.
         self._taken[owner] = key
 
     def close(self) -> None:

@@ -7,19 +7,65 @@ lock. Once the schema is current, the store's role doesn't need the privilege to
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import warnings
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import EffectLogWarning, StoreRefused
-from effectlog.store.postgres.connection import NO_PRIVILEGE, apart, sqlstate
+from effectlog.store.postgres.connection import NO_PRIVILEGE, apart, is_lost, sqlstate
 from effectlog.store.postgres_url import parse_url
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from effectlog.store.postgres.connection import Connection
+    from effectlog.store.postgres.connection import Connection, Querying
+
+
+# --- Reading the facts --------------------------------------------------------------------------------------
+
+_READ_AHEAD = (
+    *("server_facts", "tables_exist", "filtered_tables", "applied_migrations", "missing_rights"),
+    *("which_database", "which_cluster", "load_mark"),
+)
+
+
+class _Unnamed:
+    """Leaves no prepared statement behind, because the connection may go through a pooler."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+
+    async def fetch(self, query: str, *args: Any) -> list[Any]:
+        return list(await (await self.connection.prepare(query, name="")).fetch(*args))
+
+
+class Facts(_Unnamed):
+    """Answers the queries of the checks at open, in a read-only transaction that the caller must end."""
+
+    def __init__(self, connection: Connection, sql: Mapping[str, str], *, writes: bool) -> None:
+        super().__init__(connection)
+        self._sql, self._rights = sql, WRITING if writes else READING
+
+    async def read_ahead(self) -> None:
+        """Begin, and ask everything in one statement. If a table or a privilege is missing, ask singly."""
+        queries = [self._sql[name] for name in _READ_AHEAD]
+        columns = ", ".join(f"(SELECT pg_catalog.json_agg(t) FROM ({query}) AS t)" for query in queries)  # noqa: S608
+        self._rows: dict[str, list[Any]] = {}
+        await self.connection.execute(self._sql["begin_checks"])
+        try:
+            (row,) = await super().fetch(f"SELECT {columns}", self._rights)
+        except Exception as error:
+            if is_lost(error):
+                raise
+            await self.connection.execute(f"ROLLBACK; {self._sql['begin_checks']}")
+            return
+        for query, text in zip(queries, row, strict=True):
+            self._rows[query] = json.loads(text or "[]", object_pairs_hook=lambda one: [v for _, v in one])
+
+    async def fetch(self, query: str, *args: Any) -> list[Any]:
+        return self._rows[query] if query in self._rows else await super().fetch(query, *args)
 
 
 # --- The role's privileges ----------------------------------------------------------------------------------
@@ -31,17 +77,12 @@ WRITING = ("SELECT", "INSERT", "UPDATE", "DELETE")
 
 
 async def check_rights(
-    connection: Connection, sql: Mapping[str, str], schema: str, name: str, *, writes: bool
+    connection: Querying, sql: Mapping[str, str], schema: str, name: str, *, writes: bool
 ) -> None:
     """Raise StoreRefused if the role lacks a required privilege, with the GRANT statement to run."""
     wanted = WRITING if writes else READING
-    await connection.execute(sql["begin_plain"])
-    try:
-        missing = await connection.fetch(sql["missing_rights"], wanted)
-        role = await connection.fetchval(sql["current_role"])
-    finally:
-        await connection.execute("ROLLBACK")
-    if missing:
+    if missing := await connection.fetch(sql["missing_rights"], wanted):
+        ((role,),) = await connection.fetch(sql["current_role"])
         rights = ", ".join(f"{right} on {schema}.{table}" for table, right in missing)
         raise StoreRefused(
             f"{name}: the role {role} lacks {rights}; GRANT {', '.join(wanted)} ON ALL TABLES IN SCHEMA "
@@ -49,11 +90,11 @@ async def check_rights(
         )
 
 
-async def check_row_security(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> None:
+async def check_row_security(connection: Querying, sql: Mapping[str, str], schema: str, name: str) -> None:
     """Raise StoreRefused, naming the policies, if row-level security could hide rows from the role."""
     filtered = await connection.fetch(sql["filtered_tables"])
     if filtered:
-        role = await connection.fetchval(sql["current_role"])
+        ((role,),) = await connection.fetch(sql["current_role"])
         tables = ", ".join(f"{schema}.{table} ({policies or 'no policy'})" for table, policies in filtered)
         raise StoreRefused(
             f"{name}: row security can hide or refuse rows for the role {role}: {tables}; a hidden record "
@@ -92,73 +133,56 @@ def claim_lock_key(schema: str, task: str) -> int:
     return lock_key(schema, "limit", task)
 
 
-async def check_server(
-    connection: Connection, sql: Mapping[str, str], name: str, *, writes: bool
-) -> tuple[str, bool]:
+async def check_server(facts: Facts, sql: Mapping[str, str], name: str, *, writes: bool) -> tuple[str, bool]:
     """Raise StoreRefused if the server is unsuitable, for example read-only or without synchronous commit.
 
     Returns the name of the statement that begins a durable transaction on this server, and whether the
     connection goes through a transaction pooler.
     """
-    server = await _facts(connection, sql["begin_read"], sql["server_facts"])
-    if server["version"] < OLDEST_SERVER:
-        raise StoreRefused(
-            f"{name}: PostgreSQL {server['version'] // 10000} is too old; 14 is the oldest that works"
-        )
-    if server["standby"]:
+    (server,) = await facts.fetch(sql["server_facts"])
+    version, standby, default_commit, fsync, encoding, read_only, backend, own_commit, _ = server
+    if version < OLDEST_SERVER:
+        raise StoreRefused(f"{name}: PostgreSQL {version // 10000} is too old; 14 is the oldest that works")
+    if standby:
         raise StoreRefused(f"{name} is a read-only standby; name the primary's address in the URL")
-    if writes and server["read_only"] == "on":
+    if writes and read_only == "on":
         raise StoreRefused(
             f"{name}: default_transaction_read_only is on for this role, and effectlog has to write; use "
             "another role, or ALTER ROLE … SET default_transaction_read_only = off"
         )
-    if server["encoding"] not in ENCODINGS:
+    if encoding not in ENCODINGS:
         raise StoreRefused(
-            f"{name}: the database's encoding is {server['encoding']}, so storing a key or an error message "
+            f"{name}: the database's encoding is {encoding}, so storing a key or an error message "
             "could fail after an effect has happened; use a database with ENCODING 'UTF8'"
         )
-    if server["fsync"] == "off":
+    if fsync == "off":
         warnings.warn(
             f"{name}: the server runs with fsync=off, so a power failure can lose committed records; turn "
             "fsync on before running real effects",
             EffectLogWarning,
             stacklevel=2,
         )
-    durable = "begin_remote_apply" if server["synchronous_commit"] == "remote_apply" else "begin"
-    transaction = await _facts(connection, sql[durable], sql["transaction_facts"])
-    if transaction["synchronous_commit"] not in ("on", "remote_apply"):
+    if own_commit not in ("on", "remote_apply"):
         raise StoreRefused(
-            f"{name}: synchronous_commit stays {transaction['synchronous_commit']!r} though effectlog sets "
+            f"{name}: synchronous_commit stays {own_commit!r} though effectlog sets "
             "it, so an acknowledged commit could be lost; allow the setting to be changed"
         )
+    durable = "begin_remote_apply" if default_commit == "remote_apply" else "begin"
     # A pooler issues its own cancel keys, so the pid that it reports differs from the real backend's pid.
-    return durable, transaction["backend"] != connection.get_server_pid()
+    return durable, backend != facts.connection.get_server_pid()
 
 
-async def _facts(connection: Connection, begin: str, statement: str) -> Any:
-    await connection.execute(begin)
-    try:
-        return await connection.fetchrow(statement)
-    finally:
-        await connection.execute("ROLLBACK")
-
-
-async def ensure_schema(
-    connection: Connection, sql: Mapping[str, str], schema: str, name: str
-) -> tuple[str, ...]:
+async def ensure_schema(facts: Facts, sql: Mapping[str, str], schema: str, name: str) -> tuple[str, ...]:
     """Apply any missing migrations and return their names.
 
     Raises StoreRefused if the role may not migrate, the data needs a newer effectlog, workers of an early
     build still use their old schema, or row-level security could hide rows from the role.
     """
-    await connection.execute(sql["begin_plain"])
+    if not missing_migrations("postgres", await _applied(facts, sql, schema, name), name):
+        return ()
+    await facts.connection.execute("ROLLBACK")
     try:
-        if not missing_migrations("postgres", await _applied(connection, sql, schema, name), name):
-            return ()
-    finally:
-        await connection.execute("ROLLBACK")
-    try:
-        return await migrate(connection, sql, schema, name)
+        applied = await migrate(facts.connection, sql, schema, name)
     except Exception as error:
         if sqlstate(error) != NO_PRIVILEGE:
             raise
@@ -167,26 +191,29 @@ async def ensure_schema(
             "'effectlog migrate --store URL' as the schema's owner, or for a new store with a role that may "
             "create tables"
         ) from error
+    await facts.read_ahead()
+    return applied
 
 
 async def migrate(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> tuple[str, ...]:
     """Apply the missing migrations in one transaction, under a lock, and return their names."""
+    unnamed = _Unnamed(connection)
     await connection.execute(sql["begin_plain"])
     try:
-        await connection.fetch(sql["advisory_locks"], [lock_key(schema, "migrate")])
+        await unnamed.fetch(sql["advisory_locks"], [lock_key(schema, "migrate")])
         await connection.execute(sql["wait_briefly"])
-        if not await connection.fetchval(sql["schema_exists"]):
+        if not (await unnamed.fetch(sql["schema_exists"]))[0][0]:
             # Even IF NOT EXISTS needs the CREATE privilege, which an existing schema's owner may lack.
             await connection.execute(sql["create_schema"])
-        if not await connection.fetchval(sql["tables_exist"]):
+        if not (await unnamed.fetch(sql["tables_exist"]))[0][0]:
             await connection.execute(sql["create_migrations"])
-        applied = await _applied(connection, sql, schema, name)
-        if is_early(applied) and await connection.fetchval(sql["find_live_owner"]):
+        applied = await _applied(unnamed, sql, schema, name)
+        if is_early(applied) and await unnamed.fetch(sql["find_live_owner"]):
             raise in_use(name)
         missing = missing_migrations("postgres", applied, name)
         for migration in missing:
             await connection.execute(_in(schema, migration.script))
-            await connection.execute(sql["save_migration"], migration.number, migration.name)
+            await unnamed.fetch(sql["save_migration"], migration.number, migration.name)
         await connection.execute("COMMIT")
     except BaseException:
         await connection.execute("ROLLBACK")
@@ -194,13 +221,13 @@ async def migrate(connection: Connection, sql: Mapping[str, str], schema: str, n
     return tuple(migration.name for migration in missing)
 
 
-async def _applied(connection: Connection, sql: Mapping[str, str], schema: str, name: str) -> dict[int, str]:
-    if not await connection.fetchval(sql["tables_exist"]):
+async def _applied(connection: Querying, sql: Mapping[str, str], schema: str, name: str) -> dict[int, str]:
+    if not (await connection.fetch(sql["tables_exist"]))[0][0]:
         return {}
     await check_row_security(
         connection, sql, schema, name
     )  # A migration hidden by row-level security would appear to be missing.
-    return {row["number"]: row["name"] for row in await connection.fetch(sql["applied_migrations"])}
+    return {row[1]: row[0] for row in await connection.fetch(sql["applied_migrations"])}
 
 
 # --- Helpers for tests --------------------------------------------------------------------------------------

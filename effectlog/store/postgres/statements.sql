@@ -166,7 +166,9 @@ SELECT pg_catalog.current_setting('server_version_num')::bigint AS version,
        (SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'synchronous_commit') AS synchronous_commit,
        pg_catalog.current_setting('fsync') AS fsync,
        pg_catalog.current_setting('server_encoding') AS encoding,
-       pg_catalog.current_setting('default_transaction_read_only') AS read_only;
+       pg_catalog.current_setting('default_transaction_read_only') AS read_only,
+       pg_catalog.pg_backend_pid(), pg_catalog.current_setting('synchronous_commit'),
+       extract(epoch FROM pg_catalog.clock_timestamp())::float8;
 
 -- include: database_facts
 -- Reads only public catalogs, so it works even if effectlog's schema is missing or inaccessible.
@@ -187,9 +189,13 @@ SELECT *, extract(epoch FROM pg_catalog.clock_timestamp())::float8 FROM ({databa
 -- name: which_cluster
 SELECT system_identifier FROM pg_catalog.pg_control_system();
 
--- name: transaction_facts
-SELECT pg_catalog.pg_backend_pid() AS backend,
-       pg_catalog.current_setting('synchronous_commit') AS synchronous_commit;
+-- name: begin_checks
+-- The facts come as JSON, and the server's start time must keep all its digits.
+BEGIN ISOLATION LEVEL READ COMMITTED READ ONLY;
+SET LOCAL search_path TO pg_catalog;
+SET LOCAL synchronous_commit TO on;
+SET LOCAL extra_float_digits TO 3;
+SET LOCAL jit TO off;
 
 -- name: begin
 BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE;
@@ -279,6 +285,13 @@ VALUES ($1::text[], $2::bigint[], $3::float8[], $4::boolean[], $5::bytea[]);
 INSERT INTO {schema}.writers (id, batch, opened_at)
 VALUES ($1::bigint, 0, extract(epoch FROM pg_catalog.clock_timestamp())::float8)
 ON CONFLICT (id) DO NOTHING;
+
+-- name: replace_writer
+-- Needs no flush: a commit that counts in the new row flushes it too, and fails without it.
+WITH gone AS (DELETE FROM {schema}.writers WHERE id OPERATOR(pg_catalog.=) $1::bigint)
+INSERT INTO {schema}.writers (id, batch, opened_at)
+SELECT $2::bigint, 1, extract(epoch FROM pg_catalog.clock_timestamp())::float8
+FROM pg_catalog.set_config('synchronous_commit', 'off', true);
 
 -- name: current_role
 SELECT current_user;
@@ -1077,12 +1090,21 @@ SELECT (waiting::pg_catalog.jsonb ->> 'lane')::bigint, pg_catalog.max(due_at) FR
 WHERE pg_catalog.left(waiting, 14) = '{"kind":"rate"' AND waiting::pg_catalog.jsonb ->> 'key' = $1::text
 GROUP BY 1;
 
--- name: save_worker
+-- include: reported_worker
 INSERT INTO {schema}.workers (owner, worker, host, pid, concurrency, beat_at, claimed_at, tasks)
-VALUES ($1::text, $2::text, $3::text, $4::bigint, $5::bigint, $6::float8, $7::float8, $8::text[])
+VALUES ($1::text, $2::text, $3::text, $4::bigint, $5::bigint,
+        coalesce($6::float8, extract(epoch FROM pg_catalog.clock_timestamp())::float8), $7::float8, $8::text[])
 ON CONFLICT (owner) DO UPDATE SET
     beat_at = excluded.beat_at, claimed_at = coalesce(excluded.claimed_at, {schema}.workers.claimed_at),
-    tasks = excluded.tasks;
+    tasks = excluded.tasks
+
+-- name: save_worker
+{reported_worker};
+
+-- name: commit_report
+-- Returns the server's time. Stores and returns nothing if the clock was set back.
+{reported_worker}
+WHERE workers.beat_at <= excluded.beat_at RETURNING beat_at;
 
 -- name: last_beat
 SELECT beat_at FROM {schema}.workers WHERE owner = $1::text;
@@ -1282,8 +1304,16 @@ FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = $1::integer
   AND extract(epoch FROM a.backend_start)::float8 = $2::float8 AND {as_login};
 
 -- name: session_facts
-SELECT pg_catalog.pg_backend_pid(), extract(epoch FROM a.backend_start)::float8
-FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = pg_catalog.pg_backend_pid() AND {as_login};
+-- The session's first statement, which also gives it its name and restricts its search_path.
+SELECT a.pid, extract(epoch FROM a.backend_start)::float8,
+       pg_catalog.set_config('application_name', $1::text, false),
+       pg_catalog.set_config('search_path', 'pg_catalog', false)
+FROM pg_catalog.pg_stat_activity AS a WHERE a.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() AND {as_login};
+
+-- name: without_waits
+-- For the statements that follow in the same message. The session must wait for no lock and no standby.
+SET LOCAL synchronous_commit TO off;
+SET LOCAL lock_timeout TO '100ms';
 
 -- name: save_owner
 INSERT INTO {schema}.owners (owner, lock_key, host, pid, process_start, server_start, held_at)

@@ -28,6 +28,7 @@ from effectlog.store.postgres.connection import (
     ServerClock,
     Shield,
     TimeoutCounter,
+    abandon,
     apart,
     connect,
     refused,
@@ -35,7 +36,7 @@ from effectlog.store.postgres.connection import (
     which_database,
 )
 from effectlog.store.postgres.contention import Applier
-from effectlog.store.postgres.earlier_stores import first_connection
+from effectlog.store.postgres.earlier_stores import first_connection, refuse_moved
 from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
 from effectlog.store.postgres.liveness import PostgresLiveness, Session
 from effectlog.store.postgres.lookout import PostgresLookout
@@ -67,7 +68,8 @@ T = TypeVar("T")
 
 POLL_INTERVAL = 0.5
 """Seconds after which ``changed`` returns even without a notification."""
-_LONG_AGO = 30 * 86400.0
+_SHORT = frozenset({"task_names", "load_ends", "notify", "notify_in_turn"})
+"""What a script sends besides its commits. The commit thread runs these while the pool has no connection."""
 _IDENTIFY_INTERVAL = 1.0
 """Minimum seconds between checks of which database a new connection has reached."""
 _LONG_READ = 60.0
@@ -130,6 +132,7 @@ class PostgresStore(SqlReads):
         self._suspicion = TimeoutCounter()
         self._database: Database | None = None
         self._identified_at = 0.0
+        self._mark_at_open: str | None = None
         self.migrated: tuple[str, ...] = ()
         """The names of the migrations that ``open`` applied."""
         self._users = Pool(
@@ -232,8 +235,6 @@ class PostgresStore(SqlReads):
                 "the end of its lease. Where there is none, add ?pooler=none to the URL: Neon's direct "
                 "endpoints and session poolers only look like one. Otherwise add ?pooler=transaction"
             )
-        if self._writes:
-            await self._tidy()
 
     def _start_thread(self) -> CommitThread | None:
         """Start the commit thread, if it can have a session of its own and psycopg is installed."""
@@ -246,28 +247,41 @@ class PostgresStore(SqlReads):
         if not pipeline.is_fast():
             return None
         return commit_thread.CommitThread(
-            self._applier, self._commits, self._users, self._sql, self._schema, self._call_soon
+            self._applier,
+            self._commits,
+            self._users,
+            self._sql,
+            self._schema,
+            self._server_clock,
+            self._call_soon,
         )
-
-    async def _tidy(self) -> None:
-        """Delete old writer and owner rows left by processes that didn't close the store."""
-        await self._write_one("remove_old_writers", _LONG_AGO)
-        if not self._pooled:
-            await self._write_one("remove_old_owners", _LONG_AGO)
 
     async def _check(self) -> None:
         self._url.address = None
-        async with first_connection(self._url, self._sql) as connection:
-            begin, pooled = await postgres_schema.check_server(
-                connection, self._sql, self.name, writes=self._writes
-            )
-            self.migrated = await postgres_schema.ensure_schema(
-                connection, self._sql, self._schema, self.name
-            )
-            await check_rights(connection, self._sql, self._schema, self.name, writes=self._writes)
+        await refuse_moved(self._url, self._sql)
+        connection = await connect(self._url, pooled=False)
+        try:
+            await self._check_on(postgres_schema.Facts(connection, self._sql, writes=self._writes))
+            await (self._commits.open(connection) if self._writes else connection.execute("ROLLBACK"))
+        except BaseException:
+            abandon(connection)
+            raise
+        if self._pooled:
+            abandon(connection)  # It would keep prepared statements.
+        else:
+            self._users.keep_spare(connection)
+
+    async def _check_on(self, facts: postgres_schema.Facts) -> None:
+        await facts.read_ahead()
+        begin, pooled = await postgres_schema.check_server(facts, self._sql, self.name, writes=self._writes)
+        self.migrated = await postgres_schema.ensure_schema(facts, self._sql, self._schema, self.name)
+        await check_rights(facts, self._sql, self._schema, self.name, writes=self._writes)
         self._pooled = pooled if self._url.pooled is None else self._url.pooled
         self._commits.begin = self._sql[begin]
         self._commits.pooled = self._pooled
+        self._database, self._identified_at = await which_database(facts, self._sql), time.monotonic()
+        ((self._mark_at_open,),) = await facts.fetch(self._sql["load_mark"])
+        self._server_clock.seen((await facts.fetch(self._sql["server_facts"]))[0][-1])
 
     async def _see_database(self, connection: Connection) -> None:
         """Refresh the database's identity from a new connection, at most once per second.
@@ -283,8 +297,12 @@ class PostgresStore(SqlReads):
         await connection.execute("ROLLBACK")
 
     def _new_session(self) -> Session:
+        async def connection() -> Connection:
+            spare = self._users.take_spare()
+            return spare or await connect(self._url, pooled=False, application=SESSION_APPLICATION)
+
         return Session(
-            lambda: connect(self._url, pooled=False, application=SESSION_APPLICATION),
+            connection,
             channel=self._schema,
             needed=lambda: self._liveness.holds,
             on_open=self._liveness.take_again,
@@ -305,7 +323,7 @@ class PostgresStore(SqlReads):
 
     async def _fetch_for_news(self, statement: str, *args: Any) -> list[Any]:
         async with self._news_turn:  # Two statements at once would open a second connection.
-            return await self._commits.fetch(self._users, statement, *args)
+            return await self._fetch_alone(statement, *args)
 
     async def migrate(self) -> None:
         """Create or update the schema under a lock. Works without ``open``. Raises StoreRefused."""
@@ -393,7 +411,12 @@ class PostgresStore(SqlReads):
 
         await self._call(self._commits.run(self._users, work))
 
+    async def mark(self) -> str | None:
+        mark, self._mark_at_open = self._mark_at_open, None
+        return mark or await super().mark()
+
     async def set_mark(self, mark: str) -> None:
+        self._mark_at_open = None
         await self._write_one("save_mark", mark)
 
     async def dry_run(self, use: Callable[[DryRunTarget], Awaitable[T]]) -> T:
@@ -509,13 +532,7 @@ class PostgresStore(SqlReads):
         self._news.clear()
 
     def lookout(self, worker: Claimant) -> Lookout:
-        async def fetch(query: str, *args: Any) -> list[Any]:
-            read = self._commits.read(
-                self._users, lambda lent: lent.fetch(query, *args), bare=not self._pooled
-            )
-            return await self._call(read)
-
-        return PostgresLookout(worker, self._sql, self._announcer, self._liveness, fetch)
+        return PostgresLookout(worker, self._sql, self._announcer, self._liveness, self._rows)
 
     async def _read(self, use: Callable[[Connection], Awaitable[T]], limit: float | None = None) -> T:
         """Run ``use`` in one snapshot, retrying if the connection breaks."""
@@ -525,7 +542,13 @@ class PostgresStore(SqlReads):
         return await connection.fetch(self._sql.get(statement, statement), *args, *named.values())
 
     async def _rows(self, statement: str, *args: Any, **named: Any) -> list[Any]:
-        return await self._call(self._commits.fetch(self._users, statement, *args, *named.values()))
+        return await self._call(self._fetch_alone(statement, *args, *named.values()))
+
+    async def _fetch_alone(self, statement: str, *args: Any) -> list[Any]:
+        rows = None
+        if statement in _SHORT and self._thread is not None and not self._users.in_service:
+            rows = await self._thread.fetch(statement, *args)
+        return await self._commits.fetch(self._users, statement, *args) if rows is None else rows
 
     async def _snapshot(self, read: Callable[[Fetch], Awaitable[T]], limit: float | None = None) -> T:
         return await self._read(lambda lent: read(partial(self._fetch, lent)), limit=limit)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from effectlog._base.model import RunState
 from effectlog.store import commands as c
 from effectlog.store.postgres.connection import LostRaceError, is_unstorable
-from effectlog.store.postgres.news import ANYTHING, CHANGED, Hint, News, hints, merged
+from effectlog.store.postgres.news import ANYTHING, Hint, News, hints, merged
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
 from effectlog.store.rules import claims
 from effectlog.store.rules.claims import limited_names
@@ -174,8 +174,7 @@ class Batch(SqlBatch):
     async def flushed(self) -> None:
         self._hints |= hints(self.working_set)
         for attempt in self.working_set.begun:
-            if attempt.run_id in self._hints:  # The batch has claimed a run that it made due.
-                self._hints[attempt.run_id] = CHANGED
+            self._hints.pop(attempt.run_id, None)  # A run that the batch has claimed itself is no news.
 
     @property
     def news(self) -> News:
@@ -315,7 +314,7 @@ def _reads_clock(command: c.Claim) -> bool:
     return isinstance(next(claims.candidates(command), None), claims.FindDue)
 
 
-def is_news(working_set: WorkingSet) -> News:
+def news_of(working_set: WorkingSet) -> News:
     """Return what to announce after the working set's pending changes are committed."""
     return merged(hints(working_set).values())
 

@@ -359,7 +359,7 @@ async def test_an_assumed_role_still_ends_its_stalled_sessions(postgres_schema: 
     url, sql = parse_url(text), statements_for(postgres_schema)
     for name in ("end_backend", "end_silent_backend", "end_old_session", "end_stalled"):
         async with apart(url) as ours, apart(url) as stalled, asyncio.timeout(30):
-            pid, started = await stalled.fetchrow(sql["session_facts"])
+            pid, started, *_ = await stalled.fetchrow(sql["session_facts"], APPLICATION)
             await stalled.execute("BEGIN")
             special: Any = {"end_old_session": (pid, started), "end_stalled": ([APPLICATION], 0, 0, None)}
             while not await ours.fetch(sql[name], *special.get(name, (pid, APPLICATION))):

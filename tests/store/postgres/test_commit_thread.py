@@ -64,6 +64,7 @@ async def steps(count: int) -> int:
 
 
 async def test_round_trips_of_a_short_run(store: PostgresStore, trips: list[str]) -> None:
+    await store._announcer.close()  # The first notifications would use the thread too.
     run = new_run()
     fence = c.Fence(run.id, 1)
     end = c.EndAttempt(fence, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"1")

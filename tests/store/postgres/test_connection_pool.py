@@ -7,7 +7,7 @@ import random
 from typing import TYPE_CHECKING
 
 import pytest
-from support.postgres_commands import create, do, new_run, psql, running, start
+from support.postgres_commands import create, do, new_run, psql, running, start, until
 
 from effectlog._base.model import RunState
 from effectlog.errors import StoreClosed, StoreError, StoreTrouble
@@ -39,8 +39,7 @@ async def test_a_storm_of_cancellations(open_store: OpenStore, postgres_url: str
     for _ in range(20):
         await asyncio.gather(*(one(number) for number in range(20)))
     await store._shield.settle(40)
-    assert store._users.lent == 0
-    assert 1 <= store._users.idle <= 3
+    await until(lambda: store._users.lent == 0 and 1 <= store._users.idle <= 3, 40)  # News may be under way.
     together = await asyncio.gather(*(do(store, create(new_run("after"))) for _ in range(30)))
     assert all(outcome.created for outcome in together)
     stored = await store.find(RunFilter(task="storm", limit=1000))
@@ -153,7 +152,7 @@ async def test_a_store_that_closes_while_its_session_connects_leaves_no_connecti
         connected.set_result(connection)
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("effectlog.store.postgres.connection._trust_catalog_alone", never_prepared)
+    monkeypatch.setattr(store._session, "_on_open", never_prepared)
     store._session._connection.terminate()
     connection = await connected
     await store.close()

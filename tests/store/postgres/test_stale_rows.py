@@ -159,7 +159,7 @@ async def test_each_batch_is_one_commit_that_is_on_the_disk(
 ) -> None:
     store = way(lazy_server.url)
     await store.open()
-    store._liveness.session = None  # A notification writes to the log too, and needs no flush.
+    await store._announcer.close()  # A notification writes to the log too, and needs no flush.
     (fence,) = await running(store)
     stored = stored_at_once(store)
     async with psql(lazy_server.url) as looking:
