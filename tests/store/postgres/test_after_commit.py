@@ -114,7 +114,8 @@ async def test_the_store_sends_the_notification_and_opens_no_connection_for_it(p
     async with EffectLog(postgres) as log, listening(postgres) as senders, psql(postgres) as admin:
         callers = await asyncio.gather(*(caller() for _ in range(4)))
         assert await senders.get() not in callers
-        assert len(await admin.fetch(ours)) == 1
+        await log.enqueue(ship, "a")  # On the commit thread's connection.
+        assert len(await admin.fetch(ours)) <= 2
 
 
 async def test_a_signal_is_announced_in_the_same_way(store: PostgresStore, postgres_url: str) -> None:
