@@ -25,7 +25,7 @@ from effectlog._core.worker.takeover import forget_owners
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
-from effectlog.store.protocol import reported_tasks
+from effectlog.store.protocol import Concurrent, reported_tasks
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable
@@ -40,9 +40,10 @@ logger = logging.getLogger("effectlog")
 
 PURGE_BATCH = 500
 """The maximum number of runs deleted in one transaction."""
-_SMALLEST_BATCH = 20
-_BATCH_SECONDS = 0.05
-"""Target seconds per purge batch, since claims may wait for it. Runs with many effects shrink the batch."""
+_QUEUED_BATCH = 20, 0.05
+"""The fewest runs and the target seconds of a purge batch that claims and effects wait for."""
+_CONCURRENT_BATCH = 100, 0.5
+"""The same for a batch that commits beside them. Its time may be mostly round trips, whatever its size."""
 _REST = 3
 FIRST_LOOK = 1.0
 """Seconds that the worker's first status report waits for the first poll for work."""
@@ -90,18 +91,20 @@ async def purge(
     poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
     run is deleted atomically, and the next purge deletes the rest. ``say`` gets the notice of freed keys.
     """
-    limit, freed = PURGE_BATCH, 0
+    engine, beside = runtime.engine, isinstance(runtime.store, Concurrent)
+    fewest, target = _CONCURRENT_BATCH if beside else _QUEUED_BATCH
+    limit, freed = min(PURGE_BATCH, fewest), 0  # Start small, because the runs may have huge journals.
     while True:
-        began = time.monotonic()
-        (outcome,) = await runtime.engine.commit(c.Purge(older_than, states, limit, None, keep_keys))
-        took = time.monotonic() - began
+        began, batch = time.monotonic(), c.Purge(older_than, states, limit, None, keep_keys)
+        (outcome,) = await (engine.read(engine.commit_beside(batch)) if beside else engine.commit(batch))
+        took = max(time.monotonic() - began, 0.001)  # Windows' clock may not have ticked.
         purged = outcome if isinstance(outcome, c.Purged) else c.Purged(0)
         freed += purged.freed
         yield purged.count
         if max(purged.count, purged.expired) < limit:
             break
         await asyncio.sleep(min(_REST * took, AWAY_INTERVAL))  # A batch may have waited through an outage.
-        limit = max(_SMALLEST_BATCH, min(PURGE_BATCH, int(limit * _BATCH_SECONDS / took)))
+        limit = max(fewest, min(PURGE_BATCH, int(limit * target / took)))
     if freed and keep_keys is None and runtime.is_first("freed keys"):
         say(
             f"this purge has freed {counted(freed, 'idempotency key')}, so a late repeat would be executed "
