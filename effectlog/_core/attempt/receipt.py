@@ -41,16 +41,16 @@ class Receipt:
                 waiter.release()
         return futures
 
-    def block(self) -> None:
-        """Block this thread until the receipt is closed, for at most ``POLL`` seconds."""
+    def block(self, seconds: float) -> None:
+        """Block this thread until the receipt is closed, for at most ``seconds`` or ``POLL``, if longer."""
         waiter = threading.Lock()
         waiter.acquire()
         self._waiters.append(waiter)
         if not self.over:
-            waiter.acquire(timeout=POLL)
+            waiter.acquire(timeout=max(seconds, POLL))
 
     def wake(self, waiter: asyncio.Future[None]) -> asyncio.Future[None]:
-        """Return the future, which completes when ``block`` would return."""
+        """Return the future, which completes when the receipt is closed, or after about ``POLL`` seconds."""
         self._waiters.append(waiter)
         if self.over:
             waiter.set_result(None)

@@ -17,6 +17,9 @@ if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.attempt.receipt import Receipt
 
+_SLOW_POLL = 0.5
+"""Seconds between a thread's checks, once it has seen that no transaction of this process is in the way."""
+
 
 class Recorded(Operation[bool]):
     """Wait until a submitted record is durable. Returns whether the caller was cancelled meanwhile.
@@ -32,7 +35,10 @@ class Recorded(Operation[bool]):
 
     def block(self) -> bool:
         while self.is_pending():
-            self.receipt.block()
+            # Hundreds of threads that poll would keep the interpreter lock from the thread that commits.
+            only_slow = self.polls > 1 and self.transaction is None
+            left = self.attempt.lease_until - time.monotonic()
+            self.receipt.block(min(_SLOW_POLL, left) if only_slow else 0.0)
         return False
 
     async def wait(self) -> bool:

@@ -26,7 +26,6 @@ from effectlog.store.rules.execute import needs
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterable, Sequence
-    from concurrent.futures import Future
 
     from effectlog.store.commands import Chain, Command, Outcome
     from effectlog.store.protocol import Apply, Store, Threaded
@@ -107,15 +106,12 @@ def fail(recipients: Sequence[Recipient], error: BaseException) -> None:
 
 def _settle_all(wakes: Sequence[_Wake]) -> None:
     for future, result, error in wakes:
-        if not future.done():
-            settle(future, result, error)
-
-
-def settle(future: asyncio.Future[Any] | Future[Any], result: object, error: BaseException | None) -> None:
-    if error is not None:
-        future.set_exception(error)
-    else:
-        future.set_result(result)
+        if future.done():
+            continue
+        if error is not None:
+            future.set_exception(error)
+        else:
+            future.set_result(result)
 
 
 # --- The queue ----------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ import weakref
 from concurrent.futures import Future, InvalidStateError
 from dataclasses import dataclass, field
 from functools import cached_property, partial
+from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from effectlog._base.internals.callers import users_line
@@ -38,7 +39,6 @@ from effectlog._core.engine.batches import (
     Submission,
     SubmissionQueue,
     fail,
-    settle,
 )
 from effectlog._core.engine.run_ends import OWN_END_WITHIN, Changes, EndWatch, woken
 from effectlog._core.engine.store_outage import OwnTransactions
@@ -308,9 +308,13 @@ class Engine:
         self, *commands: Command, until: float = 0.0, insist: bool = False, chain: Chain | None = None
     ) -> list[Outcome]:
         """Like ``commit``, but block the calling thread."""
-        done: Future[list[Outcome]] = Future()
-        self._push(Submission(commands, chain, resolve=partial(settle, done), until=until, insist=insist))
-        return done.result()
+        # Not a Future: it wakes this thread while holding a lock that this thread needs next.
+        done: SimpleQueue[tuple[list[Outcome], BaseException | None]] = SimpleQueue()
+        self._push(Submission(commands, chain, until, insist, resolve=lambda *answer: done.put(answer)))
+        outcomes, error = done.get()
+        if error is not None:
+            raise error
+        return outcomes
 
     def post(self, *commands: Command, until: float, resolve: Resolve, chain: Chain | None = None) -> None:
         """Submit an outcome without waiting.
