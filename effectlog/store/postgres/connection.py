@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import logging
+import os
 import re
 import socket
 import sys
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
 
 import asyncpg  # type: ignore[import-untyped]
 
+from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.clock import SystemClock, utc
 from effectlog.errors import StoreClosed, StoreError, StoreRefused, StoreTrouble
 from effectlog.store.postgres.address import CONNECT_TIMEOUT, earlier_reading, resolved
@@ -21,6 +23,7 @@ from effectlog.store.sql.statements import statements
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Mapping
+    from weakref import WeakSet
 
     from effectlog.store.postgres_url import Host, PostgresUrl
 
@@ -195,7 +198,7 @@ class Connection(Querying, Protocol):
     async def fetchrow(self, query: str, *args: Any) -> Any: ...
     async def prepare(self, query: str, *, name: str) -> Any: ...
     async def add_listener(self, channel: str, callback: Callable[..., None]) -> None: ...
-    def add_termination_listener(self, callback: Callable[..., None]) -> None: ...
+    def add_termination_listener(self, callback: Callable[..., object]) -> None: ...
     def add_log_listener(self, callback: Callable[..., None]) -> None: ...
     def remove_log_listener(self, callback: Callable[..., None]) -> None: ...
     def get_server_pid(self) -> int: ...
@@ -209,6 +212,16 @@ class _QuickToListen(asyncpg.Connection):  # type: ignore[misc]
 
     def fetch(self, query: str, *args: Any, **options: Any) -> Any:
         return self.execute(query) if query.startswith("LISTEN") else super().fetch(query, *args, **options)
+
+
+def _close_in_child(connection: Any) -> None:
+    """In a forked child, the socket of a present or future session would make a dead parent appear alive."""
+    _unpooled.discard(connection)
+    with contextlib.suppress(OSError, AttributeError):  # It may be closed already.
+        os.close(connection._transport.get_extra_info("socket").fileno())  # noqa: SLF001
+
+
+_unpooled: WeakSet[Any] = abandoned_in_child(_close_in_child)
 
 
 async def connect(
@@ -232,6 +245,8 @@ async def connect(
             # Begin here next time, because a heartbeat can't wait for a silent host.
             address.hosts = [host, *(other for other in address.hosts if other != host)]
             _keep_alive(connection, address.options)
+            if type(connection) is _QuickToListen:
+                _unpooled.add(connection)
             return cast("Connection", connection)
     raise errors[-1]
 

@@ -23,7 +23,6 @@ from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from effectlog._base.internals.forks import abandoned_in_child
 from effectlog.errors import StoreError
 from effectlog.store.postgres.connection import (
     IDLE_LIFETIME,
@@ -36,7 +35,6 @@ from effectlog.store.postgres.connection import (
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping
-    from weakref import WeakSet
 
     from effectlog.store.postgres.connection import Connection
 
@@ -53,8 +51,6 @@ PING = 1.0
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.05, 1.0
 _WARN_AFTER, _WARN_EVERY = 5.0, 60.0
 """Seconds without a session before the first warning is logged, and between later warnings."""
-
-_sessions: WeakSet[Session] = abandoned_in_child(methodcaller("abandon_in_child"))
 
 
 class Session:
@@ -97,7 +93,6 @@ class Session:
         self._wake = asyncio.Event()
         self.attempts = self.opened = 0
         """How many times the session tried to connect, and how many times it succeeded."""
-        _sessions.add(self)
 
     @property
     def up(self) -> bool:
@@ -126,14 +121,6 @@ class Session:
             task.cancel()
             await asyncio.wait({task})
         self._drop_connection()
-
-    def abandon_in_child(self) -> None:
-        """Close the socket in a forked child, where it would make a dead parent appear alive."""
-        transport: Any = getattr(self._connection, "_transport", None)
-        socket = transport.get_extra_info("socket") if transport is not None else None
-        if socket is not None:
-            with contextlib.suppress(OSError):
-                os.close(socket.fileno())
 
     async def run(self, use: Callable[[Connection], Awaitable[T]], *, limit: float = PING * 2) -> T:
         """Run a short operation on the connection. Raise ConnectionError if the session is down."""

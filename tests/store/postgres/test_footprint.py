@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import subprocess
+import sys
 from typing import Any
 
 import pytest
@@ -168,4 +170,33 @@ async def test_the_checks_and_written_out_arguments_lose_nothing(postgres_databa
     async with psql(postgres_database) as server:
         assert store._database == await connection.which_database(server, store._sql)
         assert await server.fetchval("SELECT owner FROM effectlog.owners") == owner
+    await store.close()
+
+
+_FORKS_BEFORE_ITS_SESSION = """
+import asyncio, os, sys
+from effectlog.store.postgres.store import PostgresStore
+
+async def main():
+    store = PostgresStore(sys.argv[1])
+    await store.open()
+    if os.fork():
+        await store.liveness.hold("owner")
+    else:
+        sys.stdin.read()
+    os._exit(0)
+
+asyncio.run(main())
+"""
+
+
+async def test_a_child_forked_before_the_session_keeps_no_dead_parent_alive(postgres_database: str) -> None:
+    store = PostgresStore(postgres_database, grace=0)
+    await store.open()
+    command = [sys.executable, "-c", _FORKS_BEFORE_ITS_SESSION, postgres_database]
+    with subprocess.Popen(command, stdin=subprocess.PIPE) as parent:
+        assert await asyncio.to_thread(parent.wait) == 0
+        async with asyncio.timeout(20):
+            while not await store.liveness.dead(frozenset({"owner"})):
+                await store.changed()
     await store.close()
