@@ -239,7 +239,7 @@ def migrate_postgres(url: str, schema: str, statement: int) -> None:
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("statement", [8, 12, 20])
+@pytest.mark.parametrize("statement", [3, 6, 10])
 async def test_a_process_killed_while_it_migrates_a_schema_leaves_the_old_one(
     postgres_url: str, postgres_schema: str, statement: int
 ) -> None:
