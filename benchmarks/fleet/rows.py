@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import psycopg
 
-from benchmarks.throughput.timing import CALLERS
+from benchmarks.throughput.timing import CALLERS, EFFECTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,20 +42,18 @@ def within(rig: Rig) -> Lines:
 
 
 def idle(rig: Rig) -> Lines:
-    workers, seconds = [], rig.size(10)
+    workers, seconds = [], rig.size(20)  # Two heartbeats.
     for size in sorted({rig.size(10), rig.size(40)}):
         for worker in rig.workers(size - len(workers)):
             if rig.system != "absurd-sdk":  # Its async worker takes no work until its runs have ended.
                 worker("enqueue", worker.role, _HOUR)  # So that there are owners to watch.
             workers.append(worker)
-        time.sleep(seconds / 4)
-        rig.value("pg_stat_statements_reset()")
+        time.sleep(rig.size(3))
         cpu = rig.server_seconds()
+        rig.value("pg_stat_statements_reset()")
         time.sleep(seconds)
+        calls = dict(rig.sql("SELECT userid::regrole::text, sum(calls) FROM pg_stat_statements GROUP BY 1"))
         cpu = rig.server_seconds() - cpu
-        calls = dict(
-            rig.sql("SELECT userid::regrole::text, sum(calls)::int FROM pg_stat_statements GROUP BY 1")
-        )
         rates = [calls.get(worker.role, 0) / seconds for worker in workers]
         yield f"{size} idle workers: statements/s of the dearest", "≤ 4", max(rates)
         yield f"{size} idle workers: statements/s of the median one", "≤ 4", median(rates)
@@ -92,11 +90,11 @@ def snapshot(rig: Rig) -> Lines:
 def connections(rig: Rig) -> Lines:
     workers, runs = rig.workers(2), rig.size(20)
     web, other = rig.process("open", wired=True), rig.process("open")
-    rig.complete(web, "steadily", runs, 50, 0.02)
+    rig.complete(web, "steadily", runs, 50, rig.size(12) / EFFECTS)  # Long enough for a heartbeat.
     rig.wire.events.clear()
     rig.complete(other, "steadily", runs, 10)
     received = rig.wire.events.count("received")
-    time.sleep(rig.size(3))
+    time.sleep(rig.size(5))
     yield "connections of a worker, idle after work", "≤ 4", max(map(rig.connections, workers))
     yield "connections of a process that only enqueues", "≤ 2", max(map(rig.connections, (web, other)))
     yield "packets that wake it, for each run of another process", "0", received / runs
@@ -122,7 +120,7 @@ def light(rig: Rig) -> Lines:
 
 
 def purge(rig: Rig) -> Lines:
-    rig.complete(*rig.workers(1), "history", rig.size(2000), 5)
+    rig.complete(*rig.workers(1), "history", rig.size(2000), EFFECTS)
     purger = rig.process("open", wired=True)
     rig.sql("""
         ANALYZE; CREATE TABLE purged (batch bigint DEFAULT txid_current());
