@@ -1,0 +1,76 @@
+"""The recipes of the page on PostgreSQL, on real stores."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import psycopg
+import pytest
+from support.postgres_server import copied_database
+from support.snippets import code_blocks, run_snippet
+
+from effectlog import EffectLog
+
+PAGE = (Path(__file__).parents[2] / "docs" / "postgresql.md").read_text(encoding="utf-8")
+SHOP = """
+import asyncio
+from contextlib import AsyncExitStack
+from effectlog import durable_task, effect
+
+@effect(key="say")
+async def say(line: str) -> None:
+    print(line)
+
+@durable_task(name="greet")
+async def greet() -> None:
+    await say("greeted")
+
+@durable_task(name="ship")
+async def ship(key: str) -> None:
+    await greet.once("everyone")
+    await say(key)
+
+async def main() -> None:
+    async with AsyncExitStack() as stack:
+        for log in SHARDS:
+            await stack.enter_async_context(log)
+            await stack.enter_async_context(log.worker())
+        for key in os.environ["KEYS"].split():
+            run = await enqueue(ship, key, key)
+            await run.result(timeout=30)
+            assert (await log_for(key).find_run(ship, key)).id == run.id
+
+asyncio.run(main())
+"""
+KEYS = [f"tenant-{tenant}:order:{order}" for tenant in range(6) for order in range(2)]
+
+
+@pytest.mark.slow
+def test_a_key_runs_once_across_processes_until_the_shards_change(
+    postgres_url: str, postgres_tables: str, postgres_database: str, tmp_path: Path
+) -> None:
+    (recipe,) = code_blocks(PAGE.partition("## Beyond one server")[2], "py")
+
+    def effects(*urls: str, seed: str) -> list[str]:
+        variables = {"SHARD_URLS": " ".join(urls), "KEYS": " ".join(KEYS), "PYTHONHASHSEED": seed}
+        done = run_snippet(recipe + SHOP, tmp_path, os.environ | variables)
+        assert done.returncode == 0, done.stderr
+        return sorted(done.stdout.split())
+
+    with copied_database(postgres_url, postgres_tables) as second:
+        assert effects(postgres_database, second, seed="1") == ["greeted", "greeted", *KEYS]
+        assert effects(postgres_database, second, seed="2") == []
+        with psycopg.connect(second) as connection:
+            query = "SELECT idempotency_key FROM effectlog.runs WHERE task = 'ship' ORDER BY 1"
+            moved = [key for (key,) in connection.execute(query)]
+    assert len(moved) == 2 * len({key.partition(":")[0] for key in moved}), "a tenant was split"
+    assert effects(postgres_database, seed="1") == moved
+
+
+def test_a_store_opens_with_the_settings_for_vacuum(postgres_database: str) -> None:
+    (settings,) = code_blocks(PAGE.partition("## Vacuum")[2], "sql")
+    with psycopg.connect(postgres_database) as connection:
+        connection.execute(settings)
+    with EffectLog(postgres_database):
+        pass
