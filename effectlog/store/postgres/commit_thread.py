@@ -39,6 +39,8 @@ logger = logging.getLogger("effectlog")
 
 SIZE_CHECK_INTERVAL = 0.25
 """Minimum seconds between checks of whether the tables have outgrown the session's plans."""
+SIZE_CHECK_BATCHES = 8
+"""Minimum batches between those checks. At a light load, a check for each would cost as much as the batch."""
 _MOST_READS = 8
 """The statements that the thread takes off the pool. A process that sends more would delay its commits."""
 _FIRST_PAUSE, _LONGEST_PAUSE = 1.0, 600.0
@@ -76,7 +78,7 @@ class CommitThread:
         """Whether the loop has reached the server since the last failure, so that connecting won't hang."""
         self._connect_at, self._pause = 0.0, _FIRST_PAUSE
         self._sizes_checked_at = 0.0
-        self._reads = 0
+        self._reads = self._unchecked = 0
         self._work: SimpleQueue[Callable[[Apply], None] | None] = SimpleQueue()
         self.put = self._work.put
         pool.suspicion.on_crowded = lambda: self.put(self._make_room)
@@ -212,8 +214,9 @@ class CommitThread:
 
     def _replan_if_grown(self, pipeline: Pipeline) -> None:
         now = time.monotonic()
-        if now - self._sizes_checked_at >= SIZE_CHECK_INTERVAL:
-            self._sizes_checked_at = now
+        self._unchecked += 1
+        if now - self._sizes_checked_at >= SIZE_CHECK_INTERVAL and self._unchecked >= SIZE_CHECK_BATCHES:
+            self._sizes_checked_at, self._unchecked = now, 0
             pipeline.send(self._sql["replan_if_grown"])
 
     def _lands(self, pipeline: Pipeline, writer: Writer, counted: list[Any]) -> bool:

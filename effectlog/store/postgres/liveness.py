@@ -101,7 +101,6 @@ class Session:
 
     async def wait_up(self, seconds: float) -> bool:
         """Wait at most ``seconds`` for the session to be up, and return whether it is."""
-        self.start()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await self._up.wait()
@@ -272,6 +271,7 @@ class PostgresLiveness:
                 logger.info("effectlog: %s", self.advice)
             return None
         self._held.add(owner)
+        self.session.start()
         until = time.monotonic() + _WAIT_UP
         while await self.session.wait_up(until - time.monotonic()):
             if owner in self._taken:
@@ -382,8 +382,10 @@ class PostgresLiveness:
 
 # --- Processes on this host ---------------------------------------------------------------------------------
 
-EXIT_INTERVAL = 0.025
+EXIT_INTERVAL = 0.02
 """Seconds between checks of whether the other owners' processes on this host still exist."""
+_HEAD_START = 0.04
+"""Seconds between two workers' answers to an exit. If all answered at once, they would slow each other."""
 _PID = re.compile(r"[1-9][0-9]{0,7}")
 
 
@@ -392,6 +394,8 @@ class Neighbours:
 
     def __init__(self) -> None:
         self.listeners: set[Callable[[], None]] = set()
+        self.workers: list[str] = []
+        """The process ids of the workers on this host, which answer an exit in that order."""
         self._pids: set[int] = set()
 
     def greeted(self, payload: str) -> bool:
@@ -415,7 +419,8 @@ class Neighbours:
         if self._pids:
             asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
         for listener in self.listeners.copy() if gone else ():
-            listener()
+            ahead = sum(pid < os.getpid() and str(pid) in self.workers for pid in self._pids)
+            asyncio.get_running_loop().call_later(min(ahead, 3) * _HEAD_START, listener)
 
 
 def _greeting() -> str:

@@ -161,7 +161,7 @@ class PostgresLookout:
         return time.monotonic() < self._alert_until
 
     def _surveyed(
-        self, began: float, lease_left: float, unlocked: bool, pids: list[str], workers: int
+        self, began: float, lease_left: float, unlocked: bool, pids: list[str], near: list[str], workers: int
     ) -> None:
         self._workers = max(workers, 1)
         self._lapse_at = time.monotonic() + lease_left if lease_left > 0 else math.inf
@@ -169,6 +169,7 @@ class PostgresLookout:
         self._survey_at = began + rest * random.uniform(0.5, 1.0)  # noqa: S311 - spreads the fleet's surveys
         if direct := self._liveness.session is not None:
             self._liveness.neighbours.watch(pids)
+            self._liveness.neighbours.workers = near
         if lease_left <= 0 or (unlocked and direct):
             self._alarm(POLL)
 

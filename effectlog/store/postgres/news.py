@@ -18,6 +18,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
 from effectlog._base.model import MarkKind, RunState
+from effectlog.store.postgres.connection import filled
 from effectlog.store.rules.holds_and_waits import FOREVER
 
 if TYPE_CHECKING:
@@ -176,7 +177,9 @@ class Announcer:
                 if await connection.fetchval(self._sql["show_ready"], owner, owner in ready):
                     shown ^= {owner}
             self._shown = connection, shown
-            if news:
+            if news and statement == "notify":  # Often a script's only one, so not worth preparing.
+                await connection.execute(filled(self._sql[statement], *args))
+            elif news:
                 await connection.fetch(self._sql[statement], *args)
 
         if (session := self._liveness.session) is not None and session.up:

@@ -959,7 +959,7 @@ state IN ('pending', 'waiting', 'held') AND task = wanted.task
 
 -- name: survey
 -- Adds the seconds until the first lease expires, whether a run's owner has lost its lock, the processes of
--- the owners on the host $4, and the number of workers.
+-- the owners and of the workers on the host $4, and the number of workers.
 WITH leases AS MATERIALIZED (
     SELECT owner, pg_catalog.min(lease_expires) FILTER (WHERE lease_clock = 'server') AS expires
     FROM {schema}.runs WHERE state = 'running' GROUP BY owner
@@ -967,6 +967,7 @@ WITH leases AS MATERIALIZED (
 SELECT due.*, coalesce((SELECT pg_catalog.min(expires) FROM leases) - due.at, 'Infinity'),
        EXISTS (SELECT 1 FROM seen JOIN leases USING (owner) WHERE NOT locked),
        ARRAY(SELECT pid::text FROM seen WHERE locked AND host = (SELECT $4::text)),
+       ARRAY(SELECT seen.pid::text FROM seen JOIN {schema}.workers USING (owner) WHERE seen.host = (SELECT $4::text)),
        (SELECT pg_catalog.count(*) FROM {schema}.workers WHERE beat_at > due.at - 30)
 FROM (
     {due_runs}
@@ -1372,8 +1373,8 @@ SELECT pg_catalog.pg_notify($1::text, pg_catalog.array_to_string(hint.payload ||
            OR NOT pg_catalog.pg_try_advisory_xact_lock_shared(pg_catalog.hashtextextended(w.owner, 0)))
     ORDER BY w.owner = ANY(own.owners) DESC, pg_catalog.random()
     LIMIT pg_catalog.split_part(hint.payload, ' ', 4)::bigint + 1), ' '))
-FROM unnest((SELECT $2::text[]), (SELECT $3::text[])) AS hint(payload, task),
-     (SELECT $4::text[] OFFSET 0) AS own(owners);
+FROM (SELECT $2::text[], $3::text[], $4::text[] OFFSET 0) AS own(payloads, tasks, owners),
+     unnest(own.payloads, own.tasks) AS hint(payload, task);
 
 -- name: notify
 SELECT pg_catalog.pg_notify($1::text, $2::text);

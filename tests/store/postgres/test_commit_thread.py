@@ -191,6 +191,7 @@ async def test_a_plan_follows_a_growing_table(
     store: PostgresStore, postgres_schema: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(commit_thread, "SIZE_CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr(commit_thread, "SIZE_CHECK_BATCHES", 0)
     fetch = store._thread._pipeline.fetch
     await fetch(f"ANALYZE {postgres_schema}.runs")
     await fetch(f"PREPARE probe AS SELECT task FROM {postgres_schema}.runs")
@@ -221,6 +222,7 @@ async def test_the_thread_yields_its_connection_to_a_heartbeat(
     async with proxy.running() as url:
         store = OnThread(url)
         await store.open()
+        store._session.start()
         await store._session.wait_up(10)
         proxy.crowded = 1
         await store.renew(c.Renew("a", 5.0, ()))

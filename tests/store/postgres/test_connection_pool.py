@@ -145,6 +145,7 @@ async def test_a_store_that_closes_while_its_session_connects_leaves_no_connecti
     open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store = await open_store()
+    store._session.start()
     assert await store._session.wait_up(30)
     connected = asyncio.get_running_loop().create_future()
 

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 async def _quiet(store: PostgresStore) -> None:
     """Wait until nothing is announced any more."""
     assert store._session is not None
+    store._session.start()
     assert await store._session.wait_up(5)
     while store._news.is_set():
         await store.changed()
@@ -33,11 +34,11 @@ async def _quiet(store: PostgresStore) -> None:
 
 async def _delivered(sender: PostgresStore, listener: PostgresStore) -> None:
     """Wait until what the sender announced so far has arrived: it is sent after ``apply`` has returned."""
-    sending = sender._session
-    assert sending is not None
-    await until(lambda: not sending._pending)
-    for session in (sending, listener._session):  # Each answers only after it has dealt with the news.
+    announcer = sender._announcer
+    await until(lambda: not announcer._wanted and announcer._sending.done())
+    for session in (sender._session, listener._session):  # Each answers after it has dealt with the news.
         assert session is not None
+        session.start()
         assert await session.wait_up(5)
         await session.run(lambda connection: connection.execute("SELECT"))
 

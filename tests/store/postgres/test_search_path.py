@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 GRAMMAR = {
     "all", "and", "any", "array", "as", "between", "bigint", "by", "cast", "check", "coalesce", "conflict", "exists", "extract",
     "from", "greatest", "in", "key", "lateral", "least", "materialized", "not", "on", "operator", "or", "over", "select", "set", "then", "unique", "using",
-    "values", "when", "where", "with",
+    "filter", "limit", "values", "when", "where", "with",
 }  # fmt: skip
 """Words before a parenthesis that name no function, or one that no schema can redefine."""
 CALLERS = (
@@ -88,7 +88,7 @@ def test_every_migration_does(migration: Migration) -> None:
 def _functions_by_name_alone(text: str) -> list[str]:
     # A name after AS or INTO, and one with a schema of ours, is that of a list of columns.
     text = re.sub(r"\b(?:AS|INTO|ON|TABLE|WITH|EXISTS|CONSTRAINT) +[\w.]+ *\(", "; (", text)
-    text = re.sub(r"\bunnest\(\s*\$\d+::[\w.]+\[\],", "; (", text)  # Of several arrays: grammar.
+    text = re.sub(r"\bunnest\(\s*(?:\$\d+::[\w.]+\[\]|[\w.]+),", "; (", text)  # Of several arrays: grammar.
     found = re.findall(r"(?<![\w.])([A-Za-z_]\w*) ?\(", text)
     return [word for word in found if word.lower() not in GRAMMAR]
 

@@ -95,6 +95,7 @@ async def test_nobody_spins_while_the_server_is_down(server: Server, postgres_sc
     await store.open()
     session = store._session
     assert session is not None
+    session.start()
     assert await session.wait_up(5)
     await asyncio.to_thread(server.stop)
     before, cpu = session.attempts, time.process_time()

@@ -135,6 +135,7 @@ async def test_what_is_silent_for_a_good_reason_is_left_alone(
 
     session = store.liveness.session
     assert session is not None
+    session.start()
     await session.wait_up(5.0)
     silent = asyncio.ensure_future(session.run(stay_silent, limit=10.0))
     async with psql(postgres_url) as somebody, store.transaction() as effect:
