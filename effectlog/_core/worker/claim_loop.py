@@ -219,12 +219,13 @@ class ClaimLoop:
         if self._poked:
             self._poked = False
             self._claim_at = 0.0  # A claim stays due even if this round fails.
-        taken_over = await self._take_over(tasks)
+        taken_over, dead = await self._take_over(tasks)
         created, tick_at = await self._tick(tasks)
         if created or taken_over or time.monotonic() >= min(self._claim_at, self._look_at):
             self._claim_at = 0.0
             next_in = await self._claim(tasks)
             self._claim_at = time.monotonic() + min(IDLE_INTERVAL, next_in)
+        await forget_owners(self._engine, dead)  # Its commits would delay the claim.
         next_at = min(self._claim_at, self._look_at, tick_at)
         if self._alert:
             owners_at = self._owners_at + LIVENESS_INTERVAL if self._watching else math.inf
@@ -242,13 +243,14 @@ class ClaimLoop:
         """Whether other owners have runs, or may have claimed some since the last check."""
         return self._owners_changed or any(owner != self._executor.owner.id for owner in self._owners)
 
-    async def _take_over(self, tasks: Mapping[str, TaskSpec]) -> bool:
+    async def _take_over(self, tasks: Mapping[str, TaskSpec]) -> tuple[bool, frozenset[str]]:
+        """Return whether a run was taken over, and the dead owners that have no run left."""
         if not self._alert:
-            return False
+            return False, frozenset()
         now = time.monotonic()
         leases_due, self._alarmed = self._alarmed or now >= self._leases_at, False
         if not leases_due and not (self._watching and now >= self._owners_at + LIVENESS_INTERVAL):
-            return False
+            return False, frozenset()
         self._owners_at = now
         outage = self._engine.outage
         gone, dead = await self._engine.read(
@@ -263,10 +265,9 @@ class ClaimLoop:
         # Forget dead owners only after their runs are taken over, or they would stop counting as dead.
         if self._takeovers.unfinished:
             self._unforgotten = {owner: self._owners[owner] for owner in dead}
-        else:
-            self._unforgotten = {}
-            await forget_owners(self._engine, dead)
-        return ended
+            return ended, frozenset()
+        self._unforgotten = {}
+        return ended, dead
 
     async def _find_gone(
         self, tasks: Mapping[str, TaskSpec], *, leases_due: bool

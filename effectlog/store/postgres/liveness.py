@@ -419,8 +419,11 @@ class Neighbours:
         if self._pids:
             asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
         for listener in self.listeners.copy() if gone else ():
-            ahead = sum(pid < os.getpid() and str(pid) in self.workers for pid in self._pids)
-            asyncio.get_running_loop().call_later(min(ahead, 3) * _HEAD_START, listener)
+            self.call_in_turn(listener)
+
+    def call_in_turn(self, listener: Callable[[], None]) -> None:
+        ahead = sum(pid < os.getpid() and str(pid) in self.workers for pid in self._pids)
+        asyncio.get_running_loop().call_later(min(ahead, 3) * _HEAD_START, listener)
 
 
 def _greeting() -> str:

@@ -138,6 +138,9 @@ class PostgresLookout:
             self._worker.wake(False)
 
     def claimed(self, claim: c.Claim, runs: int) -> None:
+        if not runs and not self._blocked:  # A claim skips a run that is locked for a moment.
+            with self._lock:
+                self._check_at = min(self._check_at, time.monotonic() + DEPUTY_WAITS)
         self._blocked = not runs or bool(limited_names([claim]))
         self._end_race(won=runs > 0)
 
@@ -167,10 +170,12 @@ class PostgresLookout:
         self._lapse_at = time.monotonic() + lease_left if lease_left > 0 else math.inf
         rest = min(workers / _SURVEYS, _LONGEST_UNSURVEYED, self._worker.lease / 4)
         self._survey_at = began + rest * random.uniform(0.5, 1.0)  # noqa: S311 - spreads the fleet's surveys
-        if direct := self._liveness.session is not None:
+        if self._liveness.session is not None:
             self._liveness.neighbours.watch(pids)
             self._liveness.neighbours.workers = near
-        if lease_left <= 0 or (unlocked and direct):
+            if unlocked:
+                self._liveness.neighbours.call_in_turn(lambda: self._alarm(POLL))
+        if lease_left <= 0:
             self._alarm(POLL)
 
     def _on_exit(self) -> None:
