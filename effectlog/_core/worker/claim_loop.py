@@ -23,8 +23,9 @@ from effectlog._core.worker.execute_attempt import task_limits
 from effectlog._core.worker.takeover import Takeovers, dead_owners, find_abandoned, forget_owners
 from effectlog.errors import EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.protocol import Claimant, Concurrent, TakesTurns
+from effectlog.store.protocol import Concurrent
 from effectlog.store.rules.claims import limited_names
+from effectlog.store.turns import Claimant, TakesTurns
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -280,7 +281,7 @@ class ClaimLoop:
         others = {owner: clock for owner, clock in self._owners.items() if owner != self._executor.owner.id}
         dead = await dead_owners(store, others) if others else frozenset()
         if leases_due:
-            self._lapse_at = await self._next_lapse() if others else math.inf
+            self._lapse_at = await self._next_lapse() if others and not dead else math.inf
         if not dead and not leases_due:
             return [], dead
         return await find_abandoned(store, tasks, self._runtime.codec, dead), dead

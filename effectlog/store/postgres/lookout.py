@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from effectlog.store import commands as c
     from effectlog.store.postgres.liveness import PostgresLiveness
     from effectlog.store.postgres.news import Announcer
-    from effectlog.store.protocol import Claimant
+    from effectlog.store.turns import Claimant
 
 POLL = 1.0
 """Seconds between polls. Behind a pooler, where no notification arrives, it is half as long."""
@@ -41,7 +41,7 @@ _AFTER_EXIT = 0.25
 
 
 class PostgresLookout:
-    """See ``protocol.Lookout``. ``fetch`` runs SQL on the pool."""
+    """See ``turns.Lookout``. ``fetch`` runs SQL on the pool."""
 
     def __init__(
         self,

@@ -60,9 +60,10 @@ if TYPE_CHECKING:
     from effectlog.store.postgres.connection import Database
     from effectlog.store.postgres.effect_transactions import BlockingTransaction, OpenTransaction
     from effectlog.store.probe import DryRunTarget
-    from effectlog.store.protocol import Apply, Claimant, Lookout
+    from effectlog.store.protocol import Apply
     from effectlog.store.rows import RunEnd, RunRow
     from effectlog.store.sql.statements import Fetch
+    from effectlog.store.turns import Claimant, Lookout
 
 T = TypeVar("T")
 

@@ -552,9 +552,6 @@ effectlog.store.protocol.ListsWholeRuns:
 effectlog.store.protocol.Liveness:
   is: [Protocol]
   programs write: async dead(owners, *, rebooted=False); async drop(owner); async forget(owner); async hold(owner)
-effectlog.store.protocol.Lookout:
-  is: [Protocol]
-  programs write: alert; async due(tasks); claimed(claim, runs); close(); due_from; look_at; ready; set_ready(ready)
 effectlog.store.protocol.OpensForReading:
   is: [Protocol]
   programs write: for_reading()
@@ -573,9 +570,6 @@ effectlog.store.protocol.Store:
 effectlog.store.protocol.SumsUpRuns:
   is: [Protocol]
   programs write: async count(query); async failures(limit)
-effectlog.store.protocol.TakesTurns:
-  is: [Protocol]
-  programs write: lookout(worker)
 effectlog.store.protocol.TellsBacklog:
   is: [Protocol]
   programs write: async backlog(); async parked()
