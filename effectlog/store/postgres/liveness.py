@@ -328,7 +328,7 @@ class PostgresLiveness:
     def close(self) -> None:
         """Forget the closed session and its owners. Their remaining leases are left to expire."""
         self.session = None
-        self.neighbours = Neighbours()
+        self.neighbours.close()
         self._held.clear()
         self._taken.clear()
 
@@ -383,9 +383,12 @@ class PostgresLiveness:
 # --- Processes on this host ---------------------------------------------------------------------------------
 
 EXIT_INTERVAL = 0.02
-"""Seconds between checks of whether the other owners' processes on this host still exist."""
-_HEAD_START = 0.04
+"""Seconds between checks of a process whose exit the kernel can't report."""
+_UNLOCKS_IN = 0.003
+"""Seconds in which the server usually frees a dead process's lock. An earlier check would be wasted."""
+_HEAD_START = 0.05
 """Seconds between two workers' answers to an exit. If all answered at once, they would slow each other."""
+_PIDFD_OPEN = 434
 _PID = re.compile(r"[1-9][0-9]{0,7}")
 
 
@@ -394,9 +397,11 @@ class Neighbours:
 
     def __init__(self) -> None:
         self.listeners: set[Callable[[], None]] = set()
+        self._polling = False
         self.workers: list[str] = []
         """The process ids of the workers on this host, which answer an exit in that order."""
-        self._pids: set[int] = set()
+        self._pids: dict[int, int | None] = {}
+        """Each process, with a descriptor that becomes readable at its exit if the system gives one."""
 
     def greeted(self, payload: str) -> bool:
         """Whether the notification is a new owner's. If so, watch its process."""
@@ -405,25 +410,49 @@ class Neighbours:
         return payload.startswith("@")
 
     def watch(self, pids: Iterable[str]) -> None:
-        others = {int(pid) for pid in pids if _PID.fullmatch(pid)} - {os.getpid()}
-        if others and self.listeners and this_host():
-            if not self._pids:
-                asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
-            self._pids |= others
+        others = {int(pid) for pid in pids if _PID.fullmatch(pid)} - {os.getpid(), *self._pids}
+        for pid in others if self.listeners and this_host() else ():
+            self._pids[pid] = descriptor = _pidfd(pid)
+            if descriptor is not None:
+                asyncio.get_running_loop().add_reader(descriptor, self._exited, pid)
+            elif not self._polling:
+                self._poll()
 
-    def _check(self) -> None:
-        # The link is much cheaper to read than the status, but only for the same user's processes.
-        unsure = [pid for pid in self._pids if not os.access(f"/proc/{pid}/root", os.F_OK)]
-        gone = {pid for pid in unsure if process_start(pid) is None}
-        self._pids = self._pids - gone if self.listeners else set()
-        if self._pids:
-            asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._check)
-        for listener in self.listeners.copy() if gone else ():
+    def close(self) -> None:
+        self.listeners.clear()
+        for pid in list(self._pids):
+            self._exited(pid)
+
+    def _poll(self) -> None:
+        for pid in [pid for pid, descriptor in self._pids.items() if descriptor is None]:
+            # The link is much cheaper to read than the status, but only for the same user's processes.
+            if not os.access(f"/proc/{pid}/root", os.F_OK) and process_start(pid) is None:
+                self._exited(pid)
+        self._polling = None in self._pids.values()
+        if self._polling:
+            asyncio.get_running_loop().call_later(EXIT_INTERVAL, self._poll)
+
+    def _exited(self, pid: int) -> None:
+        if (descriptor := self._pids.pop(pid)) is not None:
+            asyncio.get_running_loop().remove_reader(descriptor)
+            os.close(descriptor)
+        for listener in self.listeners.copy():
             self.call_in_turn(listener)
 
     def call_in_turn(self, listener: Callable[[], None]) -> None:
         ahead = sum(pid < os.getpid() and str(pid) in self.workers for pid in self._pids)
-        asyncio.get_running_loop().call_later(min(ahead, 3) * _HEAD_START, listener)
+        asyncio.get_running_loop().call_later(_UNLOCKS_IN + min(ahead, 3) * _HEAD_START, listener)
+
+
+def _pidfd(pid: int) -> int | None:
+    """Call Linux's pidfd_open, which ``os`` lacks in many builds of Python. Old kernels refuse it."""
+    try:
+        import ctypes  # noqa: PLC0415 - only a worker with neighbours needs it
+
+        descriptor: int = ctypes.CDLL(None).syscall(*map(ctypes.c_long, (_PIDFD_OPEN, pid, 0)))
+    except (ImportError, OSError):
+        return None
+    return descriptor if descriptor >= 0 else None
 
 
 def _greeting() -> str:

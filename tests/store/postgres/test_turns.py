@@ -144,7 +144,12 @@ async def test_a_worker_only_polls_beside_healthy_owners(
 
 
 @pytest.mark.usefixtures("no_polls")
-async def test_a_new_neighbours_exit_needs_no_poll(fleet: Fleet) -> None:
+@pytest.mark.parametrize("pidfd", [True, False])
+async def test_a_new_neighbours_exit_needs_no_poll(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, pidfd: bool
+) -> None:
+    if not pidfd:
+        monkeypatch.setattr(liveness, "_pidfd", lambda _: None)
     its = await fleet.worker()
     owns = f"""if True:
         import asyncio
