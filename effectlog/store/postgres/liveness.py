@@ -19,6 +19,7 @@ import secrets
 import sys
 import time
 from functools import cache
+from itertools import islice
 from operator import methodcaller
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -26,10 +27,12 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from effectlog.errors import StoreError
 from effectlog.store.postgres.connection import (
     IDLE_LIFETIME,
+    LOCK_TIMEOUT,
     SESSION_APPLICATION,
     abandon,
     filled,
     is_lost,
+    sqlstate,
     time_limit,
 )
 
@@ -279,10 +282,11 @@ class PostgresLiveness:
             try:
                 return await self.session.run(lambda connection: self._take(connection, owner))
             except Exception as error:
-                if not is_lost(error):
+                if not is_lost(error) and not (sqlstate(error) == LOCK_TIMEOUT and time.monotonic() < until):
                     self._held.discard(owner)
                     raise StoreError(
-                        f"the owner {owner} can't be recorded: {error}", transient=False
+                        f"the owner {owner} can't be recorded: {error}",
+                        transient=sqlstate(error) == LOCK_TIMEOUT,
                     ) from error
         self._held.discard(owner)
         raise StoreError(
@@ -320,9 +324,15 @@ class PostgresLiveness:
         if owner in self._taken:
             return
         key = secrets.randbits(63)
-        hold = filled(self._sql["hold_owner"], key, f"{_greeting()}{os.getpid()}")
+        hold = filled(self._sql["hold_owner"], key)
+        greet = filled(self._sql["greet"], f"{_greeting()}{os.getpid()}")
         save = filled(self._sql["save_owner"], owner, key, *_this_process())
-        await connection.execute(f"BEGIN; {hold}; COMMIT; {save}")  # The greeting must not wait for a flush.
+        try:
+            await connection.execute(f"{greet}; {hold}; {save}")
+        except Exception as error:
+            if is_lost(error) or sqlstate(error) == LOCK_TIMEOUT:
+                raise
+            await connection.execute(f"ROLLBACK; {hold}; {save}")  # The greeting is only a hint.
         self._taken[owner] = key
 
     def close(self) -> None:
@@ -386,7 +396,7 @@ EXIT_INTERVAL = 0.02
 """Seconds between checks of a process whose exit the kernel can't report."""
 _UNLOCKS_IN = 0.003
 """Seconds in which the server usually frees a dead process's lock. An earlier check would be wasted."""
-_HEAD_START = 0.05
+_HEAD_START = 0.04
 """Seconds between two workers' answers to an exit. If all answered at once, they would slow each other."""
 _PIDFD_OPEN = 434
 _PID = re.compile(r"[1-9][0-9]{0,7}")
@@ -420,6 +430,7 @@ class Neighbours:
 
     def close(self) -> None:
         self.listeners.clear()
+        self._polling = False
         for pid in list(self._pids):
             self._exited(pid)
 
@@ -440,8 +451,15 @@ class Neighbours:
             self.call_in_turn(listener)
 
     def call_in_turn(self, listener: Callable[[], None]) -> None:
-        ahead = sum(pid < os.getpid() and str(pid) in self.workers for pid in self._pids)
-        asyncio.get_running_loop().call_later(_UNLOCKS_IN + min(ahead, 3) * _HEAD_START, listener)
+        before = (pid for pid in self._pids if pid < os.getpid() and str(pid) in self.workers)
+        ahead = len(list(islice(filter(_can_answer, before), 2)))
+        asyncio.get_running_loop().call_later(_UNLOCKS_IN + ahead * _HEAD_START, listener)
+
+
+def _can_answer(pid: int) -> bool:
+    """Whether the process is neither suspended nor over."""
+    fields = _stat(Path(f"/proc/{pid}/stat"))
+    return fields is not None and fields[0] not in {*_OVER, "T", "t"}
 
 
 def _pidfd(pid: int) -> int | None:

@@ -200,7 +200,8 @@ async def migrate(connection: Connection, sql: Mapping[str, str], schema: str, n
     unnamed = _Unnamed(connection)
     await connection.execute(sql["begin_plain"])
     try:
-        await unnamed.fetch(sql["advisory_locks"], [lock_key(schema, "migrate")])
+        # For an array, asyncpg would look up its type by a named statement, which stays behind a pooler.
+        await unnamed.fetch(sql["advisory_lock"], lock_key(schema, "migrate"))
         await connection.execute(sql["wait_briefly"])
         if not (await unnamed.fetch(sql["schema_exists"]))[0][0]:
             # Even IF NOT EXISTS needs the CREATE privilege, which an existing schema's owner may lack.

@@ -152,6 +152,9 @@ CREATE TABLE IF NOT EXISTS {schema}.migrations (
 INSERT INTO {schema}.migrations (number, name, applied_at)
 VALUES ($1::bigint, $2::text, extract(epoch FROM pg_catalog.clock_timestamp())::float8);
 
+-- name: advisory_lock
+SELECT pg_catalog.pg_advisory_xact_lock($1::bigint);
+
 -- name: advisory_locks
 SELECT pg_catalog.pg_advisory_xact_lock(wanted.key)
 FROM (SELECT key FROM pg_catalog.unnest($1::bigint[]) AS asked(key) ORDER BY key) AS wanted;
@@ -1294,7 +1297,11 @@ WHERE l.locktype = 'advisory' AND l.granted AND l.objsubid = 1
 ORDER BY asked.task;
 
 -- name: hold_owner
-SELECT pg_catalog.pg_advisory_lock($1::bigint), pg_catalog.pg_notify('{schema}', $2::text);
+SELECT pg_catalog.pg_advisory_lock($1::bigint);
+
+-- name: greet
+-- A transaction of its own, so that NOTIFY's lock isn't held during a flush.
+BEGIN; SELECT pg_catalog.pg_notify('{schema}', $1::text); COMMIT;
 
 -- name: drop_owner
 SELECT pg_catalog.pg_advisory_unlock($1::bigint);
@@ -1305,9 +1312,11 @@ FROM pg_catalog.pg_stat_activity AS a WHERE a.pid = $1::integer
   AND extract(epoch FROM a.backend_start)::float8 = $2::float8 AND {as_login};
 
 -- name: session_facts
--- The session's first statement, which also gives it its name and restricts its search_path.
+-- The session's first statement, which also gives it its name and restricts its search_path. A locked table
+-- must fail a statement before its time limit ends the session.
 SELECT a.pid, extract(epoch FROM a.backend_start)::float8,
        pg_catalog.set_config('application_name', $1::text, false),
+       pg_catalog.set_config('lock_timeout', '1s', false),
        pg_catalog.set_config('search_path', 'pg_catalog', false)
 FROM pg_catalog.pg_stat_activity AS a WHERE a.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid() AND {as_login};
 

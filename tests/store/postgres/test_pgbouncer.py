@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit, urlunsplit
 
 import asyncpg
+import psycopg
 import pytest
 from support.orders import aorder, order, orders
 from support.postgres_commands import create, do, finish, new_run, psql, running, start
@@ -181,3 +182,11 @@ async def test_an_enqueue_behind_it_takes_four_round_trips_and_notifies_direct_w
         await connection.close()
     await store.close()
     assert max(trips.counts[1:]) <= 4
+
+
+async def test_a_migrating_open_leaves_no_prepared_statement(postgres_url: str, postgres_schema: str) -> None:
+    with _pgbouncer(postgres_url, "transaction", 1) as url:
+        await (await _open(url, postgres_schema)).close()
+        with psycopg.connect(url) as next_client:
+            left = "SELECT name FROM pg_prepared_statements WHERE name ~ 'asyncpg'"
+            assert next_client.execute(left).fetchall() == []

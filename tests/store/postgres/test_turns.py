@@ -184,3 +184,15 @@ async def test_a_session_ends_when_nothing_needs_it(store: Any, monkeypatch: pyt
     await until(lambda: not store._session.up, 30)
     await store.liveness.hold("owner")
     assert store._session.up
+
+
+async def test_a_failed_notification_keeps_the_session(
+    store: Any, fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(liveness, "_greeting", lambda: "too long for the server" * 1000)
+    await store.liveness.hold("owner")
+    async with psql(fleet.url) as server:
+        await server.execute(f"BEGIN; LOCK {fleet.schema}.workers")
+        await do(store, create(new_run()))
+        await until(lambda: not store._announcer._wanted and store._announcer._sending.done(), 30)
+    assert (store._session.up, store._session.opened) == (True, 1)
