@@ -40,7 +40,7 @@ FLOORS = {
     "store": (
         "commands rows protocol working_set",
         "rules",
-        "sql probe caller_locks caller_transactions postgres_url",
+        "sql probe turns caller_locks caller_transactions postgres_url",
         "sqlite postgres",
         "__init__ from_url optional_reads pending_migrations",
     ),

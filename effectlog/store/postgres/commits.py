@@ -117,7 +117,7 @@ class Transactions:
         self._writers: list[Writer] = []
 
     async def open(self, connection: Connection) -> None:
-        """End the checks' transaction, add a writer, and delete the old rows of processes that never closed."""
+        """End the checks' transaction, add a writer, and delete old rows of processes that never closed."""
         writer = Writer(batch=1)
         old = ["remove_old_writers"] if self.pooled else ["remove_old_writers", "remove_old_owners"]
         steps = [filled(self._sql[name], _LONG_AGO) for name in old]
