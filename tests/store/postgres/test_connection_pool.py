@@ -103,6 +103,7 @@ async def test_who_was_alive_in_a_closed_store_is_not_alive_in_it_again(
     async with psql(postgres_url) as server:  # It frees the locks of a closed session in its own time.
         while await server.fetchval("SELECT count(*) FROM pg_locks WHERE pid = $1", pid):
             await asyncio.sleep(0.01)
+    store._session.start()
     assert await store._session.wait_up(5)
     assert isinstance(await do(other, c.CancelRun(fence.run_id)), c.RunMoved)
     assert isinstance(
