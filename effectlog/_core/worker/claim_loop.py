@@ -325,7 +325,7 @@ class ClaimLoop:
             lookout.set_ready(True)
         self.looked_at = self._engine.store.clock.wall()
         self.looked.set()
-        return next_in
+        return min(next_in, self._look_at - time.monotonic())
 
     async def _poll(self, names: list[str]) -> Due:
         """Ask whether runs are due. When it is time, first wake the runs whose awaited runs have ended."""
