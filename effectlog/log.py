@@ -23,7 +23,7 @@ from effectlog._core import telemetry
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
-from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.registry import checked_queues, registered
 from effectlog._core.decorators.task import argument_fingerprints, bound, options_of, spec_of, with_key
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.engine.engine import Engine, Runtime, Unclosed
@@ -422,6 +422,7 @@ class EffectLog:
         self,
         *,
         tasks: Sequence[Task[..., Any, Any]] | None = None,
+        queues: str | Sequence[str] | None = None,
         concurrency: int = 100,
         name: str | None = None,
         retention: Duration | None = None,
@@ -429,6 +430,9 @@ class EffectLog:
         drain: Duration | None = None,
     ) -> Worker:
         """Return a worker that executes up to ``concurrency`` runs of ``tasks`` (default: all) at a time.
+
+        ``queues`` narrows the tasks to those with such a ``queue=``, and ``"default"`` selects those without
+        one. Raises ConfigurationError for a queue that none of the tasks has.
 
         Start the worker with ``async with`` or ``serve()``. Leaving the block drains the worker, but an
         exception releases its runs instead. If ``retention`` is set, the worker purges runs that ended longer
@@ -442,6 +446,7 @@ class EffectLog:
         worker = Worker(
             self._runtime,
             lambda: _by_name(specs),
+            queues=checked_queues(queues, _by_name(specs)),
             concurrency=concurrency,
             name=name,
             retention=kept,
@@ -922,6 +927,7 @@ class SyncLog:
         self,
         *,
         tasks: Sequence[Task[..., Any, Any]] | None = None,
+        queues: str | Sequence[str] | None = None,
         concurrency: int = 100,
         name: str | None = None,
         retention: Duration | None = None,
@@ -931,6 +937,7 @@ class SyncLog:
         """Return a worker that runs on the background event loop, for ``with``. See ``EffectLog.worker``."""
         worker = self._async.worker(
             tasks=tasks,
+            queues=queues,
             concurrency=concurrency,
             name=name,
             retention=retention,

@@ -177,6 +177,7 @@ _KEYS = ("idempotency_key", "key", "id", "task_id", "job_id", "workflow_id", "un
 _LATER = ("countdown", "wait", "schedule_in", "defer_by", "schedule_to_start_timeout")
 _THEN = ("eta", "run_at", "schedule_at", "scheduled_at", "start_time")
 _LIMITS = ("time_limit", "soft_time_limit", "timeout_seconds", "execution_timeout", "start_to_close_timeout")
+_QUEUES = ("queue", "queue_name", "task_queue")
 
 _RETRY = "write retry=Retry(max_attempts=3), which includes the first attempt"
 _RETRY_PAUSES = "write retry=Retry(delay=1.0, backoff=2.0, max_delay=60.0)"
@@ -186,8 +187,14 @@ _CALL_KEY = (
     "log.enqueue(task.with_options(idempotency_key=...), ...)"
 )
 _CALL_DUE = "set it per call, as in log.enqueue(task.with_options(delay=60), ...)"
+_ON_THE_TASK = {
+    "priority": "declare it with @durable_task(priority=10), and declare two tasks for two priorities",
+    "fair_key": "declare it with @durable_task(fair_key='{tenant}')",
+    **dict.fromkeys(_QUEUES, "declare it with @durable_task(queue='mail')"),
+}
 
 OF_TASKS = {
+    **dict.fromkeys(_QUEUES, "write queue='mail'"),
     **dict.fromkeys(("at", *_THEN, *_LATER), _CALL_DUE),
     **dict.fromkeys(_PAUSES, _RETRY_PAUSES),  # On a task, "wait" means a retry delay.
     **dict.fromkeys(_TRIES, _RETRY),
@@ -198,12 +205,14 @@ OF_TASKS = {
     **dict.fromkeys(("max_concurrency", "concurrency_limit", "limit"), "write concurrency=10"),
 }
 OF_EFFECTS = {
+    **_ON_THE_TASK,
     **dict.fromkeys(_PAUSES, _RETRY_PAUSES),
     **dict.fromkeys(_TRIES, _RETRY),
     **dict.fromkeys(_LIMITS, "write timeout=30"),
     **dict.fromkeys(_KEYS, "write key='charge:{order_id}'; the key for the destination is operation_id()"),
 }
 OF_CALLS = {
+    **_ON_THE_TASK,
     **dict.fromkeys(_KEYS, "write idempotency_key='order:A-42'"),
     **dict.fromkeys(_LATER, "write delay=60"),
     **dict.fromkeys(_THEN, "write at=datetime(..., tzinfo=UTC)"),
@@ -257,6 +266,8 @@ def hint_for_call(call: str, given: Iterable[str], parameters: Iterable[str], op
         named = ", ".join(f"{name}=..." for name in missing)
         return f"; options of a call go into {call}.with_options({named})"
     meant = next((OF_CALLS[name] for name in given if name in OF_CALLS), None)
+    if meant in _ON_THE_TASK.values():
+        return f"; {meant}"
     return f"; options of a call go into {call}.with_options(...): {meant}" if meant else ""
 
 

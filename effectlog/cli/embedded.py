@@ -27,6 +27,8 @@ def add_worker_options(parser: ArgumentParser, *, concurrency: int) -> None:
     parser.add_argument("modules", metavar="MODULE", nargs="*", help="Further modules that declare tasks.")
     for option in _OPTIONS:
         form: dict[str, Any] = {"action": "store_true"} if option.is_flag else {"metavar": option.metavar}
+        if option.multiple:
+            form["action"] = "append"
         if option.name == "concurrency":
             form["default"] = os.environ.get(variable("worker", option)) or concurrency
         text = f"{option.help} Default: %(default)s." if "default" in form else option.help
@@ -37,7 +39,10 @@ def run_worker(log: str, given: Mapping[str, Any]) -> None:
     """Run the worker on the log ``MODULE:LOG`` until a signal stops it. Always raises SystemExit."""
     words = ["worker", "--log", log]
     for option in _OPTIONS:
-        value = given[option.name or ""]
-        if value is not None and value is not False:
-            words.append(option.opts[0] if option.is_flag else f"{option.opts[0]}={value}")
+        values = given.get(option.name or "")
+        words += [
+            option.opts[0] if option.is_flag else f"{option.opts[0]}={value}"
+            for value in (values if isinstance(values, list | tuple) else [values])
+            if value is not None and value is not False
+        ]
     command_line.main([*words, *(given["modules"] or [log.partition(":")[0]])], prog_name="effectlog")

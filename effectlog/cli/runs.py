@@ -23,7 +23,7 @@ from effectlog._core.features.undo.request import (
 )
 from effectlog._core.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
 from effectlog._core.runs.records import dumps, dumps_each, run_summary
-from effectlog._core.runs.run import served_tasks
+from effectlog._core.runs.run import queue_wait, served_tasks
 from effectlog._tools.doctor.run_notes import Notes, notes_about
 from effectlog.cli.command import Invocation, View, command
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
@@ -277,7 +277,8 @@ async def _undo(log: EffectLog, run_id: str, by: str, named: bool = True) -> str
     if created and named:
         task = (await log.run_service.summary(child)).row.task
         if task not in await log.run_service.engine.read(served_tasks(log.run_service)):
-            echo("effectlog: the undo waits for a worker that imports the run's task and its undo=", err=True)
+            unknown = "the undo waits for a worker that imports the run's task and its undo="
+            echo(f"effectlog: {one_line(await queue_wait(log.run_service, task)) or unknown}", err=True)
     return (
         f"run {run_id} is being undone by run {child}"
         if created

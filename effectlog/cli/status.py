@@ -127,13 +127,14 @@ def _pending(row: PendingFacts) -> tuple[object, ...]:
 
 
 def _worker(worker: WorkerFacts) -> tuple[object, ...]:
+    queues = f"(queues: {', '.join(worker.order.queues)}) " if worker.order.queues else ""
     return (
         worker.name,
         worker.pid,
         ("silent" if worker.silent else "yes") if worker.alive else "no",
         ago(worker.reported_at),
         "never" if worker.claimed_at is None else ago(worker.claimed_at),
-        ", ".join(worker.main_tasks),
+        queues + ", ".join(worker.main_tasks),
     )
 
 

@@ -25,7 +25,7 @@ from effectlog._base.printable import printable
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.context import attempt_or_none, current_request
-from effectlog._core.decorators.registry import registered
+from effectlog._core.decorators.registry import DEFAULT_QUEUE, checked_queues, in_queues, registered
 from effectlog._core.runs.records import dumps
 from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
 from effectlog.cli.command import load, log_on
@@ -45,6 +45,12 @@ logger = logging.getLogger("effectlog")
 
 @click.command()
 @click.argument("modules", metavar="MODULE…", nargs=-1, required=True)
+@click.option(
+    "--queue",
+    multiple=True,
+    metavar="NAME",
+    help="Serve only this queue's tasks; 'default' has those without queue=. Repeatable. Default: all queues.",
+)
 @click.option(
     "--concurrency",
     type=click.IntRange(1),
@@ -109,6 +115,7 @@ def worker(
     ctx: click.Context,
     /,
     modules: tuple[str, ...],
+    queue: tuple[str, ...],
     concurrency: int,
     drain: float | None,
     name: str | None,
@@ -143,16 +150,21 @@ def worker(
     if retention is not None and (ambiguity := minutes_or_months(retention)):
         warn(f"this worker purges nothing: --retention {ambiguity}")
         kept = keep_keys = None
-    tasks = sorted({spec.name for spec in registered().values()})
-    if not tasks:
+    if not (declared := registered()):
         raise ConfigurationError(f"{' and '.join(modules)}: no task is declared there; use @durable_task")
+    queues = checked_queues(queue or None, declared)  # Before the wait for the store.
+    tasks = sorted({spec.name for spec in in_queues(declared, queues).values()})
 
     async def serve() -> None:
         await _open_once_reachable(log, health)
         try:
-            serving = log.worker(concurrency=concurrency, name=name, retention=kept, keep_keys=keep_keys)
+            serving = log.worker(
+                queues=queues, concurrency=concurrency, name=name, retention=kept, keep_keys=keep_keys
+            )
             where = log.run_service.engine.store.name
             line = f"effectlog: worker {serving.name} serves {where}: {', '.join(tasks)}"
+            if left := {spec.queue or DEFAULT_QUEUE for spec in declared.values() if spec.name not in tasks}:
+                line += f"; queues left to other workers: {', '.join(sorted(left))}"
             if kept is not None:
                 line += f"; it purges runs {in_words(kept)} after their end"
             if keep_keys is not None:

@@ -3,6 +3,7 @@
 import sys
 from contextlib import suppress
 from copy import deepcopy
+from dataclasses import replace
 from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, cast
@@ -19,6 +20,7 @@ from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
 from effectlog._base.user_warnings import logger, warn
 from effectlog._base.validation import is_storable
 from effectlog._core.context import attempt_or_none, hooks
+from effectlog._core.decorators.registry import DEFAULT_QUEUE
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.decorators.task import variant
 from effectlog._core.effects.journal import released
@@ -39,18 +41,21 @@ _base, _backends, _signals, _errors = (
 _STATUS = {"running": "RUNNING", "succeeded": "SUCCESSFUL", "failed": "FAILED", "cancelled": "FAILED"}
 _LABEL = "effectlog:backend:"
 """Precedes the alias that ``using(backend=…)`` has chosen for a run."""
+_FIXED = {"concurrency", "concurrency_key", "concurrency_per_key", "fair_key", "priority", "queue"}
+"""The options that can't differ between a task's runs, because a claim knows only the task's name."""
 _declared: dict[str, tuple[Any, Any]] = {}
+_warned_of_queue: set[str] = set()
 
 
 class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
     """Executes each task as a durable task. ``OPTIONS`` are passed to ``durable_task``."""
 
-    supports_defer = supports_async_task = supports_get_result = True
+    supports_defer = supports_async_task = supports_get_result = supports_priority = True
 
     def validate_task(self, task: Any) -> None:
         super().validate_task(task)  # Django calls this for each declaration, so a worker learns of the task.
         if (path := task.module_path) not in _declared:
-            _declared[path] = task, durable_task(name=path, **self.options)(_execute)
+            _declared[path] = task, durable_task(name=path, **_options(task, self))(_execute)
             original: Any = getattr(sys.modules.get(task.func.__module__), task.name, None)
             if apps.ready and getattr(original, "backend", self.alias) != self.alias:
                 warn(
@@ -58,6 +63,8 @@ class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
                     f"find it, and its runs stay pending; declare it with @task(backend={self.alias!r})",
                     task.func,
                 )
+        elif task.func is _declared[path][0].func:  # A reloaded module may declare anything.
+            _check_order(task)
 
     def enqueue(self, task: Any, args: Any, kwargs: Any) -> Any:
         self.validate_task(task)
@@ -72,10 +79,9 @@ class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
         if self.alias == declared.backend:
             return durable
         has_labels = getattr(get_log().run_service.engine.store, "keeps_context", False)
-        # A claim knows only the task's name, so limits can't differ between its runs.
-        fixed = {"concurrency", "concurrency_key"} if has_labels else self.options.keys()
-        own = declared.get_backend().options
-        if ignored := [name for name in fixed & self.options.keys() if own.get(name) != self.options[name]]:
+        own, wanted = _options(declared, declared.get_backend()), _options(declared, self)
+        fixed = wanted.keys() & _FIXED if has_labels else wanted
+        if ignored := [name for name in fixed if own.get(name) != wanted[name]]:
             warn(
                 f"task {path} keeps the {min(ignored)}= of backend {declared.backend!r}, with which it is "
                 f"declared; declare a task with backend={self.alias!r} to use that one's",
@@ -99,19 +105,57 @@ class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
         raise _errors.TaskResultDoesNotExist(result_id)
 
 
+def _options(task: Any, backend: Any) -> dict[str, Any]:
+    """Return the options for ``durable_task``. A task's own priority and queue override its backend's."""
+    options = dict(backend.options)
+    if task.priority:
+        options["priority"] = int(task.priority)
+    if task.queue_name and task.queue_name != DEFAULT_QUEUE:
+        options["queue"] = str(getattr(task.queue_name, "value", task.queue_name))
+    return options
+
+
+def _check_order(task: Any) -> None:
+    """Refuse a changed priority. A changed queue only warns, because earlier builds accepted it."""
+    declared, durable = _declared[path := task.module_path]
+    priority, queue = durable.spec.priority, durable.spec.queue or DEFAULT_QUEUE
+    if task.priority not in (declared.priority, priority):
+        raise (getattr(_errors, "InvalidTask", None) or _errors.InvalidTaskError)(
+            f"task {path} has priority {priority} for all its runs, so using(priority=) can't change it; "
+            f"pass {priority}, or declare a second function with @task(priority={task.priority}) that calls "
+            f"{task.name}.call(...)"
+        )
+    if task.queue_name not in (declared.queue_name, queue) and path not in _warned_of_queue:
+        _warned_of_queue.add(path)
+        warn(
+            f"using(queue_name=) is ignored: all runs of task {path} are in the queue {queue!r}; declare a "
+            f"task with @task(queue_name={task.queue_name!r}) for that queue's workers"
+        )
+
+
 @cache
 def _variant(path: str, alias: str) -> Any:
     declared, durable = _declared[path]
-    options = declared.using(backend=alias).get_backend().options
-    key = declared.get_backend().options.get("concurrency_key")
-    return variant(durable, _LABEL + alias, **{**options, "concurrency_key": key})
+    own, chosen = (
+        _options(declared, declared.get_backend()),
+        _with_alias(declared, alias).get_backend().options,
+    )
+    options = {name: chosen[name] for name in chosen.keys() - _FIXED}
+    return variant(durable, _LABEL + alias, **options, **{name: own[name] for name in own.keys() & _FIXED})
+
+
+def _with_alias(task: Any, alias: str) -> Any:
+    """Like ``using(backend=…)``, which would raise if that alias's ``QUEUES`` lack the declared queue."""
+    object.__setattr__(task := replace(task), "backend", alias)
+    task.get_backend()  # Raises for an unknown alias.
+    return task
 
 
 def _as_enqueued(run: StoredRun, codec: Codec) -> Any:
     """Return Django's task with the run's alias. Raises if the settings lack that alias."""
     task = _declared[run.row.task][0]
     labels = [name for name in codec.decode(run.carried) if name.startswith(_LABEL)] if run.carried else []
-    return task.using(backend=labels[0].removeprefix(_LABEL)) if labels else task
+    return _with_alias(task, labels[0].removeprefix(_LABEL)) if labels else task
 
 
 def _task_of_run(task: TaskSpec, run: StoredRun, codec: Codec) -> TaskSpec:

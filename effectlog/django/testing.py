@@ -59,5 +59,6 @@ def run_tasks(timeout: float = 60) -> None:
             > 0
         )
 
+    commit()  # Before the first claim, so that priorities and turns decide the order.
     with log.worker(concurrency=1):
         wait_until_idle(log.list_runs, timeout, refill=commit)

@@ -53,12 +53,34 @@ class CreateRuns(Struct, frozen=True):
     compared: dict[str, str] = field(default_factory=dict)
 
 
+class KeyCursor(Struct, frozen=True):
+    """How far one worker has come in its round of a task's keys. Only ``rules.key_turns`` changes it."""
+
+    after: str | None = None
+    """The key that had the last turn: "" at the start of a round, and None before the worker's first."""
+    turns: int = 0
+    """The number of turns in this round."""
+    due_by: float = float("inf")
+    """Keys that become due after this time wait for the next round."""
+    rounds_left: int = 0
+    """If not 0, the claim has left keys unseen, and the worker must claim again."""
+    seen: tuple[tuple[str, int], ...] = ()
+    """The keys that the last claim saw, each with its first run's ``seq``."""
+
+
 class TaskLimit(Struct, frozen=True):
-    """A task that the claiming worker can execute: all its stored names, and its concurrency limits."""
+    """A task that the claiming worker can execute: all its stored names, its limits, and its order.
+
+    With ``keyed``, at most ``per_key`` runs of a key execute at once. With ``fair``, the keys take turns.
+    """
 
     names: tuple[str, ...]
     concurrency: int | None = None
     keyed: bool = False
+    per_key: int = 1
+    fair: bool = False
+    priority: int = 0
+    cursor: KeyCursor = KeyCursor()
 
 
 class Claim(Struct, frozen=True):
@@ -451,7 +473,8 @@ class Limit(Struct, frozen=True):
 
     If no rate is set, ``interval`` is 0 and the request waits only if the destination requested a pause.
     ``since`` is when the process opened the store: if rates conflict, the newer process's rate wins. ``lane``
-    is the queue lane of the caller's slot, and is set once the slot's time has arrived.
+    is the queue lane of the caller's slot, and is set once the slot's time has arrived. ``rank`` is the
+    number of priorities that the process knows below that of the caller's task.
     """
 
     name: str
@@ -459,6 +482,7 @@ class Limit(Struct, frozen=True):
     burst: int = 1
     since: float = 0.0
     lane: int | None = None
+    rank: int = 0
 
 
 class Turn(Struct, frozen=True):
@@ -626,6 +650,8 @@ class Claimed(Struct, frozen=True):
 
     runs: tuple[StoredRun, ...]
     now: float
+    cursors: dict[str, KeyCursor] = field(default_factory=dict)
+    """The cursors for the worker's next claim, by each task's first name. Omitted ones are unchanged."""
 
 
 class Renewed(Struct, frozen=True):

@@ -115,6 +115,15 @@ def check_pauses(store: Store, option: str, name: str) -> None:
         )
 
 
+def check_orders(store: Store, task: str, options: Sequence[str]) -> None:
+    """Raise ConfigurationError if the store's claims would ignore these options of a task."""
+    if options and not getattr(store, "orders_work", False):
+        raise ConfigurationError(
+            f"{store.name} can't honour {' and '.join(options)} of task {task}. Declare the task without "
+            "that, or give the store the capability OrdersWork (see 'Write a store')"
+        )
+
+
 def key_keeper(store: Store, feature: str) -> KeepsKeys:
     """Return the store. Raise ConfigurationError if it would free the keys that the feature must keep."""
     if not getattr(store, "keeps_keys", False):

@@ -487,6 +487,16 @@ class PausesDestinations(Protocol):
 
 
 @runtime_checkable
+class OrdersWork(Protocol):
+    """A store whose claims honour all of a ``TaskLimit``, as ``rules.key_turns.candidates`` does.
+
+    On any other store, effectlog refuses ``priority=``, ``fair_key=`` and ``concurrency_per_key=``.
+    """
+
+    orders_work: bool
+
+
+@runtime_checkable
 class KeepsKeys(Protocol):
     """A store whose ``Purge`` follows ``rules.kept_keys``. Others refuse ``keep_keys=`` and ``erase``."""
 

@@ -365,6 +365,8 @@ class StoredSummary(Struct):
     """Describes any part of the run that is unreadable and was omitted."""
     size: float = math.inf
     """The approximate size of the complete run in bytes, or infinity if the store hasn't measured it."""
+    key_running: int = 0
+    """The number of runs that make ``key_busy`` true, if the store has counted them."""
 
 
 class StoredRun(Struct):

@@ -10,7 +10,6 @@ from effectlog._base.model import MarkKind, RunState
 from effectlog._base.printable import ONLY_REPLAYED, ago, effect_state, listed, totals
 from effectlog._core.features.children.tree import above, below
 from effectlog._core.features.undo.request import progress_of
-from effectlog._tools.doctor.examination import known_tasks, workers_of
 from effectlog._tools.doctor.run_notes import notes_about, wait_of
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.render import page
@@ -82,14 +81,15 @@ async def _why_it_waits(log: RunService, run: RunRecord) -> str:
         return f"{named} {'wait' if len(keys) > 1 else 'waits'} for a decision."
     if run.state is not RunState.PENDING:
         return ""
-    workers = await workers_of(log)
-    if run.task not in known_tasks(workers):
-        alive = any(worker.alive for worker in workers)
-        return f"No live worker knows the task {run.task}." if alive else "No worker is alive."
+    summary = await log.summary(run.id)
+    notes = await notes_about(log, [summary])
+    if run.task in notes.queues:
+        return f"It {notes.why_not_begun(summary)}."
+    if run.task not in notes.known:
+        return f"No live worker knows the task {run.task}." if notes.known else "No worker is alive."
     if run.due_at.timestamp() > log.engine.store.clock.wall():
         return f"It is due {ago(run.due_at)}."
-    summary = await log.summary(run.id)
-    return f"It is due, and {(await notes_about(log, [summary])).why_not_begun(summary)}."
+    return f"It is due, and {notes.why_not_begun(summary)}."
 
 
 async def _relatives(log: RunService, run_id: str) -> list[tuple[int, StoredSummary]]:

@@ -11,7 +11,15 @@ from starlette.exceptions import HTTPException
 from effectlog._base.error_info import is_final
 from effectlog._base.model import RunState, error_path
 from effectlog._core.runs.records import folded
-from effectlog._tools.doctor.examination import about_unreadable, known_tasks, pauses, unreadable, workers_of
+from effectlog._core.worker.report import worker_of
+from effectlog._tools.doctor.examination import (
+    about_unreadable,
+    known_tasks,
+    pauses,
+    unreadable,
+    unserved_queues,
+    workers_of,
+)
 from effectlog.clock import utc
 from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest, fields
@@ -154,15 +162,21 @@ async def _unserved_warnings(log: RunService) -> list[str]:
 
 
 async def _unknown_tasks(log: RunService) -> list[str]:
-    known = known_tasks(await workers_of(log))
+    workers = await workers_of(log)
+    known, queues = known_tasks(workers), unserved_queues(workers)
     names = await log.engine.read(log.engine.reads.task_names())
-    unknown = [name for name in names if name not in known]
+    unknown = [name for name in names if name not in known or name in queues]
     waiting = [name for name in unknown if await log.find(RunFilter(RunState.PENDING, task=name, limit=1))]
     if not waiting:
         return []
     if not known:
         return ["No worker is alive. Start one to execute the pending runs."]
-    return [f"No live worker knows the task {name}. Start one that imports it." for name in waiting]
+    return [
+        f"The task {name} waits for {worker_of(queues[name])}."
+        if name in queues
+        else f"No live worker knows the task {name}. Start one that imports it."
+        for name in waiting
+    ]
 
 
 # --- Dead letters by cause ----------------------------------------------------------------------------------

@@ -57,6 +57,8 @@ async def test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_i
                     await asyncio.sleep(0.01)
                 while (await run.record()).state is not RunState.WAITING:
                     await asyncio.sleep(0.01)
+                # The parent can park before the worker claims the other child, and a drain claims nothing.
+                await (await log.find_run(charge_order, "charge:8")).result()
         told = f"2 runs; charge:7 of run {held[0].id} is in doubt"
         assert f"waits for {told}" in there.inside("runs", "--state", "waiting").out
         assert told in there.inside("show", run.id).out

@@ -37,7 +37,7 @@ CORE = """
 NEEDED_IN = {
     "postgres": """
         store/postgres store/test_filter_cost.py _core/effects/beside/test_request_resources.py
-        _core/effects/doubt/test_listing_cost.py
+        _core/effects/doubt/test_listing_cost.py store/rules/test_key_turns.py
     """,
     "framework": """
         agents benchmarks clients codec destinations django docs examples released system/queues system/typing

@@ -87,8 +87,12 @@ def scratch_folder() -> Path:
 
 
 def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
+    """A port for a server that starts within a minute and, as servers do, sets ``SO_REUSEADDR``.
+
+    A closed connection leaves the port in TIME_WAIT, so the kernel gives it to no other test meanwhile.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as probe, socket.create_connection(probe.getsockname()):
+        probe.accept()[0].close()
         port: int = probe.getsockname()[1]
         return port
 

@@ -15,7 +15,7 @@ import pytest
 import pytest_asyncio
 import uvicorn
 import web_shop
-from playwright.async_api import async_playwright
+from playwright.async_api import Locator, async_playwright
 
 from effectlog import EffectLog
 from effectlog.ui import asgi
@@ -59,9 +59,19 @@ async def browser() -> AsyncIterator[Browser]:
 
 
 @shared_loop()
-async def visit(browser: Browser) -> AsyncIterator[Callable[..., Awaitable[Page]]]:
+async def visit(
+    browser: Browser, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Callable[..., Awaitable[Page]]]:
     """Opens a page as somebody; at the end no page may have complained about anything."""
     complaints: list[str] = []
+    click = Locator.click
+
+    async def click_and_load(control: Locator, **options: Any) -> None:
+        """A click alone returns once the next page begins to arrive, and a test would read half of it."""
+        await click(control, **options)
+        await control.page.wait_for_load_state()
+
+    monkeypatch.setattr(Locator, "click", click_and_load)
 
     async def opened(url: str, who: str = "ann", **options: Any) -> Page:
         login = {"username": who, "password": PASSWORD}

@@ -18,8 +18,11 @@ if TYPE_CHECKING:
     from types import CodeType, FrameType
 
 _PACKAGE = f"{Path(__file__).parents[2]}{os.sep}"
-_DJANGO_MAIL = {"django.core.mail", "django.core.mail.message", "django.utils.deprecation"}
-"""The modules between a user's ``send_mail`` and effectlog's backend."""
+_BETWEEN = {
+    *("django.core.mail", "django.core.mail.message", "django.utils.deprecation"),
+    *("django.tasks.base", "django_tasks.base", "dataclasses"),
+}
+"""The modules between a user's ``send_mail`` or ``task.using`` and effectlog's backends."""
 _DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
 _waiting: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
 
@@ -33,7 +36,7 @@ def _users_frame() -> tuple[FrameType, int]:
     level = 2
     frame = sys._getframe(2)  # noqa: SLF001
     while frame.f_back is not None and (
-        frame.f_code.co_filename.startswith(_PACKAGE) or frame.f_globals.get("__name__") in _DJANGO_MAIL
+        frame.f_code.co_filename.startswith(_PACKAGE) or frame.f_globals.get("__name__") in _BETWEEN
     ):
         frame, level = frame.f_back, level + 1
     return frame, level

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from effectlog._base.internals.callers import users_code
 from effectlog._base.internals.references import would_outlive
+from effectlog._base.validation import texts
 from effectlog._core.decorators.functions import plain, qualified_name
 from effectlog._core.keys import is_same_function
 from effectlog.errors import ConfigurationError
@@ -47,6 +48,8 @@ class _Tasks:
 
     def __init__(self) -> None:
         self.specs: dict[str, TaskSpec] = {}
+        self.ranked: frozenset[str] = frozenset()
+        """The tasks with a priority, so that a request needn't look at all tasks."""
         self._known: dict[str, _Known] = {}
 
     def check(self, name: str, definition: Definition) -> None:
@@ -59,6 +62,8 @@ class _Tasks:
 
     def add(self, spec: TaskSpec, definition: Definition) -> None:
         self.specs[spec.name] = spec
+        if spec.priority:
+            self.ranked |= {spec.name}
         self._known[spec.name] = _Known(definition.where, weakref.ref(definition))
 
     def beside(self, definition: Definition) -> list[TaskSpec]:
@@ -102,6 +107,45 @@ def registered() -> Mapping[str, TaskSpec]:
     specs = dict(_tasks.specs)
     found = {alias: spec for spec in specs.values() for alias in spec.aliases}
     return {**found, **specs}
+
+
+DEFAULT_QUEUE = "default"
+"""The queue of the tasks that name none, as in Django."""
+
+
+def in_queues(tasks: Mapping[str, TaskSpec], queues: tuple[str, ...] | None) -> Mapping[str, TaskSpec]:
+    """Return the tasks of these queues. None selects all."""
+    if queues is None:
+        return tasks
+    return {name: task for name, task in tasks.items() if (task.queue or DEFAULT_QUEUE) in queues}
+
+
+def checked_queues(given: object, tasks: Mapping[str, TaskSpec]) -> tuple[str, ...] | None:
+    """Return a worker's queues. Raise ConfigurationError for one that none of its tasks has."""
+    if given is None:
+        return None
+    if not (queues := texts(given, "worker: queues=")):
+        raise ConfigurationError("worker: queues= is empty; name a queue, or pass None to serve all")
+    known = sorted({task.queue or DEFAULT_QUEUE for task in tasks.values()})
+    if unknown := set(queues).difference(known):
+        raise ConfigurationError(
+            f"none of this worker's tasks has the queue {min(unknown)!r}; their queues: "
+            f"{', '.join(map(repr, known)) or 'none'}. Name each queue separately, and import the module "
+            "that declares its tasks first"
+        )
+    return queues
+
+
+def rank_of(task: TaskSpec) -> int:
+    """Count the declared priorities below the task's.
+
+    0 always counts, because other processes may declare it. All negative ones count once, so that chores
+    don't lift ordinary tasks.
+    """
+    if not _tasks.ranked:
+        return 0
+    declared = {spec.priority for spec in map(_tasks.specs.get, _tasks.ranked) if spec}
+    return len({max(priority, -1) for priority in declared | {0} if priority < task.priority})
 
 
 def declare(effect: DeclaredEffect) -> None:

@@ -184,6 +184,7 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     timeout: float | None = None
     concurrency: int | None = None
     concurrency_key: KeyTemplate | None = None
+    """Builds the key that a run stores for ``concurrency_key=`` or ``fair_key=``."""
     concurrency_template: str | None = None
     on_dead: str | None = None
     schedule: Schedule | None = None
@@ -195,11 +196,25 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     """Builds a call's idempotency key. Calling a task that has one is durable."""
     labels: tuple[str, ...] = ()
     """Names to store with each run as carried variables that are unset, which every build ignores."""
+    per_key: int | None = None
+    """How many runs with the same key may execute at once, or None if the key sets no limit."""
+    fair: bool = False
+    """Whether the keys take turns."""
+    priority: int = 0
+    queue: str | None = None
 
     @property
     def names(self) -> tuple[str, ...]:
         """Every name under which a run of this task may be stored."""
         return (self.name, *self.aliases)
+
+    @property
+    def order_options(self) -> list[str]:
+        """The options in use that need a store with the capability ``OrdersWork``."""
+        wider = self.per_key not in (None, 1)
+        return (
+            ["priority="] * bool(self.priority) + ["fair_key="] * self.fair + ["concurrency_per_key="] * wider
+        )
 
 
 # --- Arguments of a look-up ---------------------------------------------------------------------------------

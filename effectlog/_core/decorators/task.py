@@ -51,7 +51,7 @@ from effectlog._core.decorators.functions import (
     refuse_uncallable,
     short_name,
 )
-from effectlog._core.decorators.registry import Definition, register
+from effectlog._core.decorators.registry import DEFAULT_QUEUE, Definition, register
 from effectlog._core.decorators.spec import Annotation, TaskSpec
 from effectlog._core.keys import KeyTemplate, Seals, check_name, differing, fingerprints
 from effectlog.codec import encode_as, return_annotation
@@ -71,6 +71,7 @@ Owner = TypeVar("Owner")
 Owner_contra = TypeVar("Owner_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
+_TOP_PRIORITY = 100
 _KINDS = inspect.Parameter
 _VARIADIC = (_KINDS.VAR_POSITIONAL, _KINDS.VAR_KEYWORD)
 _Awaited: typing.TypeAlias = Coroutine[typing.Never, object, R]
@@ -95,6 +96,10 @@ def durable_task(
     timeout: Duration | None = None,
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
+    concurrency_per_key: int = 1,
+    fair_key: str | Callable[..., str] | None = None,
+    priority: int = 0,
+    queue: str | None = None,
     on_dead: Any = None,
     on_failure: Literal["undo"] | None = None,
     every: str | timedelta | None = None,
@@ -122,6 +127,13 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
             (by an OS signal or with its host) does not count.
         concurrency: the maximum number of this task's runs that execute at once, across all workers.
         concurrency_key: a template over the parameters. Runs with the same key execute one at a time.
+        concurrency_per_key: how many runs with the same ``concurrency_key`` may execute at once instead.
+        fair_key: a template over the parameters, such as ``"{tenant}"``. The keys with due runs take turns.
+            It sets no limit. If the task also has a ``concurrency_key``, the two must be the same.
+        priority: from -100 to 100. A worker starts the due runs of a higher priority first, and interrupts
+            none. It isn't stored, so a change also applies to the runs that are already enqueued.
+        queue: a label by which ``worker(queues=)`` selects its tasks. Other workers serve every queue.
+            A task without one is in the queue ``"default"``.
         on_dead: a durable task taking ``(run_id: str, error: str)`` that is run for each dead letter. If that
             task is declared later, pass its stored name.
         on_failure: ``"undo"`` undoes the run's completed effects once it has failed for good; see
@@ -180,6 +192,10 @@ def _checked_spec(
     timeout: Duration | None = None,
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
+    concurrency_per_key: int | None = None,
+    fair_key: str | Callable[..., str] | None = None,
+    priority: int = 0,
+    queue: str | None = None,
     on_dead: Any = None,
     on_failure: str | None = None,
     **schedule: Any,
@@ -192,6 +208,9 @@ def _checked_spec(
     limit = None if timeout is None else seconds(timeout, f"task {stored} (timeout", positive=True)
     if concurrency is not None:
         whole(concurrency, f"task {stored} (concurrency", least=1)
+    _check_order(stored, priority, queue)
+    _check_keys(stored, concurrency_key, concurrency_per_key, fair_key)
+    shared_key = concurrency_key if fair_key is None else fair_key
     if key is not None and (on is not None or schedule.get("every") is not None):
         raise ConfigurationError(
             f"task {stored}: key= excludes on= and every=, because an event or a tick gives its runs their "
@@ -224,8 +243,12 @@ def _checked_spec(
         events=() if on is None else texts(on, f"task {stored}: on="),
         timeout=limit,
         concurrency=concurrency,
-        concurrency_key=template("concurrency_key", concurrency_key),
-        concurrency_template=concurrency_key if isinstance(concurrency_key, str) else None,
+        concurrency_key=template("concurrency_key" if fair_key is None else "fair_key", shared_key),
+        concurrency_template=shared_key if isinstance(shared_key, str) else None,
+        per_key=None if concurrency_key is None else int(concurrency_per_key or 1),
+        fair=fair_key is not None,
+        priority=int(priority),
+        queue=None if queue is None or queue == DEFAULT_QUEUE else str.__str__(queue),  # An enum's value.
         on_dead=_task_name(on_dead, stored),
         schedule=ticks,
         undoes=_undoes(on_failure, on_dead, stored),
@@ -242,6 +265,32 @@ def _checked_spec(
 
 _SCHEDULE = ("every", "timezone", "missed", "overlap")
 _OPTIONS = (*tuple(inspect.signature(_checked_spec).parameters)[1:-1], *_SCHEDULE)
+
+
+def _check_order(task: str, priority: int, queue: str | None) -> None:
+    if isinstance(priority, bool) or not isinstance(priority, int) or abs(priority) > _TOP_PRIORITY:
+        raise ConfigurationError(
+            f"task {task} (priority={priority!r}): give a whole number from -100 to 100; higher goes first"
+        )
+    if queue is not None:
+        check_name(f"task {task}: a queue", queue)
+
+
+def _check_keys(task: str, concurrency_key: object, per_key: int | None, fair_key: object) -> None:
+    if per_key is not None:
+        whole(per_key, f"task {task} (concurrency_per_key", least=1)
+        # 1 is the default, but beside a fair key it asks for a limit that the task would not have.
+        if concurrency_key is None and (per_key > 1 or fair_key is not None):
+            example = getattr(fair_key, "__name__", repr(fair_key or "{tenant}"))
+            raise ConfigurationError(
+                f"task {task}: concurrency_per_key= sets the limit of concurrency_key=, which is missing; "
+                f"add concurrency_key={example}, or limit the whole task with concurrency="
+            )
+    if None not in (fair_key, concurrency_key) and fair_key != concurrency_key:
+        raise ConfigurationError(
+            f"task {task}: fair_key={fair_key!r} differs from concurrency_key={concurrency_key!r}, but a run "
+            "stores only one such key; give both the same template or function, or remove one"
+        )
 
 
 def _task_name(task: Any, of: str) -> str | None:
@@ -281,8 +330,9 @@ def _check_subscriber(spec: TaskSpec) -> None:
     parameter = payload_parameter(spec)
     key = spec.concurrency_key
     if key is not None and (spec.concurrency_template is None or key.fields - {parameter}):
+        option = "fair_key" if spec.fair else "concurrency_key"
         raise ConfigurationError(
-            f"task {spec.name} is subscribed to an event, so its concurrency_key= must be a template over "
+            f"task {spec.name} is subscribed to an event, so its {option}= must be a template over "
             f"its payload {{{parameter}}} alone: the emitting process may not have the task's code"
         )
 

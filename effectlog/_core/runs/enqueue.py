@@ -46,7 +46,7 @@ from effectlog.errors import (
     NoSubscriber,
 )
 from effectlog.store import commands as c
-from effectlog.store.optional_reads import check_carries
+from effectlog.store.optional_reads import check_carries, check_orders
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun
 
@@ -280,6 +280,7 @@ class Enqueuer:
     def _new_run(
         self, spec: TaskSpec, arguments: dict[str, Any], options: CallOptions, trace: str | None
     ) -> NewRun:
+        check_orders(self._runtime.store, spec.name, spec.order_options)
         data = encoded_within(
             partial(encoded, spec, arguments, self._runtime.codec),
             self._runtime.max_value_bytes,

@@ -21,6 +21,7 @@ from effectlog._core.decorators.task import spec_of
 from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
+from effectlog._core.worker.report import order_of
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
@@ -186,7 +187,8 @@ async def unknown_task(log: RunService, name: str) -> str | None:
     store = log.engine.store
     if not is_storable(name) or await log.find(RunFilter(task=name, limit=1)):
         return None
-    known = {task for worker in await log.engine.read(store.workers()) for task in worker.tasks}
+    workers = await log.engine.read(store.workers())
+    known = {task for worker in workers for task in (*worker.tasks, *order_of(worker).queue)}
     known |= set(registered())
     if name in known:
         return None

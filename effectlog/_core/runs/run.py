@@ -41,6 +41,7 @@ from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.outcome import UNSTORED
+from effectlog._core.worker.report import order_of, queues_of, worker_of
 from effectlog.codec import declared, misfit
 from effectlog.errors import (
     ConfigurationError,
@@ -525,14 +526,18 @@ async def _check_for_worker(log: RunService, run_id: str, line: tuple[str, int])
         log.warned_unserved.add(row.task)
         own = sorted(name for name in names if not name.startswith(PREFIX))
         others = f"; the live workers know {', '.join(own)}" if own else ""
-        warn(
-            f"result() waits for run {run_id}, and no live worker knows its task {row.task}{others}. The run "
-            "is stored and waits: start a worker that imports the task ('effectlog worker MODULE', or "
-            "'async with log.worker()'), or execute it here with log.run(...)",
-            line,
-            run_id=run_id,
-            task=row.task,
+        why = await queue_wait(log, row.task) or (
+            f"no live worker knows its task {row.task}{others}. The run is stored and waits: start a worker "
+            "that imports the task ('effectlog worker MODULE', or 'async with log.worker()'), or execute it "
+            "here with log.run(...)"
         )
+        warn(f"result() waits for run {run_id}, and {why}", line, run_id=run_id, task=row.task)
+
+
+async def queue_wait(log: RunService, task: str) -> str:
+    """Say which worker to start for an unserved task, or return "" if it has no known queue."""
+    queue = queues_of(map(order_of, await log.engine.read(log.engine.store.workers()))).get(task)
+    return f"task {task} needs {worker_of(queue)}" if queue else ""
 
 
 async def served_tasks(log: RunService) -> frozenset[str]:

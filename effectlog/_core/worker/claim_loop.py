@@ -64,6 +64,22 @@ class _Sent(NamedTuple):
     at: float
 
 
+class _Cursors:
+    """Where the worker is among each task's keys."""
+
+    def __init__(self) -> None:
+        self.of_task: dict[str, c.KeyCursor] = {}
+        self.walking: set[str] = set()
+        """The tasks with unseen keys, for which the worker claims again."""
+
+    def move(self, outcome: c.Outcome) -> None:
+        moved = outcome.cursors if isinstance(outcome, c.Claimed) else {}
+        self.of_task |= moved
+        unseen = {name for name, cursor in moved.items() if cursor.rounds_left}
+        # A task that has been round begins again with the next claim. Two such would never let a worker rest.
+        self.walking = (self.walking or unseen) & unseen
+
+
 class ClaimLoop:
     """Claims runs for one owner until ``stop`` is called."""
 
@@ -94,6 +110,7 @@ class ClaimLoop:
         self._poked = True
         self._plenty = False
         """Whether to claim without polling first: the last claim was full, or a run was just created."""
+        self._cursors = _Cursors()
         self._sent: _Sent | None = None
         self._failure: Exception | None = None
         """The error of a claim, until the loop has reported it."""
@@ -128,11 +145,6 @@ class ClaimLoop:
         if (lookout := self._lookout) is not None:
             self._running.add_done_callback(lambda _: lookout.close())
         runtime.engine.workers.add(self)
-
-    @property
-    def limits(self) -> dict[str, int | None]:
-        """The concurrency limit of each task that the worker can execute, under every stored name."""
-        return {name: task.concurrency for name, task in self._tasks().items()}
 
     @property
     def at_work(self) -> bool:
@@ -313,6 +325,9 @@ class ClaimLoop:
                 break
             outcomes = self._send(claim, tasks)
             await self._await_claim()
+            if not self._plenty and self._cursors.walking:
+                next_in = _NEXT_LOOK  # Without a pause, a walk past many keys would delay other writers.
+                break
             # A concurrency or crash limit blocks the due runs. The blocking run's end will wake this loop.
             if not (runs := _runs_of(outcomes.result())) and polls:
                 break
@@ -381,7 +396,8 @@ class ClaimLoop:
                 return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect
         due_from = -math.inf if self._lookout is None else self._lookout.due_from
-        return c.Claim(owner.id, owner.name, owner.lease, task_limits(tasks), limit, suspects, None, due_from)
+        limits = task_limits(tasks, self._cursors.of_task)
+        return c.Claim(owner.id, owner.name, owner.lease, limits, limit, suspects, None, due_from)
 
     def _send(self, claim: c.Claim, tasks: Mapping[str, TaskSpec]) -> asyncio.Future[list[c.Outcome]]:
         at = time.monotonic()
@@ -409,6 +425,7 @@ class ClaimLoop:
             self._failure = error
             self.poke()
         else:
+            self._cursors.move(sent.outcomes.result()[0])
             self._shares = len(runs) <= 1
             self._plenty = len(runs) == sent.claim.limit
             if self._lookout is not None:

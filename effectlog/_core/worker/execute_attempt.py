@@ -70,6 +70,7 @@ STOP_GRACE = 0.7
 """Seconds that interrupted code gets to stop before the worker stops waiting for it."""
 _MARK_WITHIN = 2.0
 """Maximum seconds that a release waits for an unresponsive store."""
+_NO_CURSOR = c.KeyCursor()
 _NAMED = 5
 
 
@@ -443,7 +444,7 @@ class RunningAttempts:
     def claim_of(self, run_id: str, task: TaskSpec) -> c.Claim:
         """Return the claim that takes this one run, if it is due and its task has room."""
         owner, names = self.owner, task.names if task.concurrency is None else limit_names(task)
-        limit = c.TaskLimit(names, task.concurrency, task.concurrency_key is not None)
+        limit = _task_limit(task, names, _NO_CURSOR)
         return c.Claim(owner.id, owner.name, owner.lease, (limit,), 1, run_id=run_id)
 
     def start(
@@ -555,7 +556,7 @@ def named(attempts: Sequence[Attempt]) -> str:
     return "; ".join(attempt.doing() for attempt in attempts[:_NAMED]) + more
 
 
-def task_limits(tasks: Mapping[str, TaskSpec]) -> tuple[c.TaskLimit, ...]:
+def task_limits(tasks: Mapping[str, TaskSpec], cursors: Mapping[str, c.KeyCursor]) -> tuple[c.TaskLimit, ...]:
     """Return what a claim needs to know of each task. One limit covers a task and its undo task."""
     limits = []
     for spec in {spec.name: spec for spec in tasks.values()}.values():
@@ -564,5 +565,10 @@ def task_limits(tasks: Mapping[str, TaskSpec]) -> tuple[c.TaskLimit, ...]:
             if is_undo_task(spec):
                 continue
             names = tuple(name for name in limit_names(spec) if name in spec.names or name in tasks)
-        limits.append(c.TaskLimit(names, spec.concurrency, spec.concurrency_key is not None))
+        limits.append(_task_limit(spec, names, cursors.get(spec.name, _NO_CURSOR)))
     return tuple(limits)
+
+
+def _task_limit(task: TaskSpec, names: tuple[str, ...], cursor: c.KeyCursor) -> c.TaskLimit:
+    keyed = task.per_key is not None
+    return c.TaskLimit(names, task.concurrency, keyed, task.per_key or 1, task.fair, task.priority, cursor)

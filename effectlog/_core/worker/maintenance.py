@@ -18,18 +18,21 @@ from effectlog._base.printable import counted
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core import telemetry
+from effectlog._core.decorators.registry import in_queues
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog._core.worker.claim_loop import is_set_within
+from effectlog._core.worker.report import report
 from effectlog._core.worker.takeover import forget_owners
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper
-from effectlog.store.protocol import Concurrent, reported_tasks
+from effectlog.store.protocol import Concurrent
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 
+    from effectlog._core.decorators.spec import TaskSpec
     from effectlog._core.engine.engine import Engine, Runtime
     from effectlog._core.worker.claim_loop import ClaimLoop
     from effectlog._core.worker.execute_attempt import RunningAttempts
@@ -121,6 +124,8 @@ class Upkeep:
         owner: Owner,
         claim_loop: ClaimLoop,
         *,
+        declared: Callable[[], Mapping[str, TaskSpec]],
+        queues: tuple[str, ...] | None,
         concurrency: int,
         retention: float | None,
         keep_keys: float | None,
@@ -130,6 +135,7 @@ class Upkeep:
         self._engine = runtime.engine
         self._owner = owner
         self._claim_loop = claim_loop
+        self._declared, self._queues = declared, queues
         self._concurrency = concurrency
         self._retention = retention
         self._tasks = [
@@ -145,11 +151,11 @@ class Upkeep:
 
     async def beat(self) -> None:
         """Report that this worker is alive, which tasks it can execute, and when it last polled for work."""
-        telemetry.serves(tuple(self._claim_loop.limits))
+        telemetry.serves(tuple(in_queues(self._declared(), self._queues)))
         await is_set_within(self._claim_loop.looked, FIRST_LOOK)  # The first report should have a poll time.
         host, pid = socket.gethostname(), os.getpid()
         looked_at = self._claim_loop.looked_at
-        tasks = reported_tasks(self._claim_loop.limits)
+        tasks = report(self._declared(), self._queues)
         beat = c.ReportWorker(
             self._owner.id, self._owner.name, host, pid, self._concurrency, looked_at, tasks
         )

@@ -20,6 +20,7 @@ from effectlog._base.internals.callers import users_line
 from effectlog._base.user_warnings import warn_if_silenced
 from effectlog._base.validation import seconds, timeout_seconds
 from effectlog._compat.class_names import shown_in
+from effectlog._core.decorators.registry import in_queues
 from effectlog._core.features.schedules.ticker import Ticker
 from effectlog._core.features.undo.task import with_undo_tasks
 from effectlog._core.worker.claim_loop import ClaimLoop
@@ -30,6 +31,7 @@ from effectlog._core.worker.maintenance import LoopWatch, Upkeep
 from effectlog._core.worker.shutdown import Drain, Signals, on_loop
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
+from effectlog.store.optional_reads import check_orders
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
@@ -52,6 +54,7 @@ class Worker:
         runtime: Runtime,
         tasks: Callable[[], Mapping[str, TaskSpec]],
         *,
+        queues: tuple[str, ...] | None = None,
         concurrency: int,
         name: str | None,
         retention: float | None,
@@ -64,7 +67,13 @@ class Worker:
         """The name that was passed to ``EffectLog.worker``, or else host, process id and a random suffix."""
         self._runtime = runtime
         self._engine = runtime.engine
-        self._tasks = tasks
+        self._declared, self._queues = tasks, queues
+
+        # A cycle through self would delay the "never entered" warning.
+        def served() -> Mapping[str, TaskSpec]:
+            return in_queues(tasks(), queues)
+
+        self._tasks = served
         self._concurrency = concurrency
         self._retention = retention
         self._keep_keys = keep_keys
@@ -72,7 +81,7 @@ class Worker:
         self._prepare = prepare
         self._ticker = Ticker(runtime.engine, make_run)
         self._owner = Owner(runtime, self.name)
-        self._executor = RunningAttempts(runtime, self._owner, lambda name: name in tasks())
+        self._executor = RunningAttempts(runtime, self._owner, lambda name: name in served())
         self._blocked = LoopWatch(runtime, self._executor)
         self._claim_loop: ClaimLoop | None = None
         self._upkeep: Upkeep | None = None
@@ -113,6 +122,8 @@ class Worker:
             raise ConfigurationError(f"worker {self.name} was used before; call log.worker() for a new one")
         self._check_process()
         warn_if_silenced(self._created_at_line)
+        for task in self._tasks().values():
+            check_orders(self._engine.store, task.name, task.order_options)
         await self._prepare()
         await self._ticker.declare(self._tasks())
         await self._owner.start()
@@ -129,6 +140,8 @@ class Worker:
             self._runtime,
             self._owner,
             self._claim_loop,
+            declared=lambda: with_undo_tasks(self._declared()),
+            queues=self._queues,
             concurrency=self._concurrency,
             retention=self._retention,
             keep_keys=self._keep_keys,

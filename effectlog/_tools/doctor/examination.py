@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.error_info import is_final
@@ -17,6 +17,7 @@ from effectlog._core.features.limits.upkeep import list_limits
 from effectlog._core.features.undo.request import undos_of
 from effectlog._core.runs.records import run_summary
 from effectlog._core.worker.maintenance import SILENT_AFTER
+from effectlog._core.worker.report import Order, order_of, queues_of, worker_of
 from effectlog.clock import utc
 from effectlog.store.commands import SUSPECT_CRASHES
 from effectlog.store.protocol import RunFilter
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
     from effectlog._base.model import LimitRecord, RunSummary
     from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredDoubt
+    from effectlog.store.rows import StoredDoubt, StoredSummary
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +53,7 @@ class WorkerFacts:
     cut_off: bool = False
     limits: dict[str, int] = field(default_factory=dict)
     """The ``concurrency=`` setting of each of the worker's tasks that has one."""
+    order: Order = field(default_factory=Order)
 
     @property
     def main_tasks(self) -> tuple[str, ...]:
@@ -85,6 +87,10 @@ class PendingFacts:
     executing: bool
     waits: str = ""
     """The reason that the task's due runs have not started, or empty if they are about to start."""
+    behind: str | None = None
+    """A task of a higher priority whose due runs go first."""
+    workers_full: bool = False
+    """Whether the workers of this task have no free slot. Workers of other queues may be idle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +131,8 @@ class Health:
     aftermath: str | None = None
     """Describes the effects of ``on_dead=`` runs for recent dead letters. A retry ignores these effects."""
     paused_destinations: tuple[LimitRecord, ...] = ()
+    unserved_queues: dict[str, str] = field(default_factory=dict)
+    """The queue of each task that has one and that no responsive worker serves."""
     problems: list[str] = field(default_factory=list)
 
     @property
@@ -197,6 +205,7 @@ async def examine(log: RunService, since: timedelta) -> Health:
         paused=tuple(row.task for row in all_schedules if row.paused),
         schedules_ahead=tuple(row.task for row in schedules if is_ahead(row, now)),
         paused_destinations=await pauses(log),
+        unserved_queues=unserved_queues(workers),
     )
     final = await _count_final(log, failed_after) if dead_letters else 0
     found.problems.extend(problems(found, now, _since_option(since), final))
@@ -242,11 +251,12 @@ async def unreadable(log: RunService) -> tuple[RunSummary, ...]:
 async def _read_pending(
     log: RunService, row: dict[str, Any], slots: SlotUsage, now: float, *, known: bool
 ) -> PendingFacts:
-    waits = slots.awaited() if known and row["due_at"] <= now else ""
+    waits = slots.awaited() if slots.queue or (known and row["due_at"] <= now) else ""
     if not waits and known and slots.running:
         newest = await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
-        waits = slots.awaited(key_busy=any(run.key_busy for run in newest))
-    return PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, slots.running > 0, waits)
+        waits = slots.awaited(key_busy=any(map(slots.key_is_full, newest)))
+    facts = PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, slots.running > 0, waits)
+    return replace(facts, behind=slots.behind, workers_full=known and not slots.free)
 
 
 async def workers_of(
@@ -272,7 +282,8 @@ async def workers_of(
             tasks=row.tasks,
             silent=row.owner in late or row.beat_at < oldest,
             cut_off=row.owner in cut_off,
-            limits=row.limits,
+            limits={task: limit for task, limit in row.limits.items() if limit},
+            order=order_of(row),
         )
         for row in rows
     )
@@ -281,6 +292,13 @@ async def workers_of(
 def known_tasks(workers: Iterable[WorkerFacts]) -> frozenset[str]:
     """Return the tasks that at least one live worker can execute."""
     return frozenset(task for worker in workers if worker.alive for task in worker.tasks)
+
+
+def unserved_queues(workers: Sequence[WorkerFacts]) -> dict[str, str]:
+    """Return the queue of each task that has one and that no responsive worker serves."""
+    served = known_tasks(worker for worker in workers if not worker.silent)
+    queues = queues_of(worker.order for worker in workers if worker.alive)
+    return {task: queue for task, queue in queues.items() if task not in served}
 
 
 # --- Concurrency slots --------------------------------------------------------------------------------------
@@ -304,17 +322,32 @@ class SlotUsage:
     """The total slots of the responsive workers that can execute the task. Other tasks share these slots."""
     free: int
     """The number of unused slots in the workers that can execute the task."""
+    per_key: int | None = 1
+    """How many runs of one key may execute at once, or None if the keys only take turns."""
+    queue: str | None = None
+    """The task's queue, if no responsive worker serves it."""
+    behind: str | None = None
+    """A task of a higher priority whose due runs go first."""
+
+    def key_is_full(self, run: StoredSummary) -> bool:
+        return self.per_key is not None and max(run.key_busy, run.key_running) >= self.per_key
 
     def awaited(self, *, key_busy: bool = False, crashes: int = 0, short: Callable[[str], str] = str) -> str:
         """Explain why a due run has not started, or return "" if a slot is free and it is about to start."""
+        if self.queue:
+            return f"waits for {worker_of(self.queue)}"
         if not self.workers:
             return "waits for a worker: none that knows it gives a sign of life"
         if self.limit is not None and self.running >= self.limit and self.example is not None:
             others = f" and {counted(self.running - 1, 'other')}" if self.running > 1 else ""
             runs = "run" if others else "runs"
             return f"waits for a slot: concurrency={self.limit}, run {short(self.example)}{others} {runs}"
+        if key_busy and self.per_key != 1:
+            return f"waits for a slot: its key has reached concurrency_per_key={self.per_key}"
         if key_busy:
             return "waits for a slot: another run with its concurrency_key= runs"
+        if self.behind:
+            return f"waits behind {self.behind}, which has a higher priority"
         if not self.free:
             taken = f"all {self.workers:,} are" if self.workers > 1 else "the only one is"
             return f"waits for a slot in a worker: {taken} taken"
@@ -329,8 +362,11 @@ async def slot_usage(
     """Return the slot usage of each task. ``workers`` must list every worker registered in the store."""
     wanted = sorted(set(tasks))
     working = [one for one in workers if one.alive and not one.silent]
-    able = {task: [one for one in working if task in one.tasks] for task in wanted}
-    shared = {task: {other for one in able[task] for other in one.tasks} for task in wanted}
+    # Each worker's tasks of a higher priority than a wanted one, highest first.
+    above = {task: [_above(task, one) for one in working if task in one.tasks] for task in wanted}
+    rivals = {name for lists in above.values() if all(lists) for names in lists for name in names}
+    able = {task: [one for one in working if task in one.tasks] for task in rivals.union(wanted)}
+    shared = {task: {other for one in able[task] for other in one.tasks} for task in able}
     names = sorted(set(wanted).union(*shared.values()))
     running = dict(
         zip(
@@ -341,18 +377,49 @@ async def slot_usage(
             strict=True,
         )
     )
-    usage = {}
-    for task in wanted:
+    usage, queues = {}, unserved_queues(workers)
+    for task, its_workers in able.items():
         newest = await log.find(RunFilter(RunState.RUNNING, task, limit=1)) if running[task] else []
-        slots = sum(one.concurrency for one in able[task])
+        slots = sum(one.concurrency for one in its_workers)
+        per_key = [one.order.per_key.get(task, 1) for one in its_workers]
         usage[task] = SlotUsage(
             running=running[task],
             example=newest[0].row.id if newest else None,
-            limit=min((one.limits[task] for one in able[task] if task in one.limits), default=None),
+            limit=min((one.limits[task] for one in its_workers if task in one.limits), default=None),
             workers=slots,
             free=max(0, slots - sum(running[name] for name in shared[task])),
+            per_key=None if None in per_key else max(filter(None, per_key), default=1),
+            queue=queues.get(task),
         )
+    wants = {name: await _wants(log, name, usage[name]) for name in rivals}
+    for task, lists in above.items():
+        ahead = [[name for name in higher if wants.get(name)] for higher in lists]
+        # One worker without more urgent work is enough for the run to get its turn, and so is a spare slot.
+        if ahead and all(ahead) and sum(wants[name] for name in set().union(*ahead)) >= usage[task].free:
+            usage[task] = replace(usage[task], behind=ahead[0][0])
     return usage
+
+
+def _above(task: str, worker: WorkerFacts) -> list[str]:
+    rank = {name: worker.order.priority.get(name, 0) for name in worker.tasks}
+    return sorted((name for name in rank if rank[name] > rank[task]), key=lambda name: -rank[name])
+
+
+async def _wants(log: RunService, task: str, slots: SlotUsage) -> int:
+    """Estimate how many more slots the task's due runs could take within their own limits."""
+    if not (await log.engine.read(log.engine.store.due([task]))).now:
+        return 0
+    newest = await log.find(RunFilter(RunState.PENDING, task, limit=min(slots.workers, _NEWEST)))
+    now = log.engine.store.clock.wall()
+    newest = [run for run in newest if run.row.due_at <= now]
+    unblocked = [run for run in newest if not slots.key_is_full(run)]
+    if newest and not unblocked:
+        room = 0
+    else:
+        room = slots.workers if slots.limit is None else slots.limit - slots.running
+    due = max(1, len(unblocked))  # The due run may be older, or parked.
+    # A task that has every slot takes each again, even at its limit.
+    return max(min(room, due), int(slots.running >= slots.workers))
 
 
 # --- Finding the problems -----------------------------------------------------------------------------------
@@ -367,6 +434,7 @@ _HANGS = (
     "'effectlog cancel RUN --force' ends it and leaves its request in doubt; restart its worker to stop "
     "code that never returns. If no run hangs, start more workers or raise the concurrency"
 )
+_STARVES = "to reserve slots for this task, give it a queue= and a worker of its own"
 _OLD_DOUBT = 3600.0
 """Seconds after which a doubt is reported, because the next attempt is then unlikely to resolve it."""
 _MANY = 5
@@ -398,7 +466,7 @@ def problems(found: Health, now: float, since: str = "7d", final: int = 0) -> li
     )
     noted += [_worker(worker, found, now) for worker in found.alive]
     noted += [_waiting(task, count, found) for task, count in found.unserved_waits.items()]
-    noted += [_schedule(task) for task in found.unserved_schedules]
+    noted += [_schedule(task, found) for task in found.unserved_schedules]
     noted += [_schedule_ahead(task) for task in found.schedules_ahead]
     noted += [_wal(found), _doubt(found, now)]
     noted += [_foreign_lock(row) for row in found.store.get("turns_of_strangers", [])]
@@ -508,15 +576,18 @@ def _unserved(found: Health, now: float) -> str:
 
 def _pending(row: PendingFacts, found: Health, now: float) -> str:
     what = f"{counted(row.count, 'pending run')} of {row.task}"
+    if row.task in found.unserved_queues:
+        return f"{what}: {row.waits}"
     if not row.known:
         if any(worker.silent and row.task in worker.tasks for worker in found.alive):
             return f"{what}, and no worker that knows it gives a sign of life: start one"
         return f"{what}, and {_UNKNOWN}"
     seconds = now - row.due_at.timestamp()
     late = f"{what} due for {span(seconds)}"
-    if row.executing or _full(found):
+    if row.executing or row.behind or row.workers_full or _full(found):
         # A backlog caused by busy workers or the task's concurrency limit clears unless a run hangs.
-        return f"{late}: {row.waits}; {_HANGS}" if seconds > _TOO_LATE and row.waits else ""
+        advice = f"{_STARVES}. {_HANGS}" if row.behind else _HANGS
+        return f"{late}: {row.waits}; {advice}" if seconds > _TOO_LATE and row.waits else ""
     return (
         f"{late}, and none is running, though a worker knows the task: restart that worker, because hung "
         "code may be occupying its slots"
@@ -528,10 +599,14 @@ def _pending(row: PendingFacts, found: Health, now: float) -> str:
 def _waiting(task: str, count: int, found: Health) -> str:
     if not found.working:
         return ""  # Runs that need a worker now are pending, and are reported separately.
+    if queue := found.unserved_queues.get(task):
+        return f"{counted(count, 'waiting run')} of {task} will need {worker_of(queue)}"
     return f"{counted(count, 'waiting run')} of {task}, and {_UNKNOWN}"
 
 
-def _schedule(task: str) -> str:
+def _schedule(task: str, found: Health) -> str:
+    if queue := found.unserved_queues.get(task):
+        return f"the schedule of {task} makes no runs without {worker_of(queue)}"
     return (
         f"the schedule of {task} makes no runs, because no live worker declares the task: start one, or "
         f"'effectlog pause {shell_word(task)}'"
@@ -566,7 +641,9 @@ def _worker(worker: WorkerFacts, found: Health, now: float) -> str:
             f"{who} has no session with the server, so it claims no run and starts no effect: its log says "
             "why; free a connection for it (max_connections, its role's limit)"
         )
-    waiting = any(row.task in worker.tasks and _late(row, now) for row in found.pending)
+    waiting = any(
+        row.task in worker.tasks and _late(row, now) and not row.workers_full for row in found.pending
+    )
     looked = worker.claimed_at
     if waiting and not _full(found) and (looked is None or now - looked.timestamp() > _LATE):
         return f"{who} is alive but does not claim: restart it"

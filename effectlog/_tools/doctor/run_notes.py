@@ -9,7 +9,8 @@ from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
 from effectlog._base.printable import ago, awaited, counted, error_text, moment
 from effectlog._core.features.undo.request import state_in_words, undos_of
 from effectlog._core.runs.records import doubts, run_summary
-from effectlog._tools.doctor.examination import known_tasks, pauses, slot_usage, workers_of
+from effectlog._core.worker.report import worker_of
+from effectlog._tools.doctor.examination import known_tasks, pauses, slot_usage, unserved_queues, workers_of
 from effectlog.clock import utc
 
 if TYPE_CHECKING:
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
     from effectlog._tools.doctor.examination import SlotUsage
     from effectlog.store.rows import StoredSummary
 
+_QUEUED = RunState.PENDING, RunState.WAITING
+
 
 async def notes_about(
     service: RunService, runs: Sequence[StoredSummary], short: Callable[[str], str] = str
@@ -29,20 +32,22 @@ async def notes_about(
     held = await service.held_among(run_id for run in runs for run_id in run.awaited)
     workers, now = await workers_of(service), service.engine.store.clock.wall()
     known = known_tasks(workers)
-    due = [run.row for run in runs if run.row.state is RunState.PENDING and run.row.due_at <= now]
+    due = [run.row for run in runs if run.row.state in _QUEUED and run.row.due_at <= now]
     slots = await slot_usage(service, {row.task for row in due if row.task in known}, workers)
     undos = await undos_of(service, (run.row for run in runs))
     undone = {run_id: state_in_words(undo.row.state) for run_id, undo in undos.items()}
     parked = any(run.row.waiting and run.row.waiting.kind is MarkKind.RATE for run in runs)
     paused = {limit.name: _pause(limit) for limit in await pauses(service)} if parked else {}
-    return Notes(gone, held, known, slots, undone, paused, now, short)
+    return Notes(gone, held, known, unserved_queues(workers), slots, undone, paused, now, short)
 
 
 async def wait_of(service: RunService, run: RunRecord, short: Callable[[str], str] = str) -> str:
     """Describe what one run waits for, or return "" if it is not parked."""
     if run.waiting is None:
         return ""
-    return (await notes_about(service, [await service.summary(run.id)], short)).awaited(run.waiting)
+    summary = await service.summary(run.id)
+    notes = await notes_about(service, [summary], short)
+    return notes.awaited(run.waiting) + notes.afterwards(summary)
 
 
 def _pause(limit: LimitRecord) -> str:
@@ -59,6 +64,8 @@ class Notes:
     """The held runs that listed runs await, each mapped to its effects in doubt."""
     known: frozenset[str]
     """The tasks that live workers can execute."""
+    queues: Mapping[str, str]
+    """The queue of each task that waits for a worker of its queue."""
     slots: Mapping[str, SlotUsage]
     """The slot usage of each task that has a due run in the list."""
     undone: Mapping[str, str]
@@ -85,7 +92,7 @@ class Notes:
             return self.why_not_begun(run) + (f", after {error}" if error else "")
         if summary.waiting is not None:
             served = "" if summary.task in self.known or not self.known else "; no worker knows its task"
-            return f"waits for {self.awaited(summary.waiting)}{served}"
+            return f"waits for {self.awaited(summary.waiting)}{self.afterwards(run) or served}"
         return "; ".join(filter(None, (self.undone.get(run.row.id), error)))
 
     def awaited(self, waiting: Waiting) -> str:
@@ -94,13 +101,22 @@ class Notes:
             return f"the paused destination {waiting.key}, {self.paused[waiting.key]}"
         return awaited(waiting, self.held, self.short)
 
+    def afterwards(self, run: StoredSummary) -> str:
+        """Name the queue or the priority that keeps a parked run from resuming when its wait is over."""
+        if queue := self.queues.get(run.row.task):
+            return f", then for {worker_of(queue)}"
+        slots = self.slots.get(run.row.task) if run.row.due_at <= self.now else None
+        return f"; now {slots.awaited(short=self.short)}" if slots and slots.behind else ""
+
     def why_not_begun(self, run: StoredSummary) -> str:
         """Describe whether a pending run is waiting for a worker, its due time, or a slot."""
+        if queue := self.queues.get(run.row.task):
+            return f"waits for {worker_of(queue)}"
         if run.row.task not in self.known:
             return "no worker knows it" if self.known else "no worker is alive"
         slots, waits = self.slots.get(run.row.task), ""
         if slots is not None and run.row.due_at <= self.now:
-            waits = slots.awaited(key_busy=run.key_busy, crashes=run.row.crashes, short=self.short)
+            waits = slots.awaited(key_busy=slots.key_is_full(run), crashes=run.row.crashes, short=self.short)
         return waits or f"due {ago(utc(run.row.due_at))}"
 
     def at_work(self, run: StoredSummary, resting: Sequence[str]) -> str:

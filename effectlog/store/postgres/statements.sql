@@ -732,7 +732,7 @@ WITH saved AS (
 -- Returns the server's time, then each candidate with its row and payload. Without candidates, the rest of
 -- the only row is NULL. The columns come from the scan that locks: a join might see an older version.
 WITH clock AS MATERIALIZED (SELECT extract(epoch FROM pg_catalog.clock_timestamp())::float8 AS now)
-SELECT clock.now, id, due_at, seq, crashes, {run_columns}, {payload_columns}
+SELECT clock.now, id, due_at, seq, crashes, concurrency_key, {run_columns}, {payload_columns}
 FROM clock LEFT JOIN LATERAL (
     SELECT found.* FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
         SELECT * FROM {schema}.runs
@@ -749,21 +749,69 @@ FROM clock LEFT JOIN LATERAL (
     ORDER BY due_at, seq LIMIT $2::bigint
 ) AS r ON TRUE;
 
+-- include: room_of_key
+-- Only runs_running has this order. With = and stale statistics, the server may read all running runs.
+$5::bigint - (SELECT pg_catalog.count(*) FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
+    SELECT FROM {schema}.runs
+    WHERE state = 'running' AND task = wanted.task AND concurrency_key BETWEEN p.concurrency_key AND p.concurrency_key
+    ORDER BY concurrency_key OFFSET 0
+) AS busy)
+
 -- name: claimable_keyed
-SELECT id, due_at, seq, crashes FROM (
-    SELECT p.id, p.due_at, p.seq, p.crashes,
-           p.concurrency_key,
-           pg_catalog.row_number() OVER (PARTITION BY p.concurrency_key ORDER BY p.due_at, p.seq) AS place
-    FROM {schema}.runs AS p
-    WHERE p.state IN ('pending', 'waiting', 'held') AND p.task = ANY($1::text[]) AND p.due_at <= $2::float8
-      AND NOT EXISTS (
-          SELECT 1 FROM {schema}.runs AS busy
-          WHERE busy.state = 'running' AND busy.task = ANY($1::text[])
-            AND busy.concurrency_key = p.concurrency_key
-      )
-) AS first_of_key
-WHERE (place = 1 OR concurrency_key IS NULL) AND (crashes < 2 OR $4::boolean)
-ORDER BY due_at, seq LIMIT $3::bigint;
+-- An undo has no key and another name, so it is found even behind the window.
+WITH oldest AS MATERIALIZED (
+    SELECT found.*, pg_catalog.row_number() OVER (ORDER BY due_at, seq) AS n,
+           pg_catalog.row_number() OVER (PARTITION BY concurrency_key ORDER BY due_at, seq) AS place
+    FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
+        (SELECT id, due_at, seq, crashes, concurrency_key FROM {schema}.runs
+         WHERE {awaits_claim} AND due_at <= $2::float8 AND crashes < 2 ORDER BY due_at, seq LIMIT $6::bigint)
+        UNION ALL
+        (SELECT id, due_at, seq, crashes, concurrency_key FROM {schema}.runs
+         WHERE {awaits_claim} AND due_at <= $2::float8 AND crashes >= 2 ORDER BY due_at, seq LIMIT $6::bigint)
+    ) AS found
+)
+(SELECT id, due_at, seq, crashes, concurrency_key FROM (SELECT * FROM oldest ORDER BY n OFFSET 0) AS p
+ WHERE (crashes < 2 OR $4::boolean)
+   AND (concurrency_key IS NULL OR n <= $6::bigint AND place <= $5::bigint AND place <= {room_of_key})
+ ORDER BY n LIMIT $3::bigint)
+UNION ALL
+SELECT NULL, due_at, seq, crashes, concurrency_key FROM oldest WHERE n = $6::bigint;
+
+-- name: walk_keys
+WITH RECURSIVE walk AS (
+    SELECT $6::text AS key, 0::float8 AS due_at, 0::bigint AS seq, 0::bigint AS room, 0 AS walked, 0 AS found
+    UNION ALL
+    SELECT step.*, walked + 1, found + (step.room > 0)::integer FROM walk CROSS JOIN LATERAL (
+        SELECT p.concurrency_key, p.due_at, p.seq,
+               CASE WHEN p.due_at > $2::float8 THEN 0 WHEN $5::bigint IS NULL THEN 1
+                    WHEN p.crashes >= 2 AND NOT $4::boolean THEN 0 ELSE {room_of_key} END AS room
+        FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN LATERAL (
+            SELECT * FROM (
+                SELECT *, pg_catalog.row_number() OVER (ROWS UNBOUNDED PRECEDING) AS n FROM (
+                    SELECT concurrency_key, due_at, seq, crashes FROM {schema}.runs
+                    WHERE {awaits_claim} AND concurrency_key > walk.key
+                    ORDER BY concurrency_key, due_at, seq LIMIT $8::bigint
+                ) AS stride
+            ) AS numbered
+            WHERE due_at <= $2::float8 OR n = $8::bigint LIMIT 1
+        ) AS p
+        ORDER BY p.concurrency_key, p.due_at, p.seq LIMIT 1
+    ) AS step
+    WHERE walked < $7::bigint AND found < $3::bigint
+)
+SELECT key, due_at, seq, room, walked FROM walk WHERE room > 0 OR walked = $7::bigint ORDER BY walked;
+
+-- name: claimable_of_keys
+-- The predicate of runs_pending must not follow from these conditions, or statistics that know only one key
+-- make the server scan the backlog there. So $4 is hidden from the planner.
+SELECT found.*
+FROM pg_catalog.unnest($1::text[]) AS wanted(task) CROSS JOIN pg_catalog.unnest($5::text[]) AS turn(key)
+CROSS JOIN LATERAL (
+    SELECT id, due_at, seq, crashes, concurrency_key FROM {schema}.runs
+    WHERE {awaits_claim} AND concurrency_key = turn.key AND due_at <= $2::float8
+      AND (crashes < 2 OR (SELECT $4::boolean))
+    ORDER BY due_at, seq LIMIT $3::bigint FOR UPDATE SKIP LOCKED
+) AS found;
 
 -- name: busy_key
 SELECT busy.id FROM {schema}.runs AS mine
@@ -868,10 +916,9 @@ SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        (SELECT a.started_at FROM {schema}.attempts AS a WHERE a.run_id = r.id AND a.number = r.attempt),
        (SELECT pg_catalog.count(*) FROM {schema}.attempts AS a WHERE a.run_id = r.id),
        e.requests, e.completed,
-       r.state = 'pending' AND EXISTS (
-           SELECT 1 FROM {schema}.runs AS busy
-           WHERE busy.state = 'running' AND busy.task = r.task AND busy.concurrency_key = r.concurrency_key
-       )
+       (SELECT pg_catalog.count(*) FROM {schema}.runs AS busy
+        WHERE r.state = 'pending' AND r.concurrency_key IS NOT NULL
+          AND busy.state = 'running' AND busy.task = r.task AND busy.concurrency_key = r.concurrency_key)
 FROM {schema}.runs AS r
 CROSS JOIN LATERAL (
     -- Cap the sum, so that damaged counts can't overflow a bigint and fail the whole listing.
@@ -1083,7 +1130,7 @@ WITH waiting AS (
     SELECT id, (waiting::pg_catalog.jsonb ->> 'lane')::bigint AS lane, due_at, seq FROM {schema}.runs
     WHERE pg_catalog.left(waiting, 14) = '{"kind":"rate"' AND waiting::pg_catalog.jsonb ->> 'key' = $1::text
       AND due_at > $2::float8
-    ORDER BY due_at LIMIT 10000 FOR UPDATE SKIP LOCKED
+    ORDER BY lane, due_at LIMIT 10000 FOR UPDATE SKIP LOCKED
 ), dealt AS (
     SELECT id, pg_catalog.row_number() OVER (ORDER BY lane, due_at, seq) AS place FROM waiting
 )

@@ -22,7 +22,7 @@ from effectlog.store import commands as c
 from effectlog.store.postgres.connection import LostRaceError, is_unstorable
 from effectlog.store.postgres.news import ANYTHING, Hint, News, hints, merged
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
-from effectlog.store.rules import claims
+from effectlog.store.rules import claims, key_turns
 from effectlog.store.rules.claims import limited_names
 from effectlog.store.rules.execute import needs
 from effectlog.store.sql import row_mapping
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 LEASE_CLOCK = "server"
 """Leases use the server's wall clock, which stays valid after a restart or a standby's promotion."""
-_CANDIDATE, _RUN, _PAYLOAD = slice(1, 5), slice(5, 24), slice(24, None)
+_CANDIDATE, _RUN, _PAYLOAD = slice(1, 6), slice(6, 25), slice(25, None)
 """The parts of a row of ``claimable``."""
 _ATTEMPT = columns_in("postgres", "run_columns").index("attempt")
 _TAKEN_ONCE = {"insert_key": "an idempotency key", "insert_schedule": "a schedule's name"}
@@ -142,7 +142,7 @@ class Batch(SqlBatch):
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         match commands:
-            case [c.Claim() as command] if not self.aside.claims and _reads_clock(command):
+            case [c.Claim() as command] if not self.aside.claims and _reads_clock(command, self.working_set):
                 return [await self.claim(command)]
             case _:
                 return await super().apply(commands)
@@ -309,9 +309,9 @@ class Batch(SqlBatch):
         await self.write("go_by_clock_set_back", self.working_set.now, beat_at)
 
 
-def _reads_clock(command: c.Claim) -> bool:
+def _reads_clock(command: c.Claim, working_set: WorkingSet) -> bool:
     """Whether the claim begins with ``claimable``, so that it needs no round trip for the server's time."""
-    return isinstance(next(claims.candidates(command), None), claims.FindDue)
+    return isinstance(next(key_turns.candidates(command, working_set), None), claims.FindDue)
 
 
 def news_of(working_set: WorkingSet) -> News:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias, TypeVar
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 
     from effectlog.store.working_set import WorkingSet
 
@@ -80,30 +80,50 @@ def _limited(task: c.TaskLimit) -> bool:
 def candidates(command: c.Claim) -> Search[list[str]]:
     """Find up to ``command.limit`` runs, longest overdue first, with at most one repeatedly crashed run.
 
-    A claim for a specific run gets that run, unless the task's concurrency limits are reached.
+    A claim for a specific run gets that run, unless the task's concurrency limits are reached. A store with
+    the capability ``OrdersWork`` calls ``key_turns.candidates`` instead.
     """
+
+    def by_key(task: c.TaskLimit, room: int) -> Search[list[Row]]:
+        return list((yield FindDueKeyed(task.names, room, command.suspects)))
+
+    return by_priority(command, by_key)
+
+
+def by_priority(
+    command: c.Claim, by_key: Callable[[c.TaskLimit, int], Generator[T, Sequence[Row], list[Row]]]
+) -> Generator[Question | T, Sequence[Row], list[str]]:
+    """Fill the claim from the highest priority down. ``by_key`` finds so many runs of a task with keys."""
     if command.run_id is not None:
         return [command.run_id] if (yield from _has_capacity(command, command.run_id)) else []
-    free = tuple(name for task in command.tasks if not _limited(task) for name in task.names)
-    found = yield from _due(command, free, command.limit)
-    for task in command.tasks:
-        if _limited(task):
-            found += yield from _due_within_limits(command, task)
-    found.sort(key=_due_order)
-    suspects = [row for row in found if row[3] >= c.SUSPECT_CRASHES]
-    return [row[0] for row in found if row not in suspects[1:]][: command.limit]
+    taken: list[Row] = []
+    for priority in sorted({task.priority for task in command.tasks}, reverse=True):
+        wanted, level = command.limit - len(taken), [one for one in command.tasks if one.priority == priority]
+        if wanted <= 0:
+            break
+        free = tuple(name for task in level if not (_limited(task) or task.fair) for name in task.names)
+        found = yield from due(command, free, wanted)
+        for task in level:
+            if (_limited(task) or task.fair) and (room := (yield from _room(task, wanted))) > 0:
+                has_keys = task.keyed or task.fair
+                found += yield from by_key(task, room) if has_keys else due(command, task.names, room)
+        taken += sorted(found, key=due_order)
+        suspects = [row for row in taken if row[3] >= c.SUSPECT_CRASHES]
+        taken = [row for row in taken if row not in suspects[1:]][: command.limit]
+        if suspects[1:]:
+            break  # They may hide other runs of this priority, which the next claim finds.
+    return [row[0] for row in taken]
 
 
-def _due_order(row: Row) -> tuple[float, int]:
-    _, due_at, seq, _ = row
-    return due_at, seq
+def due_order(row: Row) -> tuple[float, int]:
+    return row[1], row[2]
 
 
 def _has_capacity(command: c.Claim, run_id: str) -> Search[bool]:
     for task in command.tasks:
         if (yield from _room(task, 1)) < 1:
             return False
-        if task.keyed and (yield BusyKey(task.names, run_id)):
+        if task.keyed and len((yield BusyKey(task.names, run_id))) >= task.per_key:
             return False
     return True
 
@@ -116,19 +136,12 @@ def _room(task: c.TaskLimit, wanted: int) -> Search[int]:
     return min(wanted, task.concurrency - int(running))
 
 
-def _due_within_limits(command: c.Claim, task: c.TaskLimit) -> Search[list[Row]]:
-    room = yield from _room(task, command.limit)
-    if room > 0 and task.keyed:
-        return list((yield FindDueKeyed(task.names, room, command.suspects)))
-    return (yield from _due(command, task.names, room))
-
-
-def _due(command: c.Claim, names: tuple[str, ...], limit: int) -> Search[list[Row]]:
+def due(command: c.Claim, names: tuple[str, ...], limit: int) -> Search[list[Row]]:
     """Return the first ``limit`` due runs overall. The query may return ``limit`` for each task."""
-    if not names or limit <= 0:
+    if not names:
         return []
     found = yield FindDue(names, limit, command.suspects)
-    return sorted(found, key=_due_order)[:limit]
+    return sorted(found, key=due_order)[:limit]
 
 
 def with_history(working_set: WorkingSet, found: Iterable[str]) -> list[str]:

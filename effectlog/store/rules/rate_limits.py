@@ -24,7 +24,10 @@ if TYPE_CHECKING:
     from effectlog.store.working_set import RowsNeeded, WorkingSet
 
 URGENT, AGAIN, NEW = range(3)
-"""The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others."""
+"""The lanes: resends and look-ups (their send horizon is running), callers refused at their slot, others.
+
+The requests of a task with a higher priority begin in ``AGAIN``, and may borrow a few slots of ``URGENT``.
+"""
 LONGEST_PAUSE = 3600.0
 """The longest pause, in seconds, that is honoured when a destination requests one."""
 FIRST_PROBE, RAREST_PROBE = 5.0, 300.0
@@ -38,6 +41,7 @@ _SOON = 1.0
 
 Without this bound, every waiting caller would be postponed again after an outage.
 """
+_TOP_RANK = 5
 _IDLE_BEFORE = 1.0
 _UNUSED = -1.0
 """The ``since`` of a row that no request has used. The first rate replaces it, also in earlier builds."""
@@ -54,7 +58,7 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     was_stopped = row is not None and row.stopped
     row = _current(working_set, limit)
     free = free_at(row)
-    lane = URGENT if urgent else NEW
+    lane = URGENT if urgent or _borrows(row, limit, now) else AGAIN if limit.rank else NEW
     ahead = row.places[: lane + 1] if limit.lane is None else row.places[: limit.lane]
     # If slot holders don't return, admit the current caller rather than waste capacity.
     wasted = now >= free + max(1, row.burst // 2) * row.interval
@@ -70,10 +74,31 @@ def count(working_set: WorkingSet, limit: c.Limit, *, urgent: bool) -> c.Turn | 
     if row.stopped and limit.lane is not None and now < free <= now + _SOON:
         # A parked run resumes early. At the end of the queue, it would leave the probe to a later one.
         return c.Turn(free - now, limit.lane, stopped=True)
-    at = _next_slot(row, lane)
+    at, last = _next_slot(row, lane), _next_slot(row, NEW)
     row.places[lane] = at
+    if limit.rank and not urgent and row.down_since is not None:
+        # At the front, it would spend its attempts on probes. Its lane brings it forward after the outage.
+        row.places[NEW] = at = last
     working_set.change_limit(row)
     return c.Turn(max(0.0, at - now), lane, row.stopped)
+
+
+def _borrows(row: LimitRow, limit: c.Limit, now: float) -> bool:
+    """Whether a task's priority lets the request pass ``AGAIN``, which lower priorities use too.
+
+    Each rank may fill more seconds of ``URGENT`` than the rank below, so it finds room beside that rank's
+    backlog. A resend waits behind those requests.
+    """
+    if not limit.rank or (limit.rank == 1 and row.stopped):
+        return False
+    rank = (
+        1 if limit.lane == AGAIN else min(limit.rank, _TOP_RANK)
+    )  # A backlog must not borrow on its return.
+    slots = max(rank, rank**2 * _SOON / (row.interval or _AFTER_A_PAUSE))
+    # In rank 1, a long queue in ``AGAIN`` has no lower priority, so a newcomer doesn't pass it.
+    queue = row.places[AGAIN if rank == 1 and limit.lane is None else URGENT]
+    room = max(queue, row.places[URGENT]) <= max(now, free_at(row)) + slots * _between_slots(row)
+    return room or limit.lane == URGENT
 
 
 def _next_slot(row: LimitRow, lane: int) -> float:
@@ -263,10 +288,11 @@ def batch_at_once(requests: Mapping[c.Limit, int]) -> tuple[str, float, int, flo
 
     Returns None for more than one rate. If callers are queued, ``count`` must decide instead.
     """
-    limit, *others = [limit for limit in requests if limit.interval] or [c.Limit("")]
-    if others:
+    rated = [limit for limit in requests if limit.interval]  # One rate may come with several ranks.
+    if len({(limit.name, limit.interval, limit.burst) for limit in rated}) > 1:
         return None
-    return limit.name, limit.interval, limit.burst, *at_once(limit, requests.get(limit, 0))
+    limit = rated[0] if rated else c.Limit("")
+    return limit.name, limit.interval, limit.burst, *at_once(limit, sum(requests[one] for one in rated))
 
 
 def need(rows: RowsNeeded, limit: c.Limit) -> None:

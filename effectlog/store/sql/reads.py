@@ -41,6 +41,7 @@ class SqlReads:
     keeps_context = True
     pauses_destinations = True
     keeps_keys = True
+    orders_work = True
     _sql: Mapping[str, str]
     _placeholder: str
     """The format of a statement's nth parameter."""

@@ -508,6 +508,7 @@ def _summary_from(row: Sequence[Any]) -> StoredSummary:
         requests=requests,
         completed=completed,
         key_busy=bool(key_busy),
+        key_running=int(key_busy),
         damage=damage,
     )
 

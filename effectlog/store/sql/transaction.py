@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
-from effectlog.store.rules import approvals, claims, kept_keys
+from effectlog.store.rules import approvals, claims, kept_keys, key_turns
 from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
 from effectlog.store.rules.execute import execute, needs
@@ -27,6 +27,13 @@ if TYPE_CHECKING:
     from effectlog.store.rows import EffectRow, StoredRun
     from effectlog.store.sql.row_mapping import Columns
     from effectlog.store.working_set import IdempotencyKey, RowsNeeded, WorkingSet
+
+_OF_KEYS: Mapping[type, str] = {
+    key_turns.FindFree: "claimable_keyed",
+    key_turns.WalkKeys: "walk_keys",
+    key_turns.FindOfKeys: "claimable_of_keys",
+}
+"""The statements whose parameters are their query's fields."""
 
 
 class SqlBatch(ABC):
@@ -137,32 +144,26 @@ class SqlBatch(ABC):
 
     async def claim(self, command: c.Claim) -> c.Outcome:
         await self.flush()
-        stored = await self.take_undamaged(command, await self._candidates(command))
-        return c.Claimed(tuple(stored), self.working_set.now)
-
-    async def _candidates(self, command: c.Claim) -> list[str]:
-        search = claims.candidates(command)
+        search = key_turns.candidates(command, self.working_set)
         try:
             query = next(search)
             while True:
                 query = search.send(await self._run_claim_query(query))
         except StopIteration as done:
-            found: list[str] = done.value
-            return found
+            found, cursors = done.value
+        stored = await self.take_undamaged(command, found)
+        return c.Claimed(tuple(stored), self.working_set.now, cursors)
 
-    async def _run_claim_query(self, query: claims.Question) -> list[claims.Row]:
-        tasks, now = list(query.names), self.working_set.now
+    async def _run_claim_query(self, query: key_turns.Question) -> list[claims.Row]:
         match query:
             case claims.CountRunning():
-                return await self.fetch("count_running", tasks)
+                return await self.fetch("count_running", list(query.names))
             case claims.BusyKey():
-                return await self.fetch("busy_key", tasks=tasks, run_id=query.run_id)
+                return await self.fetch("busy_key", tasks=list(query.names), run_id=query.run_id)
             case claims.FindDue():
                 return await self.claimable(query)
-            case claims.FindDueKeyed(_, limit, suspects):
-                return await self.fetch(
-                    "claimable_keyed", tasks=tasks, now=now, limit=limit, suspects=suspects
-                )
+            case _:
+                return await self.fetch(_OF_KEYS[type(query)], **query._asdict())
 
     async def take(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
         """Claim the candidates that the rules accept, and return them with their history."""

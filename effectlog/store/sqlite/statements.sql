@@ -188,7 +188,7 @@ WHERE effectlog_effects.run_id = new.column6 AND effectlog_effects.effect_key = 
 
 -- name: claimable
 -- A waits_since in the future means that the clock was set back. Such a run is due and is claimed first.
-SELECT r.id, iif(r.waits_since > :now, 0, r.due_at), r.seq, r.crashes
+SELECT r.id, iif(r.waits_since > :now, 0, r.due_at), r.seq, r.crashes, r.concurrency_key
 FROM json_each(:tasks) AS wanted
 JOIN effectlog_runs AS r ON r.seq IN (
     SELECT seq FROM (
@@ -205,7 +205,7 @@ JOIN effectlog_runs AS r ON r.seq IN (
 );
 
 -- name: claimable_suspect
-SELECT r.id, iif(r.waits_since > :now, 0, r.due_at), r.seq, r.crashes
+SELECT r.id, iif(r.waits_since > :now, 0, r.due_at), r.seq, r.crashes, r.concurrency_key
 FROM json_each(:tasks) AS wanted
 JOIN effectlog_runs AS r ON r.seq IN (
     SELECT seq FROM (
@@ -221,23 +221,78 @@ JOIN effectlog_runs AS r ON r.seq IN (
     )
 );
 
+-- include: awaits_claim
+(state = 'pending' OR state = 'waiting' OR state = 'held') AND task = wanted.value
+
+-- include: room_of_key
+:per_key - (SELECT count(*) FROM effectlog_runs INDEXED BY effectlog_runs_running
+            WHERE state = 'running' AND task IN (SELECT value FROM json_each(:tasks))
+              AND concurrency_key = p.concurrency_key)
+
+-- include: ahead_of_clock
+state = 'pending' AND task IN (SELECT value FROM json_each(:tasks)) AND waits_since > :now
+
+-- name: date_back
+-- The walk of keys reads only due_at. So after the clock is set back, the runs whose wait seems to begin in
+-- the future become due, before any run that was created since.
+UPDATE effectlog_runs INDEXED BY effectlog_runs_since SET waits_since = :now, due_at = min(due_at, :now, coalesce((
+    SELECT created_at FROM effectlog_runs
+    WHERE seq > (SELECT max(seq) FROM effectlog_runs INDEXED BY effectlog_runs_since WHERE {ahead_of_clock})
+    ORDER BY seq LIMIT 1
+), :now))
+WHERE {ahead_of_clock};
+
 -- name: claimable_keyed
-SELECT id, since, seq, crashes FROM (
-    SELECT p.id, p.since, p.seq, p.crashes,
-           p.concurrency_key, row_number() OVER (PARTITION BY p.concurrency_key ORDER BY p.since, p.seq) AS place
-    FROM (
-        SELECT id, due_at AS since, seq, crashes, concurrency_key FROM effectlog_runs
-        WHERE (state = 'pending' OR state = 'waiting' OR state = 'held') AND task IN (SELECT value FROM json_each(:tasks)) AND due_at <= :now
-        UNION ALL
-        SELECT id, 0, seq, crashes, concurrency_key FROM effectlog_runs
-        WHERE state = 'pending' AND task IN (SELECT value FROM json_each(:tasks)) AND waits_since > :now AND due_at > :now
-    ) AS p
-    WHERE NOT EXISTS (
-          SELECT 1 FROM effectlog_runs AS busy
-          WHERE busy.state = 'running' AND busy.task IN (SELECT value FROM json_each(:tasks))
-            AND busy.concurrency_key = p.concurrency_key
-      )
-) WHERE (place = 1 OR concurrency_key IS NULL) AND (crashes < 2 OR :suspects) ORDER BY since, seq LIMIT :limit;
+-- An undo has no key and another name, so it is found even behind the window.
+WITH oldest AS MATERIALIZED (
+    SELECT r.id, r.due_at, r.seq, r.crashes, r.concurrency_key, row_number() OVER (ORDER BY r.due_at, r.seq) AS n,
+           row_number() OVER (PARTITION BY r.concurrency_key ORDER BY r.due_at, r.seq) AS place
+    FROM json_each(:tasks) AS wanted
+    JOIN effectlog_runs AS r ON r.seq IN (
+        SELECT seq FROM effectlog_runs INDEXED BY effectlog_runs_pending
+        WHERE {awaits_claim} AND due_at <= :now ORDER BY due_at, seq LIMIT :window
+    )
+)
+SELECT * FROM (
+    SELECT id, due_at, seq, crashes, concurrency_key FROM oldest AS p
+    WHERE (crashes < 2 OR :suspects)
+      AND (concurrency_key IS NULL OR n <= :window AND place <= :per_key AND place <= {room_of_key})
+    ORDER BY n LIMIT :limit
+)
+UNION ALL
+SELECT NULL, due_at, seq, crashes, concurrency_key FROM oldest WHERE n = :window;
+
+-- include: after_key
+FROM effectlog_runs INDEXED BY effectlog_runs_keyed
+WHERE {awaits_claim} AND concurrency_key > walk.key ORDER BY concurrency_key, due_at, seq
+
+-- name: walk_keys
+WITH RECURSIVE walk(key, due_at, seq, room, walked, found) AS (
+    SELECT :after, 0, 0, 0, 0, 0
+    UNION ALL
+    SELECT p.concurrency_key, p.due_at, p.seq,
+           CASE WHEN p.due_at > :now THEN 0 WHEN :per_key IS NULL THEN 1
+                WHEN p.crashes >= 2 AND NOT :suspects THEN 0 ELSE {room_of_key} END,
+           walked + 1, found + (room > 0)
+    FROM walk JOIN effectlog_runs AS p ON p.seq = (
+        SELECT r.seq FROM json_each(:tasks) AS wanted JOIN effectlog_runs AS r ON r.seq = coalesce(
+            (SELECT seq FROM (SELECT seq, due_at {after_key} LIMIT :stride) WHERE due_at <= :now LIMIT 1),
+            (SELECT seq {after_key} LIMIT 1 OFFSET :stride - 1)
+        )
+        ORDER BY r.concurrency_key, r.due_at, r.seq LIMIT 1
+    )
+    WHERE walked < :most AND found + (room > 0) < :limit
+)
+SELECT key, due_at, seq, room, walked FROM walk WHERE room > 0 OR walked = :most ORDER BY walked;
+
+-- name: claimable_of_keys
+SELECT r.id, r.due_at, r.seq, r.crashes, r.concurrency_key
+FROM json_each(:tasks) AS wanted CROSS JOIN json_each(:keys) AS turn
+JOIN effectlog_runs AS r ON r.seq IN (
+    SELECT seq FROM effectlog_runs INDEXED BY effectlog_runs_keyed
+    WHERE {awaits_claim} AND concurrency_key = turn.value AND due_at <= :now AND (crashes < 2 OR :suspects)
+    ORDER BY due_at, seq LIMIT :limit
+);
 
 -- name: busy_key
 SELECT busy.id FROM effectlog_runs AS mine
@@ -347,10 +402,9 @@ SELECT {run_columns}, created_at, idempotency_key, correlation_id, parent_id,
        (SELECT a.started_at FROM effectlog_attempts AS a WHERE a.run_id = r.id AND a.number = r.attempt),
        (SELECT count(*) FROM effectlog_attempts AS a WHERE a.run_id = r.id),
        COALESCE(e.requests, 0), COALESCE(e.completed, 0),
-       r.state = 'pending' AND EXISTS (
-           SELECT 1 FROM effectlog_runs AS busy
-           WHERE busy.state = 'running' AND busy.task = r.task AND busy.concurrency_key = r.concurrency_key
-       )
+       (SELECT count(*) FROM effectlog_runs AS busy
+        WHERE r.state = 'pending' AND r.concurrency_key IS NOT NULL
+          AND busy.state = 'running' AND busy.task = r.task AND busy.concurrency_key = r.concurrency_key)
 FROM effectlog_runs AS r
 LEFT JOIN (
     -- Use total(): sum() would raise if damaged counts overflow, and the whole listing would fail.
@@ -481,7 +535,7 @@ FROM (
     FROM (
         SELECT seq AS which, json_extract(waiting, '$.lane') AS lane, due_at FROM effectlog_runs
         WHERE substr(waiting, 1, 14) = '{"kind":"rate"' AND json_extract(waiting, '$.key') = :name AND due_at > :now
-        ORDER BY due_at LIMIT 10000
+        ORDER BY lane, due_at LIMIT 10000
     )
 ) AS dealt
 WHERE effectlog_runs.seq = dealt.which;

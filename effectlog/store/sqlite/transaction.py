@@ -155,6 +155,11 @@ class Batch(SqlBatch):
     async def limit_rows(self, wanted: Mapping[str, bool]) -> list[Any]:
         return await self.fetch("load_limits", list(wanted))
 
+    async def claim(self, command: c.Claim) -> c.Outcome:
+        if names := [name for task in command.tasks if task.keyed or task.fair for name in task.names]:
+            await self.write("date_back", tasks=names, now=self.working_set.now)
+        return await super().claim(command)
+
     async def claimable(self, query: claims.FindDue) -> list[claims.Row]:
         tasks, now = list(query.names), self.working_set.now
         found = await self.fetch("claimable", tasks=tasks, now=now, limit=query.limit)

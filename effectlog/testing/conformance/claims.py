@@ -212,6 +212,21 @@ async def _(bench: Bench) -> None:
     equal(await bench.claim(tasks=keyed), ids, "the runs claimed")
 
 
+@CLAIMS.guarantee("a store that orders work honours priorities, the turns of keys, and wider limits of keys")
+async def _(bench: Bench) -> None:
+    if not getattr(bench.store, "orders_work", False):
+        return
+    a1, a2, _, b1, b2 = [await bench.create(concurrency_key=key) for key in "aaabb"]
+    urgent, cursor, order = await bench.create("urgent"), c.KeyCursor(), []
+    for _ in range(6):
+        fair = c.TaskLimit((bench.name(),), keyed=True, per_key=2, fair=True, cursor=cursor)
+        claim = bench.claim_of(tasks=(fair, c.TaskLimit((bench.name("urgent"),), priority=1)), limit=1)
+        claimed = accepted(await bench.do(claim), c.Claimed)
+        cursor = claimed.cursors.get(bench.name(), cursor)
+        order += [run.row.id for run in claimed.runs]
+    equal(order, [urgent, b1, a1, b2, a2], "the order of the claims")
+
+
 @CLAIMS.guarantee("suspects are claimed one at a time, and only where they are asked for")
 async def _(bench: Bench) -> None:
     suspects = [await _suspect(bench, task) for task in ("task", "task", "other")]

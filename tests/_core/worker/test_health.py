@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 import health_app
 import pytest
 from support import APPS
-from support.postgres_server import Server
+from support.postgres_server import Server, free_port
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog
@@ -31,12 +31,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 SOON = 20.0
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port: int = taken.getsockname()[1]
-        return port
 
 
 @dataclass(frozen=True)

@@ -22,9 +22,10 @@ commands:
     object: [aftermath, clock.clock, clock.wall, dead_in_doubt, dead_letters.released.face.shop.fail, dead_undone,
       doubts, held, oldest_doubt_at, paused, paused_destinations, pending, problems, questions, ring, schedules_ahead,
       states.failed, states.held, states.succeeded, states.waiting, store.bytes, store.sqlite, store.store, store.waiting.doubt,
-      store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_schedules,
-      unserved_waits, workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off, workers.host, workers.limits.released.face.shop.yearly,
-      workers.name, workers.pid, workers.reported_at, workers.silent, workers.tasks]
+      store.waiting.rate, store.waiting.signal, store.wal_bytes, store.wal_reset_bug, stuck, unreadable, unserved_queues,
+      unserved_schedules, unserved_waits, workers.alive, workers.claimed_at, workers.concurrency, workers.cut_off,
+      workers.host, workers.limits.released.face.shop.yearly, workers.name, workers.order.per_key, workers.order.priority,
+      workers.order.queue, workers.order.queues, workers.pid, workers.reported_at, workers.silent, workers.tasks]
     status: 1
   doubts:
     list: [account, choices.answer, choices.because, choices.means, choices.safe, choices.safe_until, effect.attempt,

@@ -244,6 +244,7 @@ worker:
   --log-format: [text, json, optional, default text, EFFECTLOG_LOG_FORMAT]
   --log-level: [debug, info, warning, error, optional, default info, EFFECTLOG_LOG_LEVEL]
   --name: [text, optional, EFFECTLOG_WORKER_NAME]
+  --queue: [text, optional, repeatable, EFFECTLOG_WORKER_QUEUE]
   --retention: [text, optional, EFFECTLOG_WORKER_RETENTION]
   --store: [text, optional, EFFECTLOG_STORE]
   arguments: (*modules)

@@ -60,6 +60,7 @@ FOR_STORES: dict[str, tuple[str, ...]] = {
         "candidates",
     ),
     "effectlog.store.rules.execute": ("execute", "needs"),
+    "effectlog.store.rules.key_turns": ("FindFree", "FindOfKeys", "WalkKeys", "candidates"),
     "effectlog.store.rules.rate_limits": ("dealt_at", "put_last_places"),
     "effectlog.store.rules.runs": ("claim",),
     "effectlog.store.sqlite.liveness": ("NoLiveness",),

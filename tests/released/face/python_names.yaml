@@ -112,7 +112,7 @@ effectlog.EffectLog:
     run: async (task, /, *args, **kwargs)
     send: async (run_id, key, value, *, by, evidence=None)
     within: (transaction)
-    worker: (*, tasks=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
+    worker: (*, tasks=None, queues=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
   values: [sync]
 effectlog.EffectLogControl:
   is: [BaseException]
@@ -442,8 +442,8 @@ effectlog.django.get_log: ()
 effectlog.django.testing.run_tasks: (timeout=60)
 effectlog.django.testing.temporary_log: (store=None)
 effectlog.durable_task: (function=None, /, *, key=None, name=None, aliases=(), on=None, retry=None, timeout=None,
-  concurrency=None, concurrency_key=None, on_dead=None, on_failure=None, every=None, timezone=None, missed=None,
-  overlap=None)
+  concurrency=None, concurrency_key=None, concurrency_per_key=1, fair_key=None, priority=0, queue=None, on_dead=None,
+  on_failure=None, every=None, timezone=None, missed=None, overlap=None)
 effectlog.effect: (key, *, name=None, destination=None, in_doubt=None, lookup_budget=300.0, retry=None, timeout=None,
   not_applied=(), final=(), ignore=(), transactional=False, approval=None, approval_if=None, approval_within=None,
   undo=None, own_key=False, after_doubt=False)
@@ -481,7 +481,7 @@ effectlog.log.SyncLog:
     run: (task, /, *args, **kwargs)
     send: (run_id, key, value, *, by, evidence=None)
     within: (transaction)
-    worker: (*, tasks=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
+    worker: (*, tasks=None, queues=None, concurrency=100, name=None, retention=None, keep_keys=None, drain=None)
 effectlog.operation_id: ()
 effectlog.runs.create.within.BlockingWithin:
   is: [Within]
@@ -555,6 +555,9 @@ effectlog.store.protocol.Liveness:
 effectlog.store.protocol.OpensForReading:
   is: [Protocol]
   programs write: for_reading()
+effectlog.store.protocol.OrdersWork:
+  is: [Protocol]
+  programs write: orders_work
 effectlog.store.protocol.PausesDestinations:
   is: [Protocol]
   programs write: pauses_destinations

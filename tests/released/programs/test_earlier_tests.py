@@ -67,6 +67,7 @@ STEADIED = {
     "test_it_is_warned_of_where_it_was_made_and_its_threads_end",
     "test_a_handle_or_a_worker_that_is_still_there_keeps_it_open",
     "test_an_effect_call_is_let_go_when_its_lease_ends",
+    "test_the_parent_names_the_doubt_that_it_waits_for_and_the_whole_tree_is_cancelled",
 }
 """Tests whose earlier form fails on a busy machine. Today's form checks the same, and waits as needed."""
 REWORDED = {
@@ -90,6 +91,8 @@ REWORDED = {
     "is no EffectLog": "is not an EffectLog",
     "its answer, as JSON": "its result, as JSON",
     "its key is no text": "its key must be a string",
+    '("queue", "it has': '("colour", "it has',
+    'concurrency_key=, on_dead="': 'concurrency_key=, "',
     "it has name=, aliases=": "it has key=, name=, aliases=",
     r"has none.*log\.run": "has none.*EFFECTLOG_STORE",
     "itself and its arguments apart": "itself, followed by its arguments",
@@ -105,8 +108,12 @@ REWORDED = {
 MENDED = {
     "assert ours() == before": "assert ours() <= before",
     "AsyncClient(timeout=0.15,": "AsyncClient(timeout=httpx.Timeout(0.15, connect=3),",
+    'assert "secret" not in str(found)': (
+        'assert not [one for one in found if "secret-" in str(one) or "a secret" in str(one)]'
+    ),
 }
-"""Flaws of the earlier tests: a thread of another test may end meanwhile, and a busy loop connects late."""
+"""Flaws of the earlier tests: a thread of another test may end meanwhile, a busy loop connects late, and the
+metrics name the effects of other tests, some of which have "secret" in their names."""
 
 
 def is_import(node: ast.stmt) -> bool:

@@ -108,6 +108,8 @@ HOT = [
     "read_states",
     "claimable",
     "claimable_keyed",
+    "walk_keys",
+    "claimable_of_keys",
     "count_running",
     "busy_key",
     "lock_runs",

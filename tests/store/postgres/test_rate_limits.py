@@ -86,3 +86,13 @@ async def test_both_ways_let_the_same_go(
             assert found[0][:3] == found[1][:3], row
             assert found[0][3] == pytest.approx(found[1][3], abs=5.0), row
     assert {True, False} <= set(went), "one of the ways was never taken"
+
+
+async def test_requests_of_two_priorities_share_a_round_trip_and_both_count(store: PostgresStore) -> None:
+    first, bulk, urgent, late = await running(store, count=4)
+    await store.apply([start(first, limit=LIMIT)])
+    stored = stored_at_once(store)
+    await store.apply([start(bulk, limit=LIMIT), start(urgent, limit=replace(LIMIT, rank=1))])
+    assert stored == [True]
+    (outcome,) = await store.apply([start(late, limit=replace(LIMIT, rank=1))])
+    assert isinstance(outcome, c.Refused)

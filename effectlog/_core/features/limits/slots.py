@@ -11,16 +11,19 @@ import time
 from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind
+from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.calls import running_task
 from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.clients.read_errors import slow_down_delay_of
-from effectlog._core.effects.parking import PARK_AFTER, blocked, park
+from effectlog._core.decorators.registry import rank_of, registered
+from effectlog._core.effects.parking import LONGEST_BESIDE, PARK_AFTER, blocked, park
 from effectlog._core.effects.sync_or_async import Commit, Sleep
 from effectlog._core.effects.waits import store_now
 from effectlog.store import commands as c
+from effectlog.store.rules.rate_limits import AGAIN
 
 if TYPE_CHECKING:
-    from effectlog._base.contract import Destination
+    from effectlog._base.contract import Destination, Rate
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.effects.journal import CallState
 
@@ -30,20 +33,22 @@ EARLY = 0.5
 """Seconds before its slot at which a parked run resumes. Resuming late would waste rate limit capacity."""
 _CHECK_STOP, _CHECK_OTHERS = 3.0, 0.1
 """Seconds between a stopped call's checks whether the stop has ended, and whether it can park its run."""
+_FAIR_STAY = 3.0
+"""Seconds beyond one request's turn. A longer stay would hold up urgent tasks and shutdowns."""
 HONOURED_FOR = 86_400.0
 """Slow-down responses use up no attempts for this many seconds after an effect's first request."""
 
 
 def limit_of(state: CallState, contract: Destination) -> c.Limit:
     """Return the rate limit that the call's next request counts against."""
-    name, rate = contract.limit_name, contract.rate
+    name, rate, rank = contract.limit_name, contract.rate, rank_of(state.attempt.task)
     waited = state.attempt.run.row.waited
     if waited is not None and waited.key == name:
         state.attempt.run.row.waited = None  # A slot covers only one request.
         state.lane = waited.lane
     if rate is None:
-        return c.Limit(name, lane=state.lane)
-    return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane)
+        return c.Limit(name, lane=state.lane, rank=rank)
+    return c.Limit(name, rate.interval, rate.burst, _SINCE, state.lane, rank)
 
 
 async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
@@ -58,16 +63,18 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
         attempt.resting.paused[state.call.key], state.parking = (running_task(), name), parking
         end = min(slot, time.monotonic() + _CHECK_STOP)
     what = f"the {'pause' if turn.stopped else 'rate'} of {name}"
+    stays = PARK_AFTER if turn.stopped else _longest_stay(attempt, contract)
     try:
         while (now := time.monotonic()) < end:
             # A call that waits for something else parks the run itself, because it may be due much sooner.
             idle = len(attempt.resting.callers())
             defers = turn.stopped and idle > len(attempt.resting.paused)
-            if slot - now > PARK_AFTER and not defers and not blocked(attempt, what, parking):
+            if slot - now > stays and not defers and not blocked(attempt, what, parking):
                 delay = slot - now - EARLY
                 if turn.stopped and _must_recheck(attempt, name):
                     delay = min(delay, attempt.recheck_in)
                 wait = c.Wait(MarkKind.RATE, name, delay=delay, lane=turn.lane, stopped=turn.stopped)
+                _warn_of_order(attempt, contract, turn)
                 park(attempt, wait, parking)
             await Sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
             if turn.stopped and attempt.under_way <= idle:
@@ -75,6 +82,50 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
             attempt.check_open()
     finally:
         attempt.resting.paused.pop(state.call.key, None)
+
+
+def _per_second(rate: Rate) -> int:
+    return max(1, int(rate.count / rate.per.total_seconds()))
+
+
+def _longest_stay(attempt: Attempt, contract: Destination) -> float:
+    """Return the longest wait for a slot that doesn't park the run.
+
+    A parked run makes room for the next, whose slot is later still, until the whole backlog has parked and
+    the keys take no more turns. So a fair task's runs stay, if its ``concurrency=`` keeps them few.
+    """
+    task, rate = attempt.task, contract.rate
+    if not (task.fair and rate and task.concurrency and task.concurrency <= _per_second(rate)):
+        return PARK_AFTER
+    longest = LONGEST_BESIDE if task.timeout is None else min(LONGEST_BESIDE, task.timeout / 10)
+    return max(PARK_AFTER, min(longest, _FAIR_STAY + rate.interval))
+
+
+def _warn_of_order(attempt: Attempt, contract: Destination, turn: c.Turn) -> None:
+    """Warn once if parking may cost a task its fairness or its priority."""
+    task, rate, is_first = attempt.task, contract.rate, attempt.runtime.is_first
+    if rate is None or turn.stopped:
+        return
+    waits = f"run {attempt.run_id} of task {task.name} waits {turn.delay:.0f} s for the rate of"
+    waits += f" {contract.limit_name}"
+    if task.fair and is_first("fair", task.name):
+        cure = f"Give the task concurrency={_per_second(rate)} or less, to match the requests per second"
+        if task.concurrency and task.concurrency <= _per_second(rate):
+            cure = (
+                "Its concurrency= prevents that only for a few seconds, and a tenth of its timeout=. Unless "
+                "the destination has asked for a pause, give this rate's other tasks a concurrency= too"
+            )
+        warn(f"{waits}, where fair_key= has no effect. {cure}", task.function, **attempt.extra)
+    if turn.lane == AGAIN and (rank := rank_of(task)) and is_first("priority", task.name):
+        knows_lower = any(other.priority < task.priority for other in registered().values())
+        if rank > 1 or not knows_lower:
+            warn(
+                f"{waits}, possibly behind lower priorities: a rate limit puts only the lowest priority's "
+                "backlog behind all other requests. Give every bulk task the lowest priority of all, 0 or less, "
+                "and import all tasks in each worker",
+                task.function,
+                **attempt.extra,
+            )
 
 
 def _must_recheck(attempt: Attempt, name: str) -> bool:

@@ -95,7 +95,7 @@ def with_undo_tasks(tasks: Mapping[str, TaskSpec]) -> Mapping[str, TaskSpec]:
 
 
 def undo_task(task: TaskSpec) -> TaskSpec:
-    return _undo_task(task.names, task.retry, task.concurrency)
+    return _undo_task(task.names, task.retry, task.concurrency, task.priority, task.queue)
 
 
 def is_undo_task(task: TaskSpec) -> bool:
@@ -109,7 +109,9 @@ def limit_names(task: TaskSpec) -> tuple[str, ...]:
 
 
 @lru_cache(maxsize=4096)  # A worker asks for its tasks before each claim.
-def _undo_task(names: tuple[str, ...], retry: Retry, concurrency: int | None) -> TaskSpec:
+def _undo_task(
+    names: tuple[str, ...], retry: Retry, concurrency: int | None, priority: int, queue: str | None
+) -> TaskSpec:
     name, *aliases = (PREFIX + name for name in names)
     anything = Annotation(_undo_all, lambda _: Any)
     # A task may give up at its first error, but its undo shouldn't.
@@ -117,7 +119,17 @@ def _undo_task(names: tuple[str, ...], retry: Retry, concurrency: int | None) ->
     patient = Retry(attempts, retry.max_crashes, retry.delay, retry.backoff, retry.max_delay, retry.jitter)
     signature = inspect.signature(_undo_all)
     return TaskSpec(
-        name, _undo_all, True, signature, anything, anything, patient, tuple(aliases), concurrency=concurrency
+        name,
+        _undo_all,
+        True,
+        signature,
+        anything,
+        anything,
+        patient,
+        tuple(aliases),
+        concurrency=concurrency,
+        priority=priority,
+        queue=queue,
     )
 
 

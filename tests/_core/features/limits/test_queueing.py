@@ -10,6 +10,7 @@ import itertools
 import random
 from typing import TYPE_CHECKING
 
+import pytest
 from rate_app import most_within
 
 from effectlog.store import commands as c
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 RATE, BURST = 100, 20
 LIMIT = c.Limit("api", 1 / RATE, BURST, since=1.0)
 START = 1e6
+RANKS = {"high": 1, "later high": 1, "higher": 2, "highest": 3}
 LATE = 0.05
 """Seconds that a request comes after its place at most."""
 
@@ -48,7 +50,7 @@ class Play:
             now = max(at, self.rows.lease_now)
             self.rows.lease_now = max(now, stopped_to) if now >= stopped_from else now
             self.asked += 1
-            limit = c.Limit(LIMIT.name, LIMIT.interval, LIMIT.burst, LIMIT.since, lane)
+            limit = c.Limit(LIMIT.name, LIMIT.interval, LIMIT.burst, LIMIT.since, lane, RANKS.get(who, 0))
             turn = count(self.rows, limit, urgent=who == "resend")
             if turn is None:
                 self.granted.append((self.rows.lease_now, who))
@@ -72,6 +74,11 @@ class Play:
 
     def times(self, who: str = "") -> list[float]:
         return [at for at, of in self.granted if who in ("", of)]
+
+    def passed(self, who: str, since: float) -> int:
+        """How many other requests went between this time and the last of these."""
+        last = self.times(who)[-1]
+        return sum(since <= at <= last and of != who for at, of in self.granted)
 
     def used(self) -> float:
         times = self.times()
@@ -168,3 +175,50 @@ def test_a_run_that_resumes_just_before_a_probe_keeps_its_turn() -> None:
     assert [turn.delay for turn in turns] == [5, 6, 7, 8]
     rows.lease_now += 4.5
     assert count(rows, c.Limit("bank", lane=turns[0].lane), urgent=True).delay == 0.5
+
+
+@pytest.mark.parametrize("urgent", [1, 30, 500])
+@pytest.mark.parametrize("standstill", [0.0, 5.0], ids=["steady", "bulk crowds the lane"])
+def test_a_higher_priority_passes_the_backlog_within_the_rate(urgent: int, standstill: float) -> None:
+    play, arrival = Play(), START + 1.1 + standstill
+    play.add("new", 3000)
+    play.add("high", urgent, at=arrival)
+    play.run(stopped_from=START + 1, stopped_to=START + 1 + standstill)
+    assert play.passed("high", arrival) <= BURST
+    assert len(play.granted) == 3000 + urgent
+    assert most_within(play.times(), 1.0) <= RATE + BURST
+
+
+@pytest.mark.parametrize(
+    ("backlog", "who", "seconds"),
+    [("new", "high", 1), ("high", "higher", 2), ("higher", "highest", 5), ("high", "resend", 2)],
+)
+@pytest.mark.parametrize("pause", [0.0, 10.0])
+def test_each_rank_passes_the_backlog_below_even_if_it_loses_its_slot(
+    backlog: str, who: str, seconds: int, pause: float
+) -> None:
+    play = Play()
+    play.add(backlog, 3000)
+    play.add(who, 50, at=START + 1)
+    play.run(until=START + 1)
+    slow_down(play.rows, c.SlowDownAll(LIMIT.name, pause))
+    play.run()
+    assert play.passed(who, START + 1) < seconds * RATE
+    assert not [at for at in play.times() if START + 1 < at < START + 1 + pause]
+    assert most_within(play.times(), 1.0) <= RATE + BURST
+
+
+def test_a_backlog_of_the_higher_priority_keeps_its_order_and_uses_the_rate() -> None:
+    play = Play()
+    play.add("high", 2000)
+    play.add("later high", 100, at=START + 5)
+    play.run()
+    assert play.times("high")[-1] < play.times("later high")[BURST] + 0.5
+    assert play.used() > 0.95
+
+
+def test_an_urgent_run_leaves_the_probes_to_others_but_goes_first_after_the_outage() -> None:
+    rows = Play().rows
+    note_outage(rows, c.NoteOutage("bank", down=True))
+    turns = [count(rows, c.Limit("bank", rank=rank), urgent=False) for rank in (0, 0, 1, 2)]
+    assert [(turn.delay, turn.lane) for turn in turns] == [(5, 2), (6, 2), (7, 1), (8, 0)]

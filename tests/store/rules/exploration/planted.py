@@ -39,7 +39,7 @@ PLANTED = {
     "approvals._expired: drop operand 2": "an approval that expires",
     "approvals.make_void: turn comparison 4": "an approval",
     "approvals.standing: skip if 3": "an approval that expires",
-    "rate_limits.count: drop operand 5": "a limit",
+    "rate_limits.count: drop operand 7": "a limit",
     "runs._close_attempt: drop call": "look-up",
     "runs._count: skip if 1": "look-up",
     "runs._end_requests: skip if 2": "hold",

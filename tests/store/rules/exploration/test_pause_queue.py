@@ -25,7 +25,7 @@ def in_a_call() -> str:
 
 PLANTED = [
     (rules.forget, "drop operand 2", in_the_queue, "a request starts during an operator's pause"),
-    (rules.count, "drop operand 10", in_the_queue, "a probe starts before its pause is over"),
+    (rules.count, "drop operand 12", in_the_queue, "a probe starts before its pause is over"),
     (rules.slow_down, "drop assignment 1", in_the_queue, "a requested pause is shortened"),
     (rules.note_outage, "drop operand 2", in_the_queue, "a request waits for nothing"),
     (rules.is_down, "drop operand 2", in_the_queue, "a sender is told wrongly whether it probes"),

@@ -1,0 +1,20 @@
+"""A claim for a task with keys must not read its backlog."""
+
+from __future__ import annotations
+
+import pytest
+
+from benchmarks.backlog import BACKLOGS, TASKS, costs
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
+@pytest.mark.parametrize("size", [50_000, pytest.param(1_000_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("name", BACKLOGS)
+async def test_a_larger_backlog_does_not_double_a_claims_cost(kind: str, size: int, name: str) -> None:
+    small, large = [await costs(kind, BACKLOGS[name], runs) for runs in (10_000, size)]
+    for task in TASKS:
+        (few, taken), (many, taken_too) = small[task], large[task]
+        assert 0 < many <= 2 * few, task
+        assert taken == taken_too == (0 if "busy" in name and task == "concurrency_key" else 20), task
