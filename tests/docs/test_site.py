@@ -83,10 +83,12 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
         await page.get_by_placeholder("Search").fill("approval_within")
         await page.keyboard.press("Enter")
         await page.locator("#search-results").get_by_role("link", name="API reference").first.click()
+        await page.wait_for_load_state()  # `expect` waits only five seconds.
         await expect(page.locator("h1")).to_contain_text("API reference")
 
         await page.goto(f"{site}docs/reference.html")
         await page.get_by_role("link", name="web_shop.py").first.click()
+        await page.wait_for_load_state()
         await expect(page.locator("article pre")).to_contain_text("@durable_task")
         await browser.close()
 

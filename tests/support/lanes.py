@@ -59,6 +59,8 @@ NEEDED_BY_FIXTURE = {"postgres_url": "postgres", "browser": "browser"}
 ON_POSTGRES = re.compile("postgres|asyncpg|psycopg")
 """In the name of a case. Such a case asks for its server only while it is set up."""
 NEEDS = {"postgres", "framework", "browser", "history", "slow", "long", "timed", "paced"}
+SLOW_TIME_LIMIT = 600
+"""Seconds. Beside tests that each start several workers, a test that computes takes seven times as long."""
 
 LISTED_SKIPS = {
     "eager tasks came with Python 3.12": "*",
@@ -119,6 +121,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(need)
         if in_core and NEEDS.isdisjoint(marker.name for marker in item.iter_markers()):
             item.add_marker("core")
+        elif item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIME_LIMIT))
 
 
 def refuse_unlisted_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
