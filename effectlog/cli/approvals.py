@@ -8,11 +8,11 @@ import click
 
 from effectlog._base.printable import one_line, shell_word
 from effectlog._core.features.approvals.answers import question_lines
-from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps
 from effectlog.cli.command import Invocation, command
 from effectlog.cli.options import after_option, id_value, limit_option
 from effectlog.cli.output import echo
+from effectlog.cli.run_name import RunName, run_options
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -48,7 +48,8 @@ def _answer_options(function: Callable[..., Any]) -> Callable[..., Any]:
             callback=id_value,
             help="Id of the question that you read. Optional if the effect has had only one question.",
         ),
-        click.argument("effect_key", metavar="KEY"),
+        run_options,
+        click.argument("effect_key", metavar="EFFECT_KEY"),
         click.argument("run_id", metavar="RUN"),
     ):
         function = option(function)
@@ -62,11 +63,11 @@ def approve(cli: Invocation, **given: Any) -> None:
     _answer(cli, "approve", **given)
 
 
-def _answer(cli: Invocation, verb: str, run_id: str, effect_key: str, **given: Any) -> None:
+def _answer(cli: Invocation, verb: str, run: RunName, effect_key: str, **given: Any) -> None:
     """Record the approval or rejection, and print the run's new state."""
 
     async def decide(log: EffectLog) -> tuple[str, RunState]:
-        whole = await run_id_of(log.run_service, run_id)
+        whole = await run.id(log.run_service)
         return whole, await getattr(log, verb)(whole, effect_key, **given)
 
     whole, state = cli.write(decide)

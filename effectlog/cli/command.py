@@ -25,6 +25,7 @@ from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.runs.records import codec_warning, dumps
 from effectlog.cli.options import codec_option, json_option, store_option
 from effectlog.cli.output import echo, is_terminal, redraw
+from effectlog.cli.run_name import KeyedCommand
 from effectlog.codec.named import named_codec
 from effectlog.errors import ConfigurationError, StoreError, StoreRefused
 from effectlog.log import EffectLog
@@ -52,7 +53,7 @@ def command(function: Callable[..., None]) -> Callable[..., Any]:
     def invoke(store: str, as_json: bool, codec: str | None, **given: Any) -> None:
         function(Invocation(store, as_json, named_codec(codec, load)), **given)
 
-    return store_option(codec_option(json_option(click.command()(invoke))))
+    return store_option(codec_option(json_option(click.command(cls=KeyedCommand)(invoke))))
 
 
 @dataclass(frozen=True, slots=True)

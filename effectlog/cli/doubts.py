@@ -32,7 +32,6 @@ from effectlog._core.runs.doubts import (
     looked_up,
 )
 from effectlog._core.runs.doubts import ask as look_up_again
-from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._core.runs.run import served_tasks
@@ -46,6 +45,7 @@ from effectlog.cli.options import (
     time_option,
 )
 from effectlog.cli.output import confirm, echo
+from effectlog.cli.run_name import RunName, run_options
 
 if TYPE_CHECKING:
     from collections import Counter
@@ -112,7 +112,8 @@ def doubts(
 
 @command
 @click.argument("run_id", metavar="RUN")
-@click.argument("effect_key", metavar="KEY")
+@run_options
+@click.argument("effect_key", metavar="EFFECT_KEY")
 @click.option(
     "--applied", metavar="JSON", help="The effect happened, with this result (or @FILE, or - for stdin)."
 )
@@ -126,7 +127,7 @@ def doubts(
 )
 def resolve(
     cli: Invocation,
-    run_id: str,
+    run: RunName,
     effect_key: str,
     applied: str | None,
     not_applied: bool,
@@ -152,7 +153,7 @@ def resolve(
 
     async def decide(log: EffectLog, if_unlike: Callable[[str], object] = _refuse) -> tuple[str, RunState]:
         service = log.run_service
-        whole = await run_id_of(service, run_id)
+        whole = await run.id(service)
         if modules and applied is not None and (effect := effect_of(await service.stored(whole), effect_key)):
             declared_effect(effect.name)  # Checking the result requires exactly one declaration.
         decided = decision(await like_earlier(service, whole, effect_key, answer), by, evidence, if_requests)

@@ -11,11 +11,12 @@ from effectlog._base.model import RunState
 from effectlog._base.printable import awaited, one_line, shown
 from effectlog._core.decorators.functions import plain
 from effectlog._core.decorators.task import bound, options_of, spec_of, with_key
-from effectlog._core.runs.find import check_key, check_signal_key, run_id_of
+from effectlog._core.runs.find import check_key, check_signal_key
 from effectlog._core.runs.records import dumps, run_summary
 from effectlog.cli.command import Invocation, command, find_task, warn_of_codec
 from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
+from effectlog.cli.run_name import RunName, run_options
 from effectlog.codec.convert import as_floats, convert_written
 from effectlog.errors import DecodingError, IdempotencyConflict, RunPurged
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
 @command
 @click.argument("task", metavar="MODULE:TASK")
 @click.argument("arguments", metavar="[ARGS_JSON]", default="[]")
-@click.option("--key", metavar="K", help="Idempotency key. Enqueuing the same key again creates no new run.")
+@click.option("--key", metavar="K", help="The run's key. Enqueuing the same key again creates no new run.")
 def enqueue(cli: Invocation, task: str, arguments: str, key: str | None) -> None:
     """Create a run of a task and print its id.
 
@@ -82,7 +83,7 @@ async def _record(run: Run[Any]) -> object:
 @command
 @click.argument("event")
 @click.argument("payload", metavar="PAYLOAD_JSON")
-@click.option("--key", metavar="K", help="Idempotency key. Emitting the same key again creates no new runs.")
+@click.option("--key", metavar="K", help="The runs' key. Emitting the same key again creates no new runs.")
 def emit(cli: Invocation, event: str, payload: str, key: str | None) -> None:
     """Create one run for each task subscribed to EVENT and print the run ids.
 
@@ -101,11 +102,12 @@ def emit(cli: Invocation, event: str, payload: str, key: str | None) -> None:
 
 @command
 @click.argument("run_id", metavar="RUN")
+@run_options
 @click.argument("key", metavar="KEY")
 @click.argument("value", metavar="JSON")
 @click.option("--by", required=True, metavar="WHO", help="Your name; stored with the value.")
 @click.option("--evidence", metavar="TEXT", help="Evidence for the value; stored with it.")
-def send(cli: Invocation, run_id: str, key: str, value: str, by: str, evidence: str | None) -> None:
+def send(cli: Invocation, run: RunName, key: str, value: str, by: str, evidence: str | None) -> None:
     """Send the signal KEY to a run. A run waiting for the signal resumes; an early signal is kept for later.
 
     Sending the same value again is accepted. A different value is refused, unless the run failed because it
@@ -114,7 +116,9 @@ def send(cli: Invocation, run_id: str, key: str, value: str, by: str, evidence: 
     sent = json_value(value, "JSON")
 
     async def deliver(log: EffectLog) -> tuple[str, RunState, Waiting | None]:
-        whole = await run_id_of(log.run_service, run_id)
+        whole = await run.id(log.run_service)
+        if run.key is not None and key in (whole, whole[-8:]):
+            raise click.UsageError("--key names the run, not the signal; give either RUN or --key")
         await check_signal_key(log.run_service, whole, key)
         await warn_of_codec(log, whole)
         state = await log.send(whole, key, sent, by=by, evidence=evidence)

@@ -49,7 +49,7 @@ _TABLE = {
     "runs.cancel": "Cancel runs. A running run is stopped by its owner; other runs are cancelled immediately.",
     "runs.undo": "Undo the completed effects of failed or cancelled runs, the last first.",
     "store.purge": "Delete runs that ended long ago, with all their records.",
-    "store.erase": "Delete chosen runs and their descendants at any age, and keep their idempotency keys.",
+    "store.erase": "Delete chosen runs and their descendants at any age, and keep their keys.",
     "store.backup": "Copy an SQLite store into a new FILE while the store is in use.",
     "store.migrate": "Create the store, or bring its schema up to date.",
     "status.doctor": "Report the health of the store, workers and runs.",
@@ -163,13 +163,13 @@ def _with_environment(command: click.Command) -> click.Command:
     """Give each of the command's options an environment variable, and show the variable in the help.
 
     For example, ``purge --older-than`` reads ``EFFECTLOG_PURGE_OLDER_THAN``. All commands share those
-    of ``--store`` and ``--codec``.
+    of ``--store`` and ``--codec``. Options that stand for the argument RUN have none.
     """
     for option in command.params:
-        if isinstance(option, click.Option) and option.envvar is None:
+        if isinstance(option, click.Option) and option.envvar is None and option.allow_from_autoenv:
             option.envvar = variable(command.name or "", option)
             option.show_envvar = True
-        if isinstance(option, click.Option):
+        if isinstance(option, click.Option) and option.envvar:
             vars(option)["resolve_envvar_value"] = partial(_environment_value, option)
         if option.name not in _PATHS:
             vars(option)["type_cast_value"] = partial(_text_value, option)

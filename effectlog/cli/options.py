@@ -144,7 +144,7 @@ def keep_keys_option(default: str) -> Callable[..., Any]:
             raise click.BadParameter(ambiguity)
         return kept
 
-    text = f"Keep idempotency keys for this long after a run's end, such as 400d. Default: {default}."
+    text = f"Keep a run's key for this long after its end, such as 400d. Default: {default}."
     return click.option("--keep-keys", metavar="D", callback=read, help=text)
 
 

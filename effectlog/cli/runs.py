@@ -9,6 +9,7 @@ from functools import partial, wraps
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from effectlog._base.model import RunState
 from effectlog._base.printable import ago, counted, one_line, shell_word, span
@@ -28,6 +29,7 @@ from effectlog._tools.doctor.run_notes import Notes, notes_about
 from effectlog.cli.command import Invocation, View, command
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
 from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
+from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 
 if TYPE_CHECKING:
@@ -56,7 +58,7 @@ _STATES = click.Choice([state.value for state in RunState])
 _FILTERS = {
     "state": ("--state", "S", "Only runs in this state."),
     "task": ("--task", "T", "Only runs of this task (its stored name)."),
-    "idempotency_key": ("--key", "K", "Only runs with this idempotency key."),
+    "idempotency_key": ("--key", "K", "Only runs with this key, of any task."),
     "correlation_id": ("--correlation", "ID", "Only runs with this correlation id."),
     "parent_id": ("--parent", "RUN", "Only child runs of this run."),
     "error": ("--error", "TYPE", "Only runs with an error of this type (dotted path or class name)."),
@@ -290,8 +292,11 @@ async def _undo(log: EffectLog, run_id: str, by: str, named: bool = True) -> str
 
 
 def _check_selection(cli: Invocation, run_ids: tuple[str, ...], filters: RunFilters) -> None:
+    source = click.get_current_context().get_parameter_source("idempotency_key")
+    if run_ids and source is ParameterSource.ENVIRONMENT:
+        filters["idempotency_key"] = None
     if bool(run_ids) == any(value is not None for value in filters.values()):
-        raise click.UsageError("give either run ids or a filter such as --state")
+        raise click.UsageError("give either run ids or a filter such as --state or --key")
     print_parsed_times(as_json=cli.as_json)
 
 
@@ -328,6 +333,7 @@ def _apply_to_runs(
         chosen = await _typed_filter(log.run_service, verb, filters)
         _, refused = await log.run_service.each(chosen, partial(act, log))
         if not done and not refused:
+            await _explain_key(log.run_service, chosen.idempotency_key)
             await _explain_no_runs(log.run_service, chosen)
         return refused
 
@@ -353,6 +359,15 @@ async def _typed_filter(
     chosen = run_filter(verb, filters, before=before, limit=limit)
     await check_key(log, chosen.idempotency_key)
     return chosen
+
+
+async def _explain_key(log: RunService, key: str | None) -> None:
+    """Explain on standard error why ``--key`` selected no run to act on."""
+    if key is not None:
+        found = await log.find(run_filter("runs", {"idempotency_key": key}, limit=5))
+        others = "; ".join(f"run {one.row.id} of {one.row.task} is {one.row.state}" for one in found)
+        why = others and f"the key exists, but --state or another filter leaves it out: {others}"
+        echo(f"effectlog: {one_line(why or RunName('', key, None).missing())}", err=True)
 
 
 async def _explain_no_runs(log: RunService, chosen: RunFilter) -> None:

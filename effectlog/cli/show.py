@@ -32,7 +32,6 @@ from effectlog._core.features.children.tree import aftermath_of, below
 from effectlog._core.features.children.wait import has_acted_on, ring_of
 from effectlog._core.features.undo.request import progress_of
 from effectlog._core.runs.doubts import doubt_record
-from effectlog._core.runs.find import run_id_of
 from effectlog._core.runs.records import dumps, jsonable, run_summary
 from effectlog._core.runs.run import failed_runs
 from effectlog._core.telemetry import trace_id_of
@@ -41,6 +40,7 @@ from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
 from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
+from effectlog.cli.run_name import RunName, run_options
 from effectlog.store.rows import StoredDoubt
 
 if TYPE_CHECKING:
@@ -65,12 +65,13 @@ T = TypeVar("T")
 
 @command
 @click.argument("run_id", metavar="RUN")
+@run_options
 @click.option("--tree", is_flag=True, help="List the run and all its descendants.")
 @click.option("--all", "whole", is_flag=True, help="Show every record of a long run.")
 @watch_option
 @module_option("Import the effects from MODULE, so that suggested commands show the expected result type.")
 def show(
-    cli: Invocation, run_id: str, tree: bool, whole: bool, watch: bool, modules: tuple[str, ...]
+    cli: Invocation, run: RunName, tree: bool, whole: bool, watch: bool, modules: tuple[str, ...]
 ) -> None:
     """Show one run: its attempts, its effects, and each doubt with the commands that resolve it.
 
@@ -81,7 +82,7 @@ def show(
 
     async def look(log: EffectLog) -> View:
         service = log.run_service
-        named = await run_id_of(service, run_id)
+        named = await run.id(service)
         if tree:
             return await _view_tree(service, named, as_json=cli.as_json)
         stored = await service.stored(named)

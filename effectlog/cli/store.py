@@ -23,6 +23,7 @@ from effectlog._core.worker.maintenance import checked_keep_keys
 from effectlog.cli.command import Invocation, check_store_file, command, load
 from effectlog.cli.options import checked_store, codec_option, duration, json_option, keep_keys_option
 from effectlog.cli.output import Failure, echo, progress
+from effectlog.cli.run_name import RunName, run_options
 from effectlog.codec.named import named_codec
 from effectlog.errors import RunNotFound
 from effectlog.store.from_url import resolve_store
@@ -84,7 +85,7 @@ _COUNTED = 10_000
 def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float | None, yes: bool) -> None:
     """Delete runs that ended long ago, with all their records. Runs with an effect in doubt are kept.
 
-    Without --keep-keys, their idempotency keys go too, so enqueuing a purged run again pays again.
+    Without --keep-keys, their keys go too, so enqueuing a purged run again pays again.
     """
     age = duration(older_than, "--older-than")
     states = _ENDED if state is None else (RunState(state),)
@@ -117,7 +118,7 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
     runs = [
         one for page in pages for one in page if (one.row.finished_at or 0) <= until and not one.unsettled
     ]
-    keys = counted(sum(one.idempotency_key is not None for one in runs), "idempotency key")
+    keys = counted(sum(one.idempotency_key is not None for one in runs), "key")
     effects = counted(sum(one.completed for one in runs), "completed effect")
     bound = "more than" if _COUNTED in map(len, pages) else "up to"
     return f"{bound} {counted(len(runs), 'run')} with {keys} and {effects}"
@@ -125,19 +126,25 @@ async def _loss(log: RunService, age: timedelta, states: tuple[RunState, ...]) -
 
 @command
 @click.argument("run_ids", metavar="[RUN]…", nargs=-1)
+@run_options
 @click.option("--correlation", metavar="ID", help="Erase the runs that have this correlation id.")
 @keep_keys_option("for ever")
 @click.option("--yes", is_flag=True, help="Delete the runs. Without it, they are only listed.")
 def erase(
-    cli: Invocation, run_ids: tuple[str, ...], correlation: str | None, keep_keys: float | None, yes: bool
+    cli: Invocation,
+    run_ids: tuple[str, ...],
+    run: RunName,
+    correlation: str | None,
+    keep_keys: float | None,
+    yes: bool,
 ) -> None:
-    """Delete chosen runs and their descendants at any age, and keep their idempotency keys.
+    """Delete chosen runs and their descendants at any age, and keep their keys.
 
     This forgets a customer, or dismisses a dead letter. A run that a purge would keep is skipped, and the
     command exits with status 1. If the command is interrupted, repeat it.
     """
-    if bool(run_ids) == bool(correlation):
-        raise click.UsageError("give either RUN… or --correlation ID")
+    if bool(run_ids) + bool(correlation) + (run.key is not None) != 1:
+        raise click.UsageError("give either RUN… or --correlation ID or --key K")
     if correlation:
         check_name("--correlation", correlation)
 
@@ -148,16 +155,18 @@ def erase(
 
     async def work(log: EffectLog) -> tuple[erasing.Plan, erasing.Erasure]:
         service, kept = log.run_service, math.inf if keep_keys is None else keep_keys
-        named = [await whole(service, typed) for typed in run_ids]
+        named = (
+            [await whole(service, typed) for typed in run_ids] if run.key is None else [await run.id(service)]
+        )
         plan = await erasing.plan_erasure(service, named, correlation, kept)
         return plan, await erasing.erase(service, plan) if yes else plan.outcome()
 
     plan, done = cli.write(work) if yes else cli.read(work)
     lines, verb = [], "erased" if yes else "would be erased"
     for run_id in done.erased:
-        run = plan.runs[run_id]
+        one = plan.runs[run_id]
         lines.append(
-            f"{run_id} {verb}: {run.task}, {run.state}, {counted(len(run.effects), 'completed effect')}"
+            f"{run_id} {verb}: {one.task}, {one.state}, {counted(len(one.effects), 'completed effect')}"
         )
     lines += [f"{run_id} skipped: {why}" for run_id, why in done.skipped.items()]
     lines += [f"{run_id} left: {why}; give its id to erase it" for run_id, why in done.left.items()]

@@ -68,7 +68,7 @@ def test_six_m_purges_only_once_it_is_confirmed(ended, age):
     done = ended.inside("purge", "--older-than", "6m")
     assert done.code == 1
     assert "6 minutes, not months" in done.err
-    assert "1 run with 1 idempotency key" in done.err
+    assert "1 run with 1 key" in done.err
     assert ended.inside("purge", "--older-than", *age.split()).out == "1 run purged\n"
 
 

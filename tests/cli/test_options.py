@@ -25,7 +25,9 @@ def found(name: str) -> click.Command:
 
 
 def options(name: str) -> list[click.Option]:
-    return [option for option in found(name).params if isinstance(option, click.Option)]
+    """Without those that stand for RUN, which have no variable."""
+    for_run = ("run_key", "task") if name in ("show", "resolve", "approve", "reject", "send", "erase") else ()
+    return [one for one in found(name).params if isinstance(one, click.Option) and one.name not in for_run]
 
 
 @pytest.mark.parametrize("name", COMMANDS)

@@ -2,8 +2,10 @@ approve:
   --by: [text, EFFECTLOG_APPROVE_BY]
   --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_APPROVE_JSON]
+  --key: [text, optional]
   --question: [text, optional, EFFECTLOG_APPROVE_QUESTION]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   arguments: (run_id, effect_key)
 ask:
   --before: [text, optional, EFFECTLOG_ASK_BEFORE]
@@ -77,7 +79,9 @@ erase:
   --correlation: [text, optional, EFFECTLOG_ERASE_CORRELATION]
   --json: [flag, optional, EFFECTLOG_ERASE_JSON]
   --keep-keys: [text, optional, EFFECTLOG_ERASE_KEEP_KEYS]
+  --key: [text, optional]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   --yes: [flag, optional, EFFECTLOG_ERASE_YES]
   arguments: (*run_ids)
 limits:
@@ -136,9 +140,11 @@ reject:
   --by: [text, EFFECTLOG_REJECT_BY]
   --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_REJECT_JSON]
+  --key: [text, optional]
   --question: [text, optional, EFFECTLOG_REJECT_QUESTION]
   --reason: [text, optional, EFFECTLOG_REJECT_REASON]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   arguments: (run_id, effect_key)
 resolve:
   --applied: [text, optional, EFFECTLOG_RESOLVE_APPLIED]
@@ -147,10 +153,12 @@ resolve:
   --evidence: [text, optional, EFFECTLOG_RESOLVE_EVIDENCE]
   --if-requests: [integer, optional, EFFECTLOG_RESOLVE_IF_REQUESTS]
   --json: [flag, optional, EFFECTLOG_RESOLVE_JSON]
+  --key: [text, optional]
   --module: [text, optional, repeatable, EFFECTLOG_RESOLVE_MODULE]
   --new-operation: [flag, optional, EFFECTLOG_RESOLVE_NEW_OPERATION]
   --not-applied: [flag, optional, EFFECTLOG_RESOLVE_NOT_APPLIED]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   arguments: (run_id, effect_key)
 resume:
   --codec: [text, optional, EFFECTLOG_CODEC]
@@ -199,14 +207,18 @@ send:
   --codec: [text, optional, EFFECTLOG_CODEC]
   --evidence: [text, optional, EFFECTLOG_SEND_EVIDENCE]
   --json: [flag, optional, EFFECTLOG_SEND_JSON]
+  --key: [text, optional]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   arguments: (run_id, key, value)
 show:
   --all: [flag, optional, EFFECTLOG_SHOW_ALL]
   --codec: [text, optional, EFFECTLOG_CODEC]
   --json: [flag, optional, EFFECTLOG_SHOW_JSON]
+  --key: [text, optional]
   --module: [text, optional, repeatable, EFFECTLOG_SHOW_MODULE]
   --store: [text, EFFECTLOG_STORE]
+  --task: [text, optional]
   --tree: [flag, optional, EFFECTLOG_SHOW_TREE]
   --watch: [flag, optional, EFFECTLOG_SHOW_WATCH]
   arguments: (run_id)

@@ -1,0 +1,85 @@
+"""Lets a command name its run by id, or by ``--key`` and ``--task``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import wraps
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from effectlog._base.printable import one_line, shown
+from effectlog._core.runs.find import check_key, run_filter, run_id_of, unknown_task
+from effectlog.cli.output import Failure, echo
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from effectlog._core.runs.service import RunService
+
+_LISTED = 20
+
+
+class KeyedCommand(click.Command):
+    """A command whose first argument, RUN, is left out if ``--key`` names the run."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        given, extra, _ = self.make_parser(ctx).parse_args(["", *args])
+        if "run_key" in given and "run_id" in given:
+            if extra and not ctx.resilient_parsing:
+                ctx.fail("too many arguments: --key takes the place of RUN, so give only one of them")
+            args = ["", *args]
+        return super().parse_args(ctx, args)
+
+
+@dataclass(slots=True)
+class RunName:
+    """What the user typed to name one run."""
+
+    typed: str
+    key: str | None
+    task: str | None
+
+    async def id(self, service: RunService) -> str:
+        """Return the run's id. A key is looked up once, so that a command never moves to another run."""
+        if self.key is not None and not self.typed:
+            self.typed = await self._by_key(service)
+        return await run_id_of(service, self.typed)
+
+    async def _by_key(self, service: RunService) -> str:
+        query = run_filter("runs", {"idempotency_key": self.key, "task": self.task}, limit=_LISTED + 1)
+        found = [run.row for run in await service.find(query)]
+        if len(found) == 1:
+            return found[0].id
+        if not found:
+            await check_key(service, self.key)
+            raise Failure((self.task and await unknown_task(service, self.task)) or self.missing())
+        for run in found[:_LISTED]:
+            echo(f"{run.id}  {run.state:<9}  {one_line(run.task)}", err=True)
+        many = f"more than {_LISTED}" if len(found) > _LISTED else len(found)
+        how = "add --task TASK, or give" if len({run.task for run in found}) > 1 else "give"
+        raise Failure(f"{many} runs have the key {shown(self.key)}, so nothing was done; {how} the run's id")
+
+    def missing(self) -> str:
+        return (
+            f"no run{f' of {self.task}' if self.task else ''} has the key {shown(self.key)}; it may have been "
+            "purged or erased. --key takes a run's whole key, not an effect's; 'effectlog runs' lists the runs"
+        )
+
+
+def run_options(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add ``--key`` and ``--task``, and pass them on with the argument ``run_id`` as ``run``."""
+
+    @wraps(function)
+    def named(*args: Any, run_key: str | None, task: str | None, run_id: str = "", **given: Any) -> Any:
+        if task is not None and run_key is None:
+            raise click.UsageError("--task requires --key")
+        return function(*args, run=RunName(run_id, run_key, task), **given)
+
+    # Like RUN, these have no environment variable: one left in a shell must not choose the run.
+    for flag, name, metavar, text in (
+        ("--task", "task", "T", "With --key: the run's task, if several tasks have that key."),
+        ("--key", "run_key", "K", "The run's key, such as order:A-3, in place of RUN."),
+    ):
+        named = click.option(flag, name, metavar=metavar, help=text, allow_from_autoenv=False)(named)
+    return named
