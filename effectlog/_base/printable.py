@@ -187,7 +187,8 @@ def totals(noun: str, states: Iterable[str]) -> str:
 
 
 ONLY_REPLAYED = (
-    "an effect has failed permanently, and every attempt sees that again: make a new run, with another key"
+    "an effect has failed permanently, and every attempt sees that again: make a new run, with another key; "
+    "it repeats this run's completed effects"
 )
 """What to say instead of advising a retry, if a run has ended with a ``final=`` error."""
 

@@ -299,8 +299,8 @@ def as_own_error(failed: RunFailed, *, replayed: bool = False) -> RunFailed:
     if replayed:
         failed.add_note(
             f"This error is a replay: run {failed.run_id} had already failed under this key, so the task was "
-            "not executed again. For a second try, use a new key: add the number of the try to the task's "
-            "arguments and to its key="
+            "not executed again. A new key would send every request again, even those that were applied. "
+            "Use one only if nothing was, as after a declined card"
         )
     original = read_fields(*_fields[failed]) if failed in _fields else None
     name, text = _first_error(failed)

@@ -36,6 +36,7 @@ from effectlog._core.worker.outcome import (
     failed_after_all,
     has_crashed_too_often,
     is_control,
+    report_caught_doubts,
     report_end,
     report_late_error,
     report_left_behind,
@@ -168,6 +169,7 @@ class AttemptExecutor:
         if body.error is None and attempt.stop_reason is StopReason.OVER:
             report_left_behind(attempt)
             report_unclaimed(attempt)
+            report_caught_doubts(attempt)
             if attempt.waits.marks:
                 report_unused_marks(attempt)
                 report_unused_signals(attempt)

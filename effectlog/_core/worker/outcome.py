@@ -509,6 +509,21 @@ def report_left_behind(attempt: Attempt) -> None:
         )
 
 
+def report_caught_doubts(attempt: Attempt) -> None:
+    """Warn if the run is about to succeed with a doubt, to which no later attempt will apply its policy."""
+    caught = [effect for effect in attempt.journal.values() if effect.unsettled and effect.error is not None]
+    if not caught or doubts_that_hold(attempt.journal.values(), asked=False):
+        return
+    if attempt.runtime.is_first("caught doubt", attempt.task.name):
+        warn(
+            f"run {attempt.run_id} of task {attempt.task.name} returned while effect {caught[0].key!r} is in "
+            f"doubt after an error, so it is not tried again; 'effectlog doubts{store_flag(attempt.store_name)}' "
+            "lists such effects. Catch the error outside the task, or declare it in final= or not_applied=",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
 def report_unused_marks(attempt: Attempt) -> None:
     """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
     left = [f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT)]

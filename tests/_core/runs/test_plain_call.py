@@ -366,6 +366,7 @@ def test_the_tasks_own_error_is_caught_as_before_and_a_repeat_says_that_it_is_on
         assert isinstance(error, RunFailed)
         assert (error.code, error.amount, str(error)) == ("no_funds", 5, "declined: no_funds")
         assert ("is a replay" in "".join(error.__notes__)) == is_repeat
+        assert ("A new key would send every request again" in error.__notes__[-1]) == is_repeat
     assert SENT == ["A"]
     for as_today in (lambda: refuses.once("A", "A"), lambda: opened.sync.run(refuses, "A")):
         with pytest.raises(RunFailed) as plain:
