@@ -19,27 +19,38 @@ if TYPE_CHECKING:
 
 # The sidebar. A page of docs/ that is missing here fails the build.
 NAVIGATION = {
-    "Begin here": "quickstart when_to_use",
-    "Guide": "start waiting operate reference",
-    "In depth": "doubt reconcile testing limits",
-    "Frameworks": "existing_code django idempotency_key keep_your_queue agents cron",
-    "Running it": "deployment upgrading purge postgresql web_page personal_data",
-    "Look up": "api figures changelog",
+    "Begin here": "start quickstart existing_code examples when_to_use",
+    "Write tasks": (
+        "runs keys retries once undo approvals waiting schedules child_runs concurrent_calls transactions "
+        "values"
+    ),
+    "Make them safe": "doubt errors resolve reconcile testing limits",
+    "Use it with": "django idempotency_key flask keep_your_queue agents cron",
+    "Operate": (
+        "workers command_line web_page priorities rate_limits telemetry deployment code_changes upgrading"
+    ),
+    "Keep the data": "postgresql backups purge personal_data",
+    "Look up": "api glossary figures changelog",
     "Contributors": "architecture store contributing",
 }
 
 project = html_title = "effectlog"
 root_doc = "README"
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinx_copybutton"]
 source_suffix = {".md": "markdown", ".py": "listing", ".txt": "listing"}
 include_patterns = ["README.md", "docs/*.md"]
 exclude_patterns = [".*", "build"]  # Sphinx would otherwise walk through .venv.
+myst_enable_extensions = ["alert"]  # "> [!WARNING]", which Git hosts render too.
 myst_heading_anchors = 6
 suppress_warnings = ["myst.header"]  # A page may skip a heading level, as on GitHub.
 smartquotes = False  # They would turn the two hyphens of an option into a dash.
 highlight_language = "text"
 
 html_theme = "furo"
+html_theme_options = {
+    f"{scheme}_css_variables": {f"color-brand-{use}": colour for use in ("primary", "content", "visited")}
+    for scheme, colour in {"light": "#0b6b5d", "dark": "#5fd0bd"}.items()
+}
 html_static_path = html_css_files = ["site.css"]
 html_copy_source = False
 html_show_copyright = False

@@ -120,7 +120,7 @@ def test_a_run_killed_yesterday_is_reported_today_and_ends_with_its_own_customer
     assert machine.mails(machine.yesterday) == ["ann", "bob"]
     assert machine.mails(machine.today) == ["ann", "dee"]
 
-    status, output = machine.shell(RESOLVE, machine.today)
+    status, output = machine.shell(RESOLVE.replace("$(date +%F)", machine.yesterday), machine.today)
     assert status == 0, output
     assert finish(machine.cron(machine.today)) == QUIET
     assert machine.mails(machine.yesterday) == ["ann", "bob", "cy"]

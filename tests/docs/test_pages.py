@@ -6,6 +6,7 @@ from __future__ import annotations
 import json
 import re
 import runpy
+import shlex
 import signal
 import socket
 import subprocess
@@ -101,6 +102,48 @@ def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None
     assert (second.returncode, second.stdout) == (0, "")
 
 
+def prose(page: Path) -> str:
+    return " ".join(re.sub(r"^```.*?^```", "", TEXTS[page], flags=re.DOTALL | re.MULTILINE).split())
+
+
+def test_the_manual_stays_short() -> None:
+    assert sum(len(prose(page).split()) for page in [README, *PAGES] if page.name != "api.md") <= 26_000
+
+
+def test_no_page_names_a_commit() -> None:
+    assert [found for page in PAPERS for found in re.findall(r"\b[0-9a-f]{7}\b", prose(page))] == []
+
+
+START = ROOT / "docs" / "start.md"
+
+
+def test_the_first_page_teaches_six_words_and_needs_no_others() -> None:
+    headings = re.findall(r"^## (.*)", TEXTS[START], re.MULTILINE)
+    assert headings == ["Task", "Effect", "Run", "Key", "Doubt", "Policy"]
+    assert re.findall(r"\b(?:attempt|journal|lease|worker|replay|destination|contract)", prose(START)) == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("killed_before", "answer"),
+    [('return f"paid by', None), ('return f"ch_', "--applied"), ('print("charging"', "--not-applied")],
+)
+def test_the_first_script_charges_once_wherever_it_is_killed(
+    killed_before: str, answer: str | None, tmp_path: Path
+) -> None:
+    ((_, code),) = snippets(TEXTS[START])
+    kill = "import os, sys; sys.stdout.flush(); os.kill(os.getpid(), 9); "
+    starts = [run_snippet(code.replace(killed_before, kill + killed_before), tmp_path)]
+    assert starts[0].returncode == -signal.SIGKILL
+    if answer:
+        starts.append(run_snippet(code, tmp_path))
+        assert "RunHeld" in starts[-1].stderr
+        (command,) = re.findall(rf"^effectlog (resolve .* {answer} .*)", TEXTS[START], re.MULTILINE)
+        assert Terminal(tmp_path, str(tmp_path / "shop.db"))(*shlex.split(command)).code == 0
+    starts.append(run_snippet(code, tmp_path))
+    assert "".join(start.stdout for start in starts) == "charging 1999\npaid by ch_A-42\n"
+
+
 def test_the_headline_figures_are_those_of_the_figures_page() -> None:
     rows = re.findall(
         r"^\| \*\*effectlog [^|]*\| ([\d,]+) \|[^|]*\|[^|]*\| ([\d.]+) ",
@@ -134,7 +177,7 @@ def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:
     ]
 
 
-# A run that waits under the old version of a task ends under the recipe of the page on upgrading.
+# A run that waits under the old version of a task ends under the recipe of the page on code changes.
 
 OLD_VERSION = """
 from effectlog import EffectLog, blocking, durable_task
@@ -163,7 +206,7 @@ with EffectLog("shop.db") as log, log.sync.worker():
 
 @pytest.mark.slow
 def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None:
-    ((_, recipe),) = snippets(TEXTS[ROOT / "docs" / "upgrading.md"])
+    ((_, recipe),) = snippets(TEXTS[ROOT / "docs" / "code_changes.md"])
     assert run_snippet(OLD_VERSION, tmp_path).returncode == 0
     done = run_snippet(recipe + AFTER_THE_DEPLOY, tmp_path)
     assert done.stdout == "['ship:A-1']\n", done.stderr
@@ -171,7 +214,7 @@ def test_a_waiting_run_gets_no_effect_of_the_new_version(tmp_path: Path) -> None
 
 # Who builds the guide's web application, kills it and starts it again, has each order once.
 
-GUIDE = TEXTS[ROOT / "docs" / "start.md"]
+GUIDE = TEXTS[ROOT / "docs" / "runs.md"]
 SOON = 30.0
 
 

@@ -59,6 +59,7 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
     done = build(ROOT, tmp_path / "site")
     assert done.returncode == 0, done.stderr
     assert broken_links(tmp_path / "site") == []
+    assert 'class="admonition warning"' in (tmp_path / "site/docs/purge.html").read_text(encoding="utf-8")
     if CHROMIUM is None:
         pytest.skip("no Chromium here")
 
@@ -67,7 +68,7 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
     complaints: list[str] = []
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=CHROMIUM, args=QUIET)
-        page = await browser.new_page()
+        page = await browser.new_page(permissions=["clipboard-read", "clipboard-write"])
         await page.route(lambda url: not url.startswith(address), lambda route: route.abort())
         page.on("request", lambda request: requests.append(request.url))
         page.on("response", lambda response: response.ok or complaints.append(response.url))
@@ -75,6 +76,9 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
 
         await page.goto(site)
         await expect(page.locator("h1")).to_contain_text("effectlog")
+        await expect(page.locator("article img[src$='timeline.svg']")).to_be_in_viewport(ratio=1)
+        await page.locator(".copybtn").first.click()
+        assert "@durable_task" in await page.evaluate("navigator.clipboard.readText()")
         sidebar = await page.locator(".sidebar-tree a").evaluate_all("links => links.map(a => a.href)")
         assert sorted(sidebar) == [site + name for name in PAGES]
         for url in sidebar:
@@ -86,7 +90,7 @@ async def test_the_site_builds_and_is_searched_without_other_hosts(tmp_path: Pat
         await page.wait_for_load_state()  # `expect` waits only five seconds.
         await expect(page.locator("h1")).to_contain_text("API reference")
 
-        await page.goto(f"{site}docs/reference.html")
+        await page.goto(f"{site}docs/examples.html")
         await page.get_by_role("link", name="web_shop.py").first.click()
         await page.wait_for_load_state()
         await expect(page.locator("article pre")).to_contain_text("@durable_task")

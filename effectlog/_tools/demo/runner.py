@@ -118,13 +118,13 @@ async def play_all(*, quiet: bool) -> list[Outcome]:
     async with _set_up() as setup:
         if not quiet:
             _print_opening(setup.url)
-        for number, part in enumerate(PARTS, 1):
+        for number, part in enumerate(reversed(PARTS), 1):  # The duplicate comes last, as the contrast.
             outcomes.append(await _play(part, setup))
             if not quiet:
                 _print_outcome(number, outcomes[-1])
     if not quiet:
         verdict(outcomes, time.monotonic() - began)
-    return outcomes
+    return outcomes[::-1]  # Programs read --json in the order of PARTS.
 
 
 @contextlib.asynccontextmanager
@@ -337,7 +337,7 @@ def _monotonic(wall: datetime) -> float:
 
 def _print_opening(url: str) -> None:
     """Print the introduction, before any worker is killed."""
-    click.secho("A worker charges a card and dies before it can record the charge.", bold=True)
+    click.secho("A worker charges a card and is killed. Another takes over.", bold=True)
     click.echo(f"Destination: {url}, with its own file. Workers A and B: one store, lease 30 s.")
 
 

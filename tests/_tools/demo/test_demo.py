@@ -55,7 +55,7 @@ def test_attempts_requests_and_effects_are_as_promised(tmp_path):
     out, err = demo.communicate(timeout=50)
     assert (demo.returncode, err) == (0, ""), out
     counts = re.findall(r"attempts (\d) · requests (\d) · accepted effects (\d)", out)
-    assert counts == [("2", "2", "2"), ("2", "2", "1"), ("2", "1", "1")]
+    assert counts == [("2", "1", "1"), ("2", "2", "1"), ("2", "2", "2")]
     assert out.count("sends the charge again") == 2
     assert out.count("SIGKILL") == 3
     assert out.count("a duplicate") == 1

@@ -115,7 +115,7 @@ ROWS = {
 OTHERS = {
     "a result's class": ("Receipt", "Slip", "no class 'shop:Receipt'"),
     "a schedule": ('@durable_task(every="0 0 1 1 *")', "", "tidy, which has a schedule"),
-    "keys": ("def keyed", "def other", "keyed, which has idempotency keys"),
+    "keys": ("def keyed", "def other", "keyed, which has run keys"),
     "nothing to lose": ("def unkeyed", "def other", ""),
     "an alias": ("@durable_task\ndef sell", "@durable_task(aliases='shop.sell')\ndef vend", ""),
 }
@@ -134,7 +134,7 @@ def shop_store(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 def test_the_table_of_changes_says_what_the_check_finds() -> None:
-    page = (ROOT / "docs" / "upgrading.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "code_changes.md").read_text(encoding="utf-8")
     table = dict(re.findall(r"^\| ([^|]+) \|[^|]+\|[^|]+\| (yes|no) \|$", page, re.MULTILINE))
     assert table == {row: "yes" if problem else "no" for row, (_, _, problem) in ROWS.items()}
 
