@@ -60,7 +60,7 @@ async def compare(store: SqlReads, retired: Collection[str], codec: Codec) -> Co
             count = sum([await store.count(one) for one in filters])
             ties = {
                 counted(count, "unfinished run"): count,
-                "idempotency keys": await store.has_keys(name),
+                "run keys": await store.has_keys(name),
                 "a subscription": name in subscribed,
                 "a schedule": name in scheduled,
             }
