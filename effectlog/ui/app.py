@@ -15,7 +15,7 @@ from starlette.staticfiles import StaticFiles
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.ui import decisions, one_run, overview, runs
 from effectlog.ui.access import EXTRA_ACTIONS, Action, Guard
-from effectlog.ui.render import page
+from effectlog.ui.render import render
 
 if TYPE_CHECKING:
     from starlette.requests import Request
@@ -85,18 +85,18 @@ async def _refused(request: Request, error: Exception) -> Response:
     if not isinstance(error, HTTPException):
         raise error
     title = _TITLES.get(error.status_code, "Not done")
-    response = page(request, "message.html", status=error.status_code, title=title, text=error.detail)
+    response = render(request, "message.html", status=error.status_code, title=title, text=error.detail)
     response.headers.update(error.headers or {})
     return response
 
 
 async def _unknown(request: Request, error: Exception) -> Response:
-    return page(request, "message.html", status=404, title="Not found", text=str(error))
+    return render(request, "message.html", status=404, title="Not found", text=str(error))
 
 
 async def _failed(request: Request, error: Exception) -> Response:
     """Render an error page that explains why an action failed without changing anything."""
-    return page(request, "message.html", status=409, title="Not done", text=str(error))
+    return render(request, "message.html", status=409, title="Not done", text=str(error))
 
 
 _TITLES = {401: "Log in", 403: "Not allowed", 404: "Not found"}

@@ -51,9 +51,10 @@ async def doubts(request: Request) -> Response:
         effect=given.get("effect") or None,
         after=given.get("after") or None,
     )
-    return page(
+    return await page(
         request,
         "doubts.html",
+        linked=[doubt.run_id for doubt in found],
         doubts=found,
         given=given,
         more=len(found) == _PAGE,
@@ -85,7 +86,7 @@ async def resolve(request: Request) -> Response:
         page, request, "resolve.html", run=record, effect=effect, doubt=doubt, who=who, example=example
     )
     if request.method != "POST":
-        return show(warning="", given={}, unlike="")
+        return await show(warning="", given={}, unlike="")
     if form is None:
         form = await fields(request, largest=WITH_A_VALUE)
     requests, typed = int(number(form, "requests")), form.get("value", "").strip()
@@ -96,9 +97,9 @@ async def resolve(request: Request) -> Response:
         await log.run_service.resolve(record.id, effect.key, decided, look=look)
     except FormError as error:
         unlike = digest(typed) if isinstance(error, _UnlikeEarlierError) else ""
-        return show(status=422, warning=f"{error} Nothing was decided.", given=form, unlike=unlike)
+        return await show(status=422, warning=f"{error} Nothing was decided.", given=form, unlike=unlike)
     except (NotInDoubt, ActionRefused, DecodingError, EncodingError) as error:
-        return show(status=409, warning=str(error), given=form, unlike="")
+        return await show(status=409, warning=str(error), given=form, unlike="")
     return redirect(request, f"/runs/{record.id}")
 
 
@@ -143,7 +144,7 @@ async def answer(request: Request) -> Response:
     who = await visitor.require_of(stored, Action.APPROVE, question.effect)
     show = partial(page, request, "answer.html", run=record, question=question, who=who)
     if request.method != "POST":
-        return show(late="")
+        return await show(late="")
     form = await fields(request)
     try:
         match form.get("answer"):
@@ -155,5 +156,5 @@ async def answer(request: Request) -> Response:
             case _:
                 raise HTTPException(422, "Choose Approve or Reject. Nothing was decided.")
     except ActionRefused as error:
-        return show(status=409, late=str(error))
+        return await show(status=409, late=str(error))
     return redirect(request, f"/runs/{record.id}")

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from effectlog._base.error_info import is_final
-from effectlog._base.model import MarkKind, RunState
-from effectlog._base.printable import ONLY_REPLAYED, ago, effect_state, listed, totals
+from effectlog._base.model import MarkKind, Policy, RunState
+from effectlog._base.printable import ago, effect_state, listed, totals
 from effectlog._core.features.children.tree import above, below
 from effectlog._core.features.undo.request import progress_of
 from effectlog._tools.doctor.run_notes import notes_about, wait_of
+from effectlog.clock import utc
 from effectlog.ui.access import Action, Visitor
+from effectlog.ui.overview import why_no_retry
 from effectlog.ui.render import page
+from effectlog.ui.timeline import Timeline
+from effectlog.ui.words import plain
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Collection, Mapping, Sequence
 
     from starlette.requests import Request
     from starlette.responses import Response
 
-    from effectlog._base.model import AttemptRecord, RunRecord
+    from effectlog._base.model import RunRecord
     from effectlog._core.runs.service import RunService
     from effectlog.log import EffectLog
     from effectlog.store.rows import StoredSummary
@@ -38,31 +40,37 @@ async def one_run(request: Request) -> Response:
     await visitor.require_of(stored, Action.LOOK, stored.row.task)
     run = await log.run_service.record_of(stored)
     given = request.query_params
-    outcomes = [attempt.outcome or "under way" for attempt in run.attempts]
-    answers = ["open" if question.open else question.answer or "void" for question in run.questions]
+    outcomes = [plain(attempt.outcome or "under way") for attempt in run.attempts]
+    answers = ["open" if question.open else question.answer or "withdrawn" for question in run.questions]
     effects = _excerpt(
         "effect", run.effects, list(map(effect_state, run.effects)), ["in doubt", "started"], given
     )
     questions = _excerpt("question", run.questions, answers, ["open"], given)
-    return page(
+    manual = {row.key for row in stored.effects if run.state.settled or row.policy is Policy.HOLD}
+    to_decide = [effect for effect in run.effects if effect.in_doubt and effect.key in manual][:_NAMED]
+    to_answer = [question for question in run.questions if question.open][:_NAMED]
+    return await page(
         request,
         "run.html",
         run=run,
         attempts=_excerpt("attempt", run.attempts, outcomes, ["under way"], given),
         effects=effects,
         questions=questions,
-        marks=_excerpt("mark", run.marks, [mark.kind for mark in run.marks], [], given),
-        timeline=_timeline(run, datetime.now(UTC)),
+        marks=_excerpt("mark", run.marks, [plain(mark.kind) for mark in run.marks], [], given),
+        timeline=Timeline(run, utc(log.run_service.engine.store.clock.wall())) if run.attempts else None,
+        linked=[run.parent_id],
+        to_decide=to_decide,
+        to_answer=to_answer,
         waits=await _why_it_waits(log.run_service, run),
         undo=await progress_of(log.run_service, stored),
-        only_replayed=ONLY_REPLAYED if run.dead_letter and is_final(run.error) else "",
+        only_replayed=why_no_retry(run.error) if run.dead_letter else "",
         relatives=await _relatives(log.run_service, run.id),
         values=await visitor.may(Action.VALUES, run.task),
         may={action.value: await visitor.may(action, run.task) for action in (Action.RETRY, Action.CANCEL)},
         may_erase=await visitor.may(Action.ERASE, run.task),
-        may_approve=await visitor.may_each(Action.APPROVE, [q.effect for q in questions.rows]),
+        may_approve=await visitor.may_each(Action.APPROVE, [q.effect for q in (*to_answer, *questions.rows)]),
         may_resolve=await visitor.may_each(
-            Action.RESOLVE, [effect.name for effect in effects.rows if effect.in_doubt]
+            Action.RESOLVE, [effect.name for effect in (*to_decide, *effects.rows) if effect.in_doubt]
         ),
     )
 
@@ -145,100 +153,3 @@ def _excerpt(
     opened = [row for row, each in found if each in still_open][:_MOST_OPEN]
     last = [row for row, each in found[-_LAST:] if each not in still_open]
     return _Excerpt(name, [*opened, *last], text)
-
-
-# --- The timeline -------------------------------------------------------------------------------------------
-
-_NARROWEST = 0.6
-"""The minimum width that keeps a bar visible, as a percentage of the axis."""
-
-
-class _Bar(NamedTuple):
-    """The time span of an attempt or effect. ``left`` and ``width`` are percentages of the axis."""
-
-    left: float
-    width: float
-    kind: str
-    title: str
-
-
-class _Lane(NamedTuple):
-    """One worker's attempts, and the effects whose last request that worker made."""
-
-    worker: str
-    attempts: tuple[_Bar, ...]
-    effects: tuple[_Bar, ...]
-
-
-class _Timeline(NamedTuple):
-    """A run's time axis, with lanes ordered by when each worker first claimed the run."""
-
-    start: datetime
-    end: datetime
-    lanes: tuple[_Lane, ...]
-
-
-def _timeline(run: RunRecord, now: datetime) -> _Timeline | None:
-    """Return the run's timeline, or None if the run has no attempts yet."""
-    if not run.attempts:
-        return None
-    start = run.attempts[0].started_at
-    end = max([_end(attempt, now) for attempt in run.attempts])
-    axis = _Axis(start, end)
-    workers = dict.fromkeys(attempt.worker for attempt in run.attempts)
-    lanes = tuple(_Lane(worker, *_bars(axis, run, worker, now)) for worker in workers)
-    return _Timeline(start, end, lanes)
-
-
-def _end(attempt: AttemptRecord, now: datetime) -> datetime:
-    return attempt.ended_at or max(now, attempt.started_at)
-
-
-class _Axis(NamedTuple):
-    start: datetime
-    end: datetime
-
-    def bar(self, since: datetime, until: datetime, kind: str, title: str) -> _Bar:
-        length = max((self.end - self.start).total_seconds(), 0.001)
-        left = min(max((since - self.start).total_seconds() / length * 100, 0.0), 100 - _NARROWEST)
-        width = max((until - since).total_seconds() / length * 100, _NARROWEST)
-        return _Bar(round(left, 2), round(min(width, 100 - left), 2), kind, title)
-
-
-def _bars(axis: _Axis, run: RunRecord, worker: str, now: datetime) -> Iterator[tuple[_Bar, ...]]:
-    attempts = [attempt for attempt in run.attempts if attempt.worker == worker]
-    yield _merge_overlapping(
-        axis.bar(
-            attempt.started_at,
-            _end(attempt, now),
-            attempt.outcome or "running",
-            f"attempt {attempt.number}: {attempt.outcome or 'under way'}",
-        )
-        for attempt in attempts
-    )
-    numbers = {attempt.number: attempt for attempt in attempts}
-    yield _merge_overlapping(
-        axis.bar(
-            effect.started_at,
-            effect.finished_at or _end(numbers[effect.attempt], now),
-            "in-doubt" if effect.in_doubt else effect.state,
-            f"{effect.key}: {effect_state(effect)}, {effect.requests} request{'' if effect.requests == 1 else 's'}",
-        )
-        for effect in run.effects
-        if effect.attempt in numbers
-    )
-
-
-def _merge_overlapping(bars: Iterable[_Bar]) -> tuple[_Bar, ...]:
-    """Merge bars that would be drawn on top of each other, because a run may have thousands."""
-    places: dict[tuple[str, int, int], list[_Bar]] = {}
-    for bar in bars:
-        place = bar.kind, round(bar.left / _NARROWEST), round(bar.width / _NARROWEST)
-        places.setdefault(place, []).append(bar)
-    return tuple(alike[0] if len(alike) == 1 else _joined(alike) for alike in places.values())
-
-
-def _joined(bars: list[_Bar]) -> _Bar:
-    left, right = min(bar.left for bar in bars), max(bar.left + bar.width for bar in bars)
-    first = bars[0]
-    return _Bar(left, round(right - left, 2), first.kind, f"{first.title}, and {len(bars) - 1:,} more")

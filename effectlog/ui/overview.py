@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 
-from effectlog._base.error_info import is_final
-from effectlog._base.model import RunState, error_path
+from effectlog._base.error_info import is_final, type_name
+from effectlog._base.model import ErrorInfo, RunState, error_path
 from effectlog._core.runs.records import folded
 from effectlog._core.worker.report import worker_of
 from effectlog._tools.doctor.examination import (
@@ -21,6 +21,7 @@ from effectlog._tools.doctor.examination import (
     workers_of,
 )
 from effectlog.clock import utc
+from effectlog.errors import EffectRejected
 from effectlog.store.protocol import FailureRow, RunFilter
 from effectlog.ui.access import Action, Visitor, digest, fields
 from effectlog.ui.render import page, redirect
@@ -54,9 +55,10 @@ async def needs_you(request: Request) -> Response:
         _states(log.run_service),
     )
     doubts = [doubt for doubt in open_doubts if doubt.next_look is None]
-    return page(
+    return await page(
         request,
         "needs_you.html",
+        linked=[*(one.run_id for one in questions), *(one.run_id for one in doubts[:_DOUBTS])],
         questions=questions,
         more_questions=len(questions) == _QUESTIONS,
         may_approve=await visitor.may_each(Action.APPROVE, [question.effect for question in questions]),
@@ -65,7 +67,7 @@ async def needs_you(request: Request) -> Response:
         more_doubts=len(doubts) > _DOUBTS or len(open_doubts) == 4 * _DOUBTS,
         answering=len(open_doubts) - len(doubts),
         causes=dead[:_CAUSES],
-        permanent={cause.id for cause in dead[:_CAUSES] if await _is_permanent(log.run_service, cause)},
+        permanent={cause.id for cause in dead[:_CAUSES] if await is_permanent(log.run_service, cause)},
         more_causes=len(dead) - _CAUSES,
         unserved=unserved,
         paused=await pauses(log.run_service),
@@ -82,7 +84,9 @@ async def workers(request: Request) -> Response:
     await Visitor(request).require(Action.LOOK)
     log: EffectLog = request.app.state.log
     found = await workers_of(log.run_service)
-    return page(request, "workers.html", workers=found, unserved=await _unserved_warnings(log.run_service))
+    return await page(
+        request, "workers.html", workers=found, unserved=await _unserved_warnings(log.run_service)
+    )
 
 
 async def limits(request: Request) -> Response:
@@ -92,7 +96,7 @@ async def limits(request: Request) -> Response:
     log: EffectLog = request.app.state.log
     found = await log.list_limits(unused=True)
     may_pause = await visitor.may_each(Action.PAUSE_DESTINATION, [limit.name for limit in found])
-    return page(request, "limits.html", limits=found, may_pause=may_pause)
+    return await page(request, "limits.html", limits=found, may_pause=may_pause)
 
 
 async def switch_destination(request: Request) -> Response:
@@ -106,7 +110,7 @@ async def switch_destination(request: Request) -> Response:
     who = await visitor.require(Action.PAUSE_DESTINATION, limit.name)
     seen = digest(limit.paused_by or "")
     if request.method != "POST":
-        return page(request, "act_on_limit.html", act=act, limit=limit, seen=seen)
+        return await page(request, "act_on_limit.html", act=act, limit=limit, seen=seen)
     if (await fields(request)).get("seen") != seen:
         change = f"paused by {limit.paused_by}" if limit.paused_by else "resumed"
         raise HTTPException(409, f"{limit.name} was {change} since you looked. Nothing was done.")
@@ -122,7 +126,8 @@ async def schedules(request: Request) -> Response:
     log: EffectLog = request.app.state.log
     found = await log.list_schedules()
     may_pause = await visitor.may_each(Action.PAUSE, [schedule.task for schedule in found])
-    return page(request, "schedules.html", schedules=found, may_pause=may_pause)
+    linked = [schedule.last_run for schedule in found]
+    return await page(request, "schedules.html", linked=linked, schedules=found, may_pause=may_pause)
 
 
 async def switch(request: Request, act: str) -> Response:
@@ -134,7 +139,7 @@ async def switch(request: Request, act: str) -> Response:
     if schedule is None:
         raise HTTPException(404, f"No schedule exists for task {task!r}.")
     if request.method != "POST":
-        return page(request, "act_on_schedule.html", act=act, schedule=schedule)
+        return await page(request, "act_on_schedule.html", act=act, schedule=schedule)
     await (log.pause(task) if act == "pause" else log.resume(task))
     return redirect(request, "/schedules")
 
@@ -197,6 +202,10 @@ class Cause(NamedTuple):
         return self.rows[0].error_message or ""
 
     @property
+    def example(self) -> ErrorInfo:
+        return ErrorInfo(self.error, self.message)
+
+    @property
     def tasks(self) -> list[str]:
         return sorted({row.task for row in self.rows})
 
@@ -212,10 +221,17 @@ async def _causes(log: RunService) -> list[Cause]:
     return await asyncio.to_thread(_by_cause, await log.engine.read(log.engine.reads.failures(MOST)))
 
 
-async def _is_permanent(log: RunService, cause: Cause) -> bool:
-    """Whether the cause is an effect's ``final=`` error, judged by its newest run."""
+async def is_permanent(log: RunService, cause: Cause) -> bool:
+    """Whether a retry would only repeat the cause, judged by its newest run."""
     newest = await log.engine.read(log.engine.store.summary(cause.rows[0].id))
-    return newest is not None and is_final(newest.row.error)
+    return newest is not None and bool(why_no_retry(newest.row.error))
+
+
+def why_no_retry(error: ErrorInfo | None) -> str:
+    """Explain why a retry would end with this error again, or return "" if it could help."""
+    if error is not None and error.type == type_name(EffectRejected):
+        return "an effect was not approved. To send it anyway, start a new run"
+    return "an effect has failed permanently. Start a new run, with another key" if is_final(error) else ""
 
 
 def _by_cause(failures: Iterable[FailureRow]) -> list[Cause]:

@@ -3,30 +3,40 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
+from starlette.exceptions import HTTPException
 from starlette.responses import HTMLResponse, RedirectResponse
 
+from effectlog._base.model import RunState
 from effectlog._base.printable import (
     ago,
     counted,
     effect_state,
-    error_text,
     listed,
     moment,
     pace,
     printable,
-    span,
 )
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
-from effectlog.ui.access import digest
+from effectlog.errors import EffectLogError
+from effectlog.store.protocol import RunFilter
+from effectlog.ui import words
+from effectlog.ui.access import Action, Visitor, digest
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from starlette.requests import Request
+
+    from effectlog.log import EffectLog
+
+_MOST_NEEDY = 99
 
 
 def _stored(text: object) -> Markup:
@@ -54,24 +64,53 @@ _PAGES = Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_PAGES.globals["operation_id"] = operation_id
+_PAGES.globals |= {"operation_id": operation_id, "store": "", "needy": ""}
 _PAGES.filters |= {
     "stored": _stored,
     "printable": printable,
     "when": _when,
     "moment": moment,
     "pace": pace,
-    "span": span,
+    "duration": words.duration,
     "value": _value,
     "digest": digest,
     "effect_state": effect_state,
-    "error_text": error_text,
+    "error_text": words.error_text,
+    "plain": words.plain,
+    "name": lambda path: _stored(words.name(path)),
     "counted": counted,
     "listed": listed,
 }
 
 
-def page(request: Request, template: str, *, status: int = 200, **shown: Any) -> HTMLResponse:
+async def page(
+    request: Request, template: str, *, linked: Iterable[str | None] = (), **shown: Any
+) -> HTMLResponse:
+    """Render a page. A visitor who may view all runs also sees the store and the keys of ``linked`` runs."""
+    log: EffectLog = request.app.state.log
+    engine, keys = log.run_service.engine, {}
+    with suppress(HTTPException, EffectLogError):  # The page may report an action that is already done.
+        if await Visitor(request).may(Action.LOOK):
+            shown["store"] = words.store_name(engine.store.name)
+            for run_id in set(filter(None, linked)):
+                if run := await engine.read(engine.store.summary(run_id)):
+                    keys[run_id] = run.idempotency_key
+            needy = await _needy(log)
+            shown["needy"] = f"{_MOST_NEEDY}+" if needy > _MOST_NEEDY else needy
+    return render(request, template, run_keys=keys, **shown)
+
+
+async def _needy(log: EffectLog) -> int:
+    """Count the runs that are held, have failed or have a doubt to decide, with bounded reads."""
+    service, states, limit = log.run_service, (RunState.HELD, RunState.FAILED), _MOST_NEEDY + 1
+    count = sum([await service.count(RunFilter(state, limit=limit)) for state in states])
+    if count < limit and "unsettled" in service.engine.reads.native:
+        doubts = await log.list_doubts(limit=2 * limit)
+        count += len({one.run_id for one in doubts if one.next_look is None and one.state not in states})
+    return count
+
+
+def render(request: Request, template: str, *, status: int = 200, **shown: Any) -> HTMLResponse:
     """Render a template. The template variable ``base`` is the path at which the application is mounted."""
     html = _PAGES.get_template(template).render(
         base=request.scope.get("root_path", ""), path=request.url.path, now=datetime.now(UTC), **shown

@@ -30,8 +30,9 @@ from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.errors import ActionRefused, NotInDoubt
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
-from effectlog.ui.overview import MOST, cause_of, count
+from effectlog.ui.overview import MOST, cause_of, count, is_permanent
 from effectlog.ui.render import page, redirect
+from effectlog.ui.words import error_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -64,12 +65,13 @@ async def runs(request: Request) -> Response:
         found = await selected.find(service, query)
     notes = await notes_about(service, found.runs, lambda run_id: run_id[-8:])
     dead = [run.row.task for run in found.runs if run.row.state is RunState.FAILED]
-    return page(
+    return await page(
         request,
         "runs.html",
-        runs=[(run_summary(run), notes.about(run)) for run in found.runs],
+        runs=[(run_summary(run), notes.about(run, error_text)) for run in found.runs],
         filters=selected.link,
         cause=selected.cause,
+        permanent=selected.cause and await is_permanent(service, selected.cause),
         wanted=wanted,
         before=found.before,
         all_states=list(RunState),
@@ -111,7 +113,7 @@ async def one(request: Request, action: Action) -> Response:
     since = await aftermath_of(log, [record.id]) if action is Action.RETRY else None
     show = partial(page, request, "act_on_run.html", action=action.value, run=record, seen=seen, since=since)
     if request.method != "POST":
-        return show(sure=digest(since or ""))
+        return await show(sure=digest(since or ""))
     form = await fields(request)
     if form.get("seen") != seen:
         raise HTTPException(
@@ -120,7 +122,7 @@ async def one(request: Request, action: Action) -> Response:
             "attempts. Nothing was done.",
         )
     if since is not None and not agreed(form, since):
-        return show(status=409, sure=digest(since))
+        return await show(status=409, sure=digest(since))
     if action is Action.RETRY:
         await log.retry(record.id)
     else:
@@ -139,12 +141,22 @@ async def erase_run(request: Request) -> Response:
     for task in sorted({plan.runs[run_id].task for run_id in preview.erased} - {stored.row.task}):
         await visitor.require(Action.ERASE, task)
     seen = digest(*(f"{run_id} {plan.runs[run_id]}" for run_id in preview.erased))
-    show = partial(page, request, "erase.html", run=stored.row, found=plan.runs, seen=seen, most=2 * _PAGE)
+    kept = [*preview.skipped, *preview.left][: 2 * _PAGE]
+    show = partial(
+        page,
+        request,
+        "erase.html",
+        run=stored.row,
+        key=stored.idempotency_key,
+        found=plan.runs,
+        seen=seen,
+        most=2 * _PAGE,
+    )
     if request.method != "POST":
-        return show(outcome=preview, done=False)
+        return await show(linked=kept, outcome=preview, done=False)
     if (await fields(request)).get("seen") != seen:
         raise HTTPException(409, "The runs have changed since you looked. Nothing was done. Reload the form.")
-    return show(outcome=await erase(log, plan), done=True)
+    return await show(linked=kept, outcome=await erase(log, plan), done=True)
 
 
 async def many(request: Request) -> Response:
@@ -170,13 +182,15 @@ async def many(request: Request) -> Response:
     }
     if request.method != "POST":
         now = log.engine.store.clock.wall()
-        return page(
+        return await page(
             request, "act_on_many.html", found=await selected.count(log, query), counted_at=now, **shown
         )
     if form is None:
         form = await fields(request)
     done = await _act_on_chunk(log, action, form, await selected.find(log, _next_chunk(query, form)))
-    return page(request, "acted_on_many.html", sure=form.get("sure"), **shown, **done)
+    return await page(
+        request, "acted_on_many.html", linked=[done["one"]], sure=form.get("sure"), **shown, **done
+    )
 
 
 def _next_chunk(query: RunFilter, form: Mapping[str, str]) -> RunFilter:

@@ -11,6 +11,7 @@ import sys
 from datetime import datetime  # noqa: TC003 - the codec reads it
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import uvicorn
 from PIL import Image  # matplotlib brings it.
@@ -76,8 +77,12 @@ SEEN: set[str] = set()
 
 async def play(log: EffectLog) -> str:
     """Fill the log; return the run whose page is shown."""
-    await log.enqueue(open_orders, ["A-1040", "A-1041", "A-1042", "A-1043"])
-    await log.enqueue(refund, "DE89 3704 0044 0532 0130 00", 24900)
+    await log.enqueue(
+        open_orders.with_options(idempotency_key="batch:monday"), ["A-1040", "A-1041", "A-1042", "A-1043"]
+    )
+    await log.enqueue(
+        refund.with_options(idempotency_key="refund:A-0977"), "DE89 3704 0044 0532 0130 00", 24900
+    )
     for number in range(7):
         await log.enqueue(ship, f"B-{number}")
     async with log.worker(name="packer-1"):
@@ -91,7 +96,8 @@ async def play(log: EffectLog) -> str:
 
 async def main() -> None:
     """Play, then look."""
-    with TemporaryDirectory() as folder:
+    steady_name = patch("effectlog.ui.words.store_name", return_value="sqlite:////srv/shop/orders.db")
+    with TemporaryDirectory() as folder, steady_name:
         async with EffectLog(f"{folder}/shop.db") as log:
             run_id = await play(log)
             config = uvicorn.Config(asgi(log, lambda *_: "ann"), port=0, log_level="error", lifespan="off")

@@ -39,7 +39,7 @@ async def test_hostile_text_stays_text(log: EffectLog, site: str, visit: Visit) 
     paths = ["", "runs", "doubts", "workers", *(f"runs/{run.id}" for run in runs), f"runs/{runs[1].id}/retry"]
     for path in paths:
         page = await visit(site + path)
-        assert "taken" not in await page.title()
+        assert (await page.title()).endswith(" · effectlog"), "the script has replaced the title"
         text = await page.inner_text("main")
         assert "\u202e" not in text
         assert text.count("gnp.exe") == text.count("{{7*7}}"), "a template has evaluated it"

@@ -183,7 +183,7 @@ async def test_an_order_is_found_by_its_key_with_what_happened_to_it(
     shown = await page.inner_text("main")
     assert "waits for a decision" in shown
     assert f"{charge.__name__}:D-7" in shown
-    assert await page.get_by_role("img", name="1 attempt on packer").count() == 1
+    assert "held, on packer" in await page.inner_text(".timeline")
     (effect,) = (await run.record()).effects
     await page.get_by_role("searchbox").fill(effect.operation_id)  # What the bank's statement shows.
     await page.get_by_role("button", name="Find").click()
@@ -204,11 +204,11 @@ async def test_a_run_leads_to_what_made_it_and_to_what_it_made(
     (child, _) = await log.list_runs(task="page.greet")
     page = await visit(f"{site}runs/{root.id}")
     tree = page.get_by_role("region", name="Parent and child runs")
-    lines = ["This run page.greet_all", f"{child.id[-8:]} page.greet"]
+    lines = ["This run page.greet_all", f"{child.idempotency_key} page.greet"]
     shown = await tree.get_by_role("listitem").all_inner_texts()
     assert len(shown) == 3
     assert all(any(one.startswith(line) for one in shown) for line in lines), shown
-    await tree.get_by_role("link", name=child.id[-8:]).click()
+    await tree.get_by_role("link", name=child.idempotency_key).click()
     shown = await tree.get_by_role("listitem").all_inner_texts()
     assert [one.split()[-2] for one in shown] == ["page.greet_all", "page.greet"]
 

@@ -16,7 +16,7 @@ from effectlog.clock import utc
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-    from effectlog._base.model import LimitRecord, RunRecord, Waiting
+    from effectlog._base.model import ErrorInfo, LimitRecord, RunRecord, Waiting
     from effectlog._core.runs.service import RunService
     from effectlog._tools.doctor.examination import SlotUsage
     from effectlog.store.rows import StoredSummary
@@ -76,8 +76,8 @@ class Notes:
     """The wall-clock time at which this data was read."""
     short: Callable[[str], str]
 
-    def about(self, run: StoredSummary) -> str:
-        """Return the status note for a run."""
+    def about(self, run: StoredSummary, worded: Callable[[ErrorInfo | None], str] = error_text) -> str:
+        """Return the status note for a run. ``worded`` formats its error."""
         owner_gone = run.row.id in self.gone
         if in_doubt := doubts(run, owner_gone=owner_gone):
             at_work = run.row.state is RunState.RUNNING and not owner_gone
@@ -85,7 +85,7 @@ class Notes:
         if run.row.state is RunState.RUNNING:
             return "lost its owner; waits for a worker" if owner_gone else _running(run)
         summary = run_summary(run)
-        error = error_text(summary.error)
+        error = worded(summary.error)
         if run.row.state is RunState.PENDING:
             if summary.error is not None and summary.error.type == UNREADABLE_HERE:
                 return f"given back: {summary.error.message}"

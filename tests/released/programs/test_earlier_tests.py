@@ -87,6 +87,8 @@ REWORDED = {
     " are: billing": " tasks: billing",
     "'~' stands for nothing here": "'~' is not expanded automatically",
     "What made it, and what it made": "Parent and child runs",
+    "{child.id[-8:]} page.greet": "{child.idempotency_key} page.greet",
+    "name=child.id[-8:]": "name=child.idempotency_key",
     'as in shop_app:"': 'as in shop_app,"',
     "is no EffectLog": "is not an EffectLog",
     "its answer, as JSON": "its result, as JSON",

@@ -1,0 +1,68 @@
+"""Rewords effectlog's stored terms for operators. The store and JSON output keep the originals."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from effectlog._base.model import ErrorInfo
+
+_TERMS = {
+    "timed_out": "timed out",
+    "expired": "worker lost",
+    "released": "handed back",
+    "waited": "began a wait",
+    "over": "deadline passed",
+    "doubt": "look-ups began",
+    "void": "question withdrawn",
+    "result": "outcome of another run",
+}
+"""Outcomes of attempts and kinds of marks."""
+_PHRASES = {
+    "no contract says that the destination checks that id": "the destination may carry it out twice",
+    "is a second effect": "is carried out again",
+    "the destination deduplicates by that id": "the destination recognises a repeat",
+    "may have forgotten the id": "may no longer recognise a repeat",
+    "forgets an id after responding with a 5xx": "doesn't recognise a repeat after a server error",
+    "a new id is a new operation": "the destination treats it as a new request",
+    "its answer is taken over, nothing is sent": "the run uses the result that you enter",
+    "its policy is to hold": "its outcome is unknown, so a person must decide",
+    "the send horizon passed": "the time for a safe repeat ended",
+    " (send horizon passed)": "",
+    "__main__.": "",
+}
+
+
+def plain(text: str) -> str:
+    """Reword a term or a sentence that effectlog wrote. Never pass an application's own text."""
+    for phrase, better in _PHRASES.items():
+        text = text.replace(phrase, better)
+    return _TERMS.get(text, text)
+
+
+def name(path: str) -> str:
+    """Shorten the name of a task, an effect or a class by the parts that only Python needs."""
+    return re.sub(r"^__(mp_)?main__\.|<locals>\.", "", path)
+
+
+def error_text(error: ErrorInfo | None) -> str:
+    """Format an error. effectlog's own messages are complete without their type."""
+    if error is None:
+        return ""
+    if error.type.startswith("effectlog.") and error.message:
+        return plain(error.message)
+    return ": ".join(filter(None, (name(error.type), error.message)))
+
+
+def duration(seconds: float) -> str:
+    """Format a duration precisely enough to tell neighbouring ticks of an axis apart."""
+    units = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
+    size, unit = next((one for one in units if seconds >= one[0]), (0.001, "ms"))
+    return f"{float(f'{round(seconds / size, 2):.3g}'):g} {unit}"
+
+
+def store_name(address: str) -> str:
+    """Remove credentials, in case a user's own store has left them in its name."""
+    address = re.sub(r"://(?!/)(?:[^?]*|[^/?]*:[^=]*)@", "://", address)
+    return re.sub(r"(?is)(pass\w*|pwd|secret|token|key)\s*=.*", r"\1=…", address)
