@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
+from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog._base.printable import ago, counted, one_line, shell_word, span
@@ -33,7 +34,7 @@ from effectlog.cli.run_name import RunName
 from effectlog.errors import ActionRefused, EffectLogError, RunNotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable, Iterator
 
     from effectlog._base.model import RunRecord
     from effectlog._core.runs.find import RunFilters
@@ -331,6 +332,7 @@ def _apply_to_runs(
 
     async def to_matching(log: EffectLog) -> dict[str, str]:
         chosen = await _typed_filter(log.run_service, verb, filters)
+        await _confirm_shared_key(log.run_service, chosen)
         _, refused = await log.run_service.each(chosen, partial(act, log))
         if not done and not refused:
             await _explain_key(log.run_service, chosen.idempotency_key)
@@ -361,12 +363,24 @@ async def _typed_filter(
     return chosen
 
 
+async def _confirm_shared_key(log: RunService, chosen: RunFilter) -> None:
+    """Ask before ``--key`` acts on several tasks. A script isn't asked, because it may mean them all."""
+    if chosen.idempotency_key is not None:
+        found = await log.find(replace(chosen, limit=20))
+        if len({one.row.task for one in found}) > 1:
+            confirm(f"several tasks have that key, and --task selects one: {_states(found)}", "Act on all?")
+
+
+def _states(found: Iterable[StoredSummary]) -> str:
+    return "; ".join(f"run {one.row.id} of {one.row.task} is {one.row.state}" for one in found)
+
+
 async def _explain_key(log: RunService, key: str | None) -> None:
     """Explain on standard error why ``--key`` selected no run to act on."""
     if key is not None:
         found = await log.find(run_filter("runs", {"idempotency_key": key}, limit=5))
-        others = "; ".join(f"run {one.row.id} of {one.row.task} is {one.row.state}" for one in found)
-        why = others and f"the key exists, but --state or another filter leaves it out: {others}"
+        others = _states(found)
+        why = others and f"the key exists, but its state or a filter rules it out: {others}"
         echo(f"effectlog: {one_line(why or RunName('', key, None).missing())}", err=True)
 
 

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import pty
+import subprocess
+import sys
+
 import pytest
 import shop_app
 from support.page_shop import pay_out
@@ -66,6 +71,18 @@ def test_a_key_of_two_tasks_lists_both_runs_and_does_nothing(terminal, words):
     assert (done.code, done.out) == (1, "")
     assert all(text in done.err for text in (*runs, "shop_app.sell", "add --task"))
     assert terminal.inside("runs", "--json").json == before
+
+
+def test_a_terminal_lists_the_runs_of_a_shared_key_and_cancels_none_by_default(terminal):
+    runs = [enqueued(terminal), enqueued(terminal, shop_app.sell)]
+    command = [sys.executable, "-m", "effectlog", "cancel", "--key", KEY, "--store", terminal.store]
+    ours, theirs = pty.openpty()
+    with os.fdopen(ours, "r+b", 0) as screen, os.fdopen(theirs, "r+b", 0) as tty:
+        screen.write(b"\n")
+        assert subprocess.run(command, stdin=tty, stderr=tty, check=False).returncode == 1
+        listed = next(line.decode() for line in screen if b"several tasks" in line)
+    assert all(run in listed for run in runs)
+    assert {run["state"] for run in terminal.inside("runs", "--json").json} == {"pending"}
 
 
 def test_the_task_narrows_a_key_and_an_erased_key_is_refused(terminal):
