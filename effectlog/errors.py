@@ -12,14 +12,14 @@ There are two hierarchies, so that ``except Exception`` in user code cannot swal
         EncodingError               a value can't be stored; names its path and type
         DecodingError               a stored value can't be rebuilt here
           CodecUnavailable            a codec lacks a key or its service; the run is released
-        IdempotencyConflict         same idempotency key, different arguments
+        IdempotencyConflict         same run key, different arguments
         EffectConflict              same effect key, different arguments or another function
         SignalConflict              same signal, different value
         SlowDown                    raise it in an effect to pause requests to the destination
         EffectFailed                an effect failed permanently (a declared ``final`` error)
         EffectRejected              a person rejected an effect, or it was not approved in time
         RunNotFound                 no run has this id or key
-          RunPurged                   the run was deleted, and its idempotency key is kept
+          RunPurged                   the run was deleted, and its run key is kept
         NoSubscriber · NotInAttempt · NotInDoubt · ActionRefused
         RunFailed · RunCancelled · RunHeld      raised by ``Run.result()``
     BaseException
@@ -162,7 +162,7 @@ class CodecUnavailable(DecodingError):
 
 
 class IdempotencyConflict(EffectLogError):
-    """The idempotency key already belongs to a run with different arguments.
+    """The run key already belongs to a run with different arguments.
 
     Fields: ``scope``, ``idempotency_key``, ``parameters`` (the names that differ), ``run_id``. ``created``
     lists the ids of the runs that the ``enqueue_many`` call stored despite the conflict.
@@ -259,7 +259,7 @@ class ActionRefused(EffectLogError):
 
 
 class RunNotFound(EffectLogError):
-    """No run has the given id or idempotency key.
+    """No run has the given id or run key.
 
     Fields: ``run_id``, or ``task`` and ``idempotency_key`` when raised by ``find_run``.
     """
@@ -270,7 +270,7 @@ class RunNotFound(EffectLogError):
 
 
 class RunPurged(RunNotFound):
-    """The run has ended and was purged or erased. Its idempotency key is kept, so a repeat executes nothing.
+    """The run has ended and was purged or erased. Its run key is kept, so a repeat executes nothing.
 
     Fields: ``state`` (the ``RunState`` in which the run ended), ``run_id``, ``task``, ``idempotency_key``.
     """

@@ -329,7 +329,7 @@ class EffectLog:
     ) -> list[Run[Any]]:
         """Create one run for each task subscribed to the event, all in one transaction.
 
-        Repeating an idempotency key returns the same runs. If no task is subscribed, NoSubscriber is raised
+        Repeating a run key returns the same runs. If no task is subscribed, NoSubscriber is raised
         and nothing is recorded. Other errors are the same as for ``enqueue``.
         """
         emitting = self._enqueuer.emit(
@@ -350,7 +350,7 @@ class EffectLog:
     async def run(self, task: Task[P, R, Any], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Create a run and execute it in this process, including retries, until it ends or is held.
 
-        If the idempotency key already has a run, this method returns that run's result, first resuming the
+        If the run key already has a run, this method returns that run's result, first resuming the
         run if its owner is gone or waiting if its owner is alive. Execution starts only when the run is due
         (``delay=``, ``at=`` or a retry delay), even after the process is killed and restarted. Cancelling the
         caller stops new effects and releases the run. A request in flight finishes and is recorded before the
@@ -358,7 +358,7 @@ class EffectLog:
 
         This process also executes the run's undo, and the runs that the task calls with ``once``. RunHeld may
         therefore name a run that was called with ``once``. Inside an attempt, this method works like
-        ``Task.once``, and the task needs an idempotency key.
+        ``Task.once``, and the task needs a run key.
         """
         if attempt_or_none() is not None:
             return cast("R", await self._once_inside("log.run(...)", task, args, kwargs, is_async=True))
@@ -472,7 +472,7 @@ class EffectLog:
         return Run(self._service, run_id, returns=task.returns, undoes=task.undoes, key=key)
 
     async def find_run(self, task: Task[..., R, Any] | str, idempotency_key: str) -> Run[R]:
-        """Return the task's run with this idempotency key, also under a task alias. Raises RunNotFound.
+        """Return the task's run with this run key, also under a task alias. Raises RunNotFound.
 
         If both ``enqueue`` and ``emit`` created a run with the key, the enqueued run is returned. Raises
         RunPurged if only the key is kept.
@@ -611,7 +611,7 @@ class EffectLog:
         kept. Returns the number of deleted runs. Raises ConfigurationError if the age is invalid or
         ``state`` is not a final state.
 
-        ``keep_keys`` keeps each run's idempotency key for that long after the run's end, so that a late
+        ``keep_keys`` keeps each run's key for that long after the run's end, so that a late
         repeat creates nothing. It must not be shorter than ``older_than``. Without it, the keys are freed,
         and the log warns once. Every purge deletes the kept keys whose time is over.
         """
@@ -631,7 +631,7 @@ class EffectLog:
     ) -> Erasure:
         """Delete these runs, or those with this correlation id, and their descendants, at any age.
 
-        Their idempotency keys stay, without fingerprints: for ever, or for ``keep_keys`` from each run's end.
+        Their run keys stay, without fingerprints: for ever, or for ``keep_keys`` from each run's end.
         A run that a purge would keep is skipped with its ancestors. A run that a task made with ``once`` is
         deleted only if its own id is given. The call warns of both. If it is interrupted, make it again.
 
@@ -1034,7 +1034,7 @@ def log_of_environment(store: str) -> EffectLog:
     """Return the process's open log for the store in ``EFFECTLOG_STORE``."""
     if store not in environment_log.logs:
         codec = os.environ.get("EFFECTLOG_CODEC")
-        # Earlier builds ignore both variables here, and couldn't repeat a call that has used the secret.
+        # Builds of 0.1 ignore both variables here, and couldn't repeat a call that has used the secret.
         secret = (codec and os.environ.get("EFFECTLOG_FINGERPRINT_SECRET")) or None
         log = EffectLog(store, codec=named_codec(codec), fingerprint_secret=secret)
         environment_log.logs.setdefault(store, log)

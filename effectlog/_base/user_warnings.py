@@ -27,7 +27,7 @@ logger.addHandler(logging.NullHandler())  # Print nothing unless the application
 by_log = False
 """Whether warnings go to the logger instead of the ``warnings`` module, as they do in the CLI worker."""
 show_effect_keys = True
-"""Whether log lines show effect keys and idempotency keys. Set by ``telemetry.configure(effect_keys=…)``."""
+"""Whether log lines show effect keys and run keys. Set by ``telemetry.configure(effect_keys=…)``."""
 _KEYS = "_effect_keys"
 """The ``extra`` field for a function that returns the keys a log line may contain. Handlers never see it."""
 HIDDEN = "(hidden)"

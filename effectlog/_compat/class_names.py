@@ -23,7 +23,7 @@ STORED_AS = {
         for name in ("PosixPath", "PurePosixPath", "WindowsPath", "PureWindowsPath")
     },
 }
-"""The name that the codec stores for a class that users' values may hold. Earlier builds know no other."""
+"""The name that the codec stores for a class that users' values may hold. Builds of 0.1 know no other."""
 
 
 def shown_in(module: str) -> Callable[[C], C]:

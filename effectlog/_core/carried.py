@@ -56,7 +56,7 @@ def carry(variable: V, *, compare: bool = True) -> V:
 
     Args:
         variable: a ``contextvars.ContextVar``.
-        compare: whether repeating an idempotency key with another value raises IdempotencyConflict. Turn
+        compare: whether repeating a run key with another value raises IdempotencyConflict. Turn
             this off only for a value that doesn't change the result, such as a request id.
 
     Raises:

@@ -36,7 +36,7 @@ def _mark_key(attempt: Attempt, key: str) -> str:
 
 
 def keep_status(attempt: Attempt, key: str, status: Any) -> None:
-    """Store the status in a mark, because earlier builds need the effect's result to be a count."""
+    """Store the status in a mark, because builds of 0.1 need the effect's result to be a count."""
     rows = [[str(address), one.message_id, one.status] for address, one in status.recipients.items()]
     with suppress(EncodingError, CodecUnavailable):  # The mail has gone, so its status must not fail it.
         mark = attempt.run_id, MarkKind.DOUBT, _mark_key(attempt, key)
@@ -46,7 +46,7 @@ def keep_status(attempt: Attempt, key: str, status: Any) -> None:
 
 
 def recorded_status(attempt: Attempt, key: str, addresses: list[str]) -> Any:
-    """Return the recorded status. It is "unknown" if an operator or an earlier build settled the mail."""
+    """Return the recorded status. It is "unknown" if an operator or version 0.1 settled the mail."""
     anymail, rows = import_module("anymail.message"), [(address, None, "unknown") for address in addresses]
     if mark := attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(attempt, key))):
         rows = attempt.runtime.codec.decode(mark.value or b"")

@@ -66,7 +66,7 @@ def open_before_locking(connection: Any, **_: Any) -> None:
 
 
 def enqueue(task: Task[P, Any, Any], /, *args: P.args, **kwargs: P.kwargs) -> str:
-    """Enqueue a run, and return its idempotency key. Raises what ``EffectLog.enqueue`` raises.
+    """Enqueue a run, and return its run key. Raises what ``EffectLog.enqueue`` raises.
 
     The run is durable on return, or inside ``atomic()`` once that has committed. A rollback discards it.
     """

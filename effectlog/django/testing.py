@@ -52,7 +52,7 @@ def run_tasks(timeout: float = 60) -> None:
     """Execute due runs, with retries and children, as if the test had committed. Raises TimeoutError."""
     log = get_log().sync
 
-    def commit() -> bool:  # These calls have idempotency keys, so repeating them is harmless.
+    def commit() -> bool:  # These calls have run keys, so repeating them is harmless.
         calls: list[Any] = [entry[1] for entry in connection.run_on_commit]
         return (
             sum(call().created for call in calls if isinstance(call, PreparedCall) and call.log.sync is log)

@@ -37,7 +37,7 @@ class Chain(Struct, eq=False):
 
 
 class CreateRuns(Struct, frozen=True):
-    """Create runs that share an idempotency key, or return the runs that already have the key.
+    """Create runs that share a run key, or return the runs that already have the key.
 
     The key is also looked up in ``older_scopes``, which belong to the task's former names. With ``fence`` (an
     enqueue inside an attempt), an attempt that lost its run creates nothing. ``fingerprints`` are stored with
@@ -383,7 +383,7 @@ class Purge(Struct, frozen=True):
     limit: int
     run_ids: tuple[str, ...] | None = None
     keep_keys: float | None = None
-    """Seconds from a run's end for which its idempotency key stays. May be infinite."""
+    """Seconds from a run's end for which its run key stays. May be infinite."""
     erase: bool = False
     """Whether to blank the keys' fingerprints, and to keep runs that have children outside ``shared``."""
     shared: tuple[str, ...] = ()
@@ -508,7 +508,7 @@ class SlowDownAll(Struct, frozen=True):
 
 
 class KeepLimit(Struct, frozen=True):
-    """Store a rate limit without counting a request, and extend an operator's pause for earlier builds."""
+    """Store a rate limit without counting a request, and extend an operator's pause for builds of 0.1."""
 
     name: str
     unused: bool = False
@@ -638,7 +638,7 @@ class Probing(Done, frozen=True):
 
 
 class Created(Struct, frozen=True):
-    """The runs that now have the idempotency key, and the argument fingerprints stored with the key."""
+    """The runs that now have the run key, and the argument fingerprints stored with the key."""
 
     run_ids: tuple[str, ...]
     created: bool

@@ -128,7 +128,7 @@ def key_keeper(store: Store, feature: str) -> KeepsKeys:
     """Return the store. Raise ConfigurationError if it would free the keys that the feature must keep."""
     if not getattr(store, "keeps_keys", False):
         raise ConfigurationError(
-            f"{store.name} can't keep the idempotency key of a deleted run, so {feature} is refused and "
+            f"{store.name} can't keep the run key of a deleted run, so {feature} is refused and "
             "nothing was deleted; give the store the capability KeepsKeys (see 'Write a store')"
         )
     return cast("KeepsKeys", store)

@@ -111,7 +111,7 @@ _LIMITED = re.compile(r"(.+) \(concurrency=(\d{1,9})\)", re.DOTALL)
 def reported_tasks(limits: Mapping[str, int | None]) -> tuple[str, ...]:
     """Return a worker's task names, plus an extra entry that encodes each concurrency limit.
 
-    Earlier builds read an extra entry as the name of a task that has no runs.
+    Builds of 0.1 read an extra entry as the name of a task that has no runs.
     """
     limited = [f"{name} (concurrency={limit})" for name, limit in limits.items() if limit is not None]
     return tuple(sorted([*limits, *limited]))
@@ -275,7 +275,7 @@ class ListsNames(Protocol):
 
 @runtime_checkable
 class ListsKeys(Protocol):
-    """A store that finds idempotency keys that differ from a user's input only in whitespace."""
+    """A store that finds run keys that differ from a user's input only in whitespace."""
 
     async def keys_like(self, key: str, blanks: str) -> list[str]:
         """Return the keys that differ from ``key`` only in characters listed in ``blanks``.

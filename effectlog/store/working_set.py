@@ -64,7 +64,7 @@ class RowsNeeded(Struct):
 
 
 class KeyRow(Struct):
-    """An idempotency key that has runs, or is kept after their purge."""
+    """A run key that has runs, or is kept after their purge."""
 
     run_ids: tuple[str, ...]
     fingerprints: str
@@ -79,7 +79,7 @@ class Purged(Struct):
 
     runs: list[str] = field(default_factory=list)
     keys: set[IdempotencyKey] = field(default_factory=set)
-    """The idempotency keys of the deleted runs. Remaining runs may share these keys."""
+    """The run keys of the deleted runs. Remaining runs may share these keys."""
     keys_to_load: set[IdempotencyKey] = field(default_factory=set)
     """The subset of ``keys`` that the batch had already loaded."""
 
@@ -132,7 +132,7 @@ class WorkingSet(Struct):
     def pending(self) -> Iterator[tuple[str, Sequence[Any]]]:
         """Yield the pending writes as (statement name, rows), in the order in which they must be executed.
 
-        Idempotency keys come first, so that a lost race for a key is detected before any other write. Effects
+        Run keys come first, so that a lost race for a key is detected before any other write. Effects
         and attempts precede their run's update. Rows are sorted by identity, to match the lock order.
         """
         if self.new_keys:
@@ -192,9 +192,9 @@ class WorkingSet(Struct):
             pending.clear()
 
     def purged(self, rows: Iterable[tuple[str, str, str | None]]) -> Purged:
-        """Drop purged runs, given as (id, scope, idempotency key), from the working set.
+        """Drop purged runs, given as (id, scope, run key), from the working set.
 
-        Their idempotency keys are dropped too. The store deletes a key once no remaining run has it.
+        Their run keys are dropped too. The store deletes a key once no remaining run has it.
         """
         found = Purged()
         for run_id, scope, key in rows:
@@ -325,7 +325,7 @@ class WorkingSet(Struct):
 def insert_runs(
     working_set: WorkingSet, runs: tuple[NewRun, ...], scope: str, key: str | None, fingerprints: str
 ) -> None:
-    """Add rows for new runs and their idempotency key, with due times by the store's clock."""
+    """Add rows for new runs and their run key, with due times by the store's clock."""
     for run in runs:
         due_at = working_set.now + run.delay if run.due_at is None else run.due_at
         since = working_set.now if run.due_at_once else None

@@ -65,7 +65,7 @@ Attributes beside those of the semantic conventions (``messaging.*``, ``code.fun
 name                         type    on
 ============================ ======= ==========================================================================
 ``effectlog.run.id``         string  every span; of ``enqueue`` and ``emit`` if there is one run
-``effectlog.run.created``    bool    ``enqueue``, ``emit``: false if the idempotency key already had a run
+``effectlog.run.created``    bool    ``enqueue``, ``emit``: false if the run key already had a run
 ``effectlog.run.state``      string  ``attempt``: the run's state after the attempt
 ``effectlog.parent.run.id``  string  ``enqueue``, ``emit`` inside an attempt; attempts of the child run
 ``effectlog.task``           string  every span but ``emit``

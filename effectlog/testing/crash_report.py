@@ -296,7 +296,7 @@ def other_runs(made: Counter[str], expected: Counter[str]) -> list[str]:
     return [
         *(f"run {run} was not made after the crash" for run in expected - made),
         *(
-            f"run {run} was made as well: an idempotency key must not depend on time, chance or the attempt"
+            f"run {run} was made as well: a run key must not depend on time, chance or the attempt"
             for run in made - expected
         ),
     ]

@@ -84,7 +84,7 @@ if TYPE_CHECKING:
 
 FAULTS = ("crash", "stale owner", LOST_ANSWER, DESTINATION_DOWN)
 KEY = "matrix"
-"""The idempotency key of the run under test."""
+"""The run key of the run under test."""
 LEASE = 30.0
 ROUND_TIMEOUT = 30.0
 """Timeout for one round of the crash matrix, in seconds."""
@@ -759,7 +759,7 @@ class _Surroundings:
 
 
 async def _run_approved(log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
-    """Call ``EffectLog.run`` for a task with an idempotency key, granting every approval it asks for."""
+    """Call ``EffectLog.run`` for a task with a run key, granting every approval it asks for."""
     while True:
         try:
             return await log.run_watched(task, args, kwargs)

@@ -1,6 +1,6 @@
 """Finds and names the runs that a crash matrix follows: its own, those joined by ``once``, and their undos.
 
-Run ids differ between rounds, so a run is named by its task and its idempotency key. The name of the run
+Run ids differ between rounds, so a run is named by its task and its run key. The name of the run
 under test is empty.
 """
 

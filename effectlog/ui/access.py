@@ -224,7 +224,7 @@ def digest(*texts: str) -> str:
 
 
 def agreed(form: Mapping[str, str], text: str) -> bool:
-    """Whether the confirmation box for this text was ticked. Older builds post the text, not its hash."""
+    """Whether the confirmation box for this text was ticked. Version 0.1 posts the text, not its hash."""
     return form.get("sure") in (digest(text), text)
 
 

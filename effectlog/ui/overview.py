@@ -231,7 +231,9 @@ def why_no_retry(error: ErrorInfo | None) -> str:
     """Explain why a retry would end with this error again, or return "" if it could help."""
     if error is not None and error.type == type_name(EffectRejected):
         return "an effect was not approved. To send it anyway, start a new run"
-    return "an effect has failed permanently. Start a new run, with another key" if is_final(error) else ""
+    if is_final(error):
+        return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
+    return ""
 
 
 def _by_cause(failures: Iterable[FailureRow]) -> list[Cause]:

@@ -83,7 +83,7 @@ async def runs(request: Request) -> Response:
 
 
 async def _search(service: RunService, wanted: str) -> list[StoredSummary]:
-    """Find runs by idempotency key, correlation id, operation id, or a prefix or suffix of the run id."""
+    """Find runs by run key, correlation id, operation id, or a prefix or suffix of the run id."""
     found = await runs_keyed_like(service, wanted, _PAGE)
     found = found or await service.find(RunFilter(limit=_PAGE, correlation_id=wanted))
     reads = service.engine.reads

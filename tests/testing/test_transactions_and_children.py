@@ -189,6 +189,6 @@ async def enqueues_twice() -> None:
 
 def test_a_key_that_depends_on_the_attempt_is_found() -> None:
     report = crash_matrix(enqueues_twice, faults=CRASH)
-    assert any("was made as well: an idempotency key must not depend on" in text for text in report.problems)
+    assert any("was made as well: a run key must not depend on" in text for text in report.problems)
     with pytest.raises(AssertionError, match="was not made after the crash"):
         report.raise_if_unsafe()

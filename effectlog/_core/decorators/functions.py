@@ -149,8 +149,8 @@ def _on_its_class(inner: Any) -> Callable[..., Any]:
 
 
 # --- Module names of scripts --------------------------------------------------------------------------------
-# Runs and idempotency keys are scoped by task name, so a function with two names could run twice for one key.
-# The names that earlier builds used are kept as aliases, so that their runs are still found.
+# Runs and run keys are scoped by task name, so a function with two names could run twice for one key.
+# The names that builds of 0.1 used are kept as aliases, so that their runs are still found.
 
 _MAIN = ("__main__", "__mp_main__")
 """A script's module name in its own process, and in the processes that ``multiprocessing`` spawns."""
@@ -173,7 +173,7 @@ def _module_names(module: str) -> tuple[str, ...]:
     else:
         names = _by_file(file, sys.argv[0] if sys.argv else "")
         names = names if len(names) > 1 else (*names, *_from_outside(file, names[0]))
-    # Earlier builds used the name ``__main__`` in a spawned child.
+    # Builds of 0.1 used the name ``__main__`` in a spawned child.
     return (*names, "__main__") if module == "__mp_main__" else names
 
 

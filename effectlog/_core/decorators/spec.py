@@ -193,7 +193,7 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     named_by_module: bool = False
     """Whether the task has no ``name=``, so that its stored name changes if it is moved."""
     key: KeyTemplate | None = None
-    """Builds a call's idempotency key. Calling a task that has one is durable."""
+    """Builds a call's run key. Calling a task that has one is durable."""
     labels: tuple[str, ...] = ()
     """Names to store with each run as carried variables that are unset, which every build ignores."""
     per_key: int | None = None

@@ -113,7 +113,7 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
     Args:
         function: a function, static method or class method. An instance method needs ``key``, and its
             instance is stored like any other argument.
-        key: the idempotency key of each call, as a template over the parameters (``"order:{order_id}"``) or
+        key: the run key of each call, as a template over the parameters (``"order:{order_id}"``) or
             a callable that takes the call's arguments. A key from ``with_options`` or ``once`` wins. Calling
             the task is then ``once`` with that key, and raises an error that is both RunFailed and the
             task's own class if the run fails. Without ``key``, calling the task runs the plain function.
@@ -513,7 +513,7 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         return _with_options, (found, self._self_options)
 
     def once(self, key: str, /, *args: P.args, **kwargs: P.kwargs) -> Call_co:
-        """Return the result of the run with this idempotency key. All callers share that one run.
+        """Return the result of the run with this run key. All callers share that one run.
 
         The first caller creates the run and executes it here, without a worker. Later callers, in any run or
         process, wait for it and get its result, until the run is purged. Await the call if the task is
@@ -567,7 +567,7 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
         name, before = self._self_spec.name, self._self_options
         due_in = 0.0 if delay is None else seconds(delay, f"task {name}: with_options(delay")
         if idempotency_key is not None:
-            check_name(f"task {name}: an idempotency key", idempotency_key)
+            check_name(f"task {name}: a run key", idempotency_key)
         if correlation_id is not None:
             check_name(f"task {name}: a correlation id", correlation_id)
         if at is not None and not isinstance(at, datetime):
@@ -617,7 +617,7 @@ def _call_unrecorded(
 ) -> Any:
     if options != _NO_OPTIONS:
         name = short_name(spec.function)
-        ignored = "options are" if options.idempotency_key is None else "idempotency key is"
+        ignored = "options are" if options.idempotency_key is None else "run key is"
         warn(
             f"{name}.with_options(...) was called directly, so its {ignored} ignored and no run is made. "
             f"Pass it to log.run or log.enqueue, or declare key= in the @durable_task of {name}"
@@ -744,7 +744,7 @@ def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec, most: in
 
 
 def argument_fingerprints(task: TaskSpec, arguments: Mapping[str, Any]) -> dict[str, str]:
-    """Fingerprint each argument, to detect an idempotency key that is reused with different arguments."""
+    """Fingerprint each argument, to detect a run key that is reused with different arguments."""
     return fingerprints(arguments, frozenset(), owner=task.name, can_ignore=False)
 
 

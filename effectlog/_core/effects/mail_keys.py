@@ -1,7 +1,7 @@
 """Finds a mail's record among those with its subject and recipients: by its body, or else by its position.
 
 A body's fingerprint is a field of the record's stored contract. It is committed with the *started* record,
-and earlier builds ignore it. An attempt may end while a mail connects, before that record exists, so a mark
+and builds of 0.1 ignore it. An attempt may end while a mail connects, before that record exists, so a mark
 holds the fingerprint until then.
 """
 
@@ -36,7 +36,7 @@ class _Series:
     """The mails with one subject and one list of recipients. Their keys end in a number, from 1 up."""
 
     bodies: dict[int, str | None] = field(default_factory=dict)
-    """None for a record of an earlier build."""
+    """None for a record of version 0.1."""
     unused: dict[str | None, OrderedDict[int, None]] = field(default_factory=lambda: defaultdict(OrderedDict))
     in_doubt: set[int] = field(default_factory=set)
     """The records whose calls in this attempt have raised without an outcome."""

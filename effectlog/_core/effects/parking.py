@@ -69,7 +69,7 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
         attempt.warn(
             "long journal",
             f"run {attempt.run_id} of {attempt.task.name} has {records} records, which are all replayed "
-            "each time it resumes; have it enqueue a successor with an idempotency key and then end",
+            "each time it resumes; have it enqueue a successor with a run key and then end",
         )
     _warn_of_horizons(attempt, until)
     left = parking.left_behind()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _NOTE = "keys_supplied_in"
 """A field of the stored contract: the last attempt to start a request, if all open requests got keys.
 
-Earlier builds ignore the field. When one of them resends, the field no longer matches the effect's attempt.
+Builds of 0.1 ignore the field. When one of them resends, the field no longer matches the effect's attempt.
 """
 _OWN_KEY = "If it sends a stable key of its own, declare own_key=True"
 _ever_keyed: dict[str, bool] = {}

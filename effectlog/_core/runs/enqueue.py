@@ -1,4 +1,4 @@
-"""``enqueue`` and ``emit``: create runs, at most once for each idempotency key."""
+"""``enqueue`` and ``emit``: create runs, at most once for each run key."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ _CHUNK = 250
 class Enqueuer:
     """Binds and encodes a call's arguments, and commits the command that creates its runs.
 
-    If the idempotency key already exists, the new arguments are compared with the stored fingerprints.
+    If the run key already exists, the new arguments are compared with the stored fingerprints.
     """
 
     def __init__(self, runtime: Runtime, service: RunService) -> None:
@@ -93,7 +93,7 @@ class Enqueuer:
         into: Target | None = None,
         prepared: c.CreateRuns | None = None,
     ) -> Run[Any]:
-        """Store one task call and return its run. A repeated idempotency key returns the original run.
+        """Store one task call and return its run. A repeated run key returns the original run.
 
         ``into`` stores the run; by default the engine commits it before this method returns. Raises TypeError
         if the arguments don't match the signature, EncodingError if they can't be stored, and
@@ -144,14 +144,14 @@ class Enqueuer:
         correlation_id: str | None,
         into: Target | None = None,
     ) -> list[Run[Any]]:
-        """Create and return a run per subscriber. A repeated idempotency key returns the original runs.
+        """Create and return a run per subscriber. A repeated run key returns the original runs.
 
         If the event has no subscriber, NoSubscriber is raised and nothing is recorded. See
         ``enqueue`` for ``into`` and for the other errors.
         """
         check_name("emit: an event", event)
         if idempotency_key is not None:
-            check_name(f"emit({shown(event)}): an idempotency key", idempotency_key)
+            check_name(f"emit({shown(event)}): a run key", idempotency_key)
         if correlation_id is not None:
             check_name(f"emit({shown(event)}): a correlation id", correlation_id)
         attempt, target = attempt_or_none(), into or self._by_engine
@@ -235,7 +235,7 @@ class Enqueuer:
         )
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
-        """Build the command that creates a scheduled run, with the tick's time as its idempotency key."""
+        """Build the command that creates a scheduled run, with the tick's time as its run key."""
         key = f"tick:{at.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
         return self._task_command(spec, {"tick": at}, CallOptions(idempotency_key=key), None, None, {})
 
@@ -408,7 +408,7 @@ def _with_keys(
     else:
         if isinstance(calls, Sized) and len(calls) != len(keys):
             raise ConfigurationError(
-                f"enqueue_many: {len(calls)} calls and {len(keys)} idempotency keys; pass one key per call"
+                f"enqueue_many: {len(calls)} calls and {len(keys)} run keys; pass one key per call"
             )
         pairs = zip(calls, keys, strict=True)
     for args, key in pairs:
@@ -464,7 +464,7 @@ def before_children(attempt: RunningAttempt | None) -> None:
 def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> None:
     """Check that the current attempt may create a child run. ``what`` names the call in error messages.
 
-    Raises ConfigurationError if the idempotency key is missing. Raises the attempt's control signal if the
+    Raises ConfigurationError if the run key is missing. Raises the attempt's control signal if the
     attempt is ending.
     """
     if attempt is None:
@@ -473,7 +473,7 @@ def _check_child(attempt: RunningAttempt | None, key: str | None, what: str) -> 
         attempt.check_way()
     if key is None:
         raise ConfigurationError(
-            f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each re-execution "
+            f"{what} inside run {attempt.run_id} needs a run key: without one, each re-execution "
             "would make another run. Use task.with_options(idempotency_key=…) or emit(…, idempotency_key=…)"
         )
 
@@ -543,12 +543,12 @@ def _created(outcome: c.Outcome, attempt: RunningAttempt | None) -> c.Created:
 
 
 def _conflict(command: c.CreateRuns, existing: c.Created, names: list[str]) -> IdempotencyConflict:
-    """Build the error for an idempotency key that was reused with different values for ``names``."""
+    """Build the error for a run key that was reused with different values for ``names``."""
     cure = "use a new key for a new operation, or the first call's arguments"
     if any(name.startswith(carried.COMPARED_AS) for name in names):
         cure = "put the carried value into the key, or declare carry(..., compare=False) if any value will do"
     return IdempotencyConflict(
-        f"idempotency key {shown(command.idempotency_key)} of {command.scope} belongs to run "
+        f"run key {shown(command.idempotency_key)} of {command.scope} belongs to run "
         f"{existing.run_ids[0]} with another {', '.join(names)}; {cure}",
         scope=command.scope,
         idempotency_key=command.idempotency_key,

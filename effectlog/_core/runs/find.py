@@ -51,7 +51,7 @@ async def run_id_of(log: RunService, typed: str) -> str:
     """Return the id of the only run whose id starts or ends with ``typed``.
 
     Raises RunNotFound if no run matches. Raises ActionRefused, listing the candidates, if several runs match,
-    if the input is too short, or if the input is also another run's idempotency key.
+    if the input is too short, or if the input is also another run's key.
     """
     part = read_id(typed)
     if RUN_ID.fullmatch(part):
@@ -62,9 +62,9 @@ async def run_id_of(log: RunService, typed: str) -> str:
     if typed in found:
         return typed
     keyed = [run.row.id for run in await runs_keyed_like(log, typed, _SHOWN + 1)]
-    as_key = f"; it is the idempotency key of run {_some(keyed)}" if keyed else ""
+    as_key = f"; it is the key of run {_some(keyed)}" if keyed else ""
     if not found:
-        why = f"{as_key}: give that id" if keyed else "; it may have been purged"
+        why = f"{as_key}: give that id, or use --key" if keyed else "; it may have been purged"
         raise RunNotFound(f"no run {typed} is stored here, and no id matches it in part{why}", run_id=typed)
     short = not may_name_a_run(typed)
     if len(found) == 1 and not short and keyed in ([], found):
@@ -93,7 +93,7 @@ async def ids_like(log: RunService, typed: str) -> list[str]:
 
 
 async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = ()) -> None:
-    """Raise ConfigurationError if an idempotency key has a stray or look-alike character, and name it.
+    """Raise ConfigurationError if a run key has a stray or look-alike character, and name it.
 
     A key that exactly matches a stored run's key is always accepted. ``scopes`` restricts the search to the
     runs of some tasks or of an event; by default all runs are searched.
@@ -119,7 +119,7 @@ async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
 
 
 async def runs_keyed_like(log: RunService, typed: str, limit: int) -> list[StoredSummary]:
-    """Return runs whose idempotency key looks like ``typed``, at most ``limit`` per spelling."""
+    """Return runs whose run key looks like ``typed``, at most ``limit`` per spelling."""
     filters = [RunFilter(idempotency_key=key, limit=limit) for key in await _keys_like(log, typed)]
     return [run for one in filters for run in await log.find(one)]
 
@@ -157,7 +157,7 @@ def _refuse_stray(typed: str, fact: str) -> None:
 
 
 async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
-    """Return the id of a task's run with this idempotency key. ``tasks`` lists the task's names.
+    """Return the id of a task's run with this run key. ``tasks`` lists the task's names.
 
     An enqueued run takes precedence over a run that ``emit`` created with the same key. Raises RunNotFound.
     """
@@ -171,7 +171,7 @@ async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:
                 raise kept.error(run_id, task, state)
         why = await unknown_task(log, tasks[0]) or "the run may have been purged, or was never created"
         raise RunNotFound(
-            f"no run of {tasks[0]} has the idempotency key {key!r}; {why}",
+            f"no run of {tasks[0]} has the run key {key!r}; {why}",
             task=tasks[0],
             idempotency_key=key,
         )

@@ -60,7 +60,7 @@ class MovedTasks:
         if old and set(task.names).isdisjoint(stored):
             warn(
                 f"task {task.name} is new to the store, which has runs of {', '.join(old)}. If the function "
-                "was moved, it has lost those runs and their idempotency keys, so a repeated key runs "
+                "was moved, it has lost those runs and their run keys, so a repeated key runs "
                 f"again: add aliases={json.dumps(old, ensure_ascii=False)} to its @durable_task. If it is "
                 "another task, give it a name=",
                 task.function,

@@ -1,4 +1,4 @@
-"""Learns from a kept idempotency key how its purged run had ended."""
+"""Learns from a kept run key how its purged run had ended."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Key(NamedTuple):
-    """An idempotency key, and the scopes in which it may be stored."""
+    """A run key, and the scopes in which it may be stored."""
 
     text: str | None = None
     scopes: Sequence[str] = ()
@@ -38,13 +38,13 @@ class Key(NamedTuple):
         task = registered().get(found[0])
         if found[1] is RunState.SUCCEEDED and task and task.signature.return_annotation in (None, "None"):
             return RunEnd(RunState.SUCCEEDED, guarded(log.codec).encode(None))
-        # An earlier build that replays this must neither get a value, nor a failure that starts a fallback.
+        # A 0.1 worker that replays this must neither get a value, nor a failure that starts a fallback.
         return RunEnd(RunState.SUCCEEDED, b"purged", purged=found)
 
     def error(self, run_id: str, task: str, state: RunState) -> RunPurged:
         return RunPurged(
             f"run {run_id} of {task} has ended ({state}) and was purged, so its outcome is gone. Its "
-            f"idempotency key {shown(self.text)} is kept, and a repeat executes nothing. Catch RunPurged to "
+            f"run key {shown(self.text)} is kept, and a repeat executes nothing. Catch RunPurged to "
             "ignore late repeats, or use a new key for a new operation",
             run_id=run_id,
             task=task,

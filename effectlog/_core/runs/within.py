@@ -39,7 +39,7 @@ class Within:
     """Performs ``enqueue``, ``emit``, ``send``, ``resolve`` and ``approve`` in the caller's transaction.
 
     ``EffectLog.within`` returns this object. Other connections see the changes when the transaction commits.
-    A rollback discards the changes, including idempotency keys. Call ``result()`` on the returned runs only
+    A rollback discards the changes, including run keys. Call ``result()`` on the returned runs only
     after the commit.
     """
 

@@ -75,7 +75,7 @@ def configure(
     Each call replaces all earlier settings and applies from the next attempt.
 
     Args:
-        effect_keys: include effect keys in spans and log lines, and idempotency keys in log lines. Disable
+        effect_keys: include effect keys in spans and log lines, and run keys in log lines. Disable
             this option if the keys contain personal data.
         baggage: store the enqueuer's baggage with the run and pass it to the task, in any process. This
             option is off by default, because baggage also propagates to the task's outgoing requests.

@@ -110,7 +110,7 @@ async def purge(
         limit = max(fewest, min(PURGE_BATCH, int(limit * target / took)))
     if freed and keep_keys is None and runtime.is_first("freed keys"):
         say(
-            f"this purge has freed {counted(freed, 'idempotency key')}, so a late repeat would be executed "
+            f"this purge has freed {counted(freed, 'run key')}, so a late repeat would be executed "
             "again. To delete runs and keep their keys, pass keep_keys= (--keep-keys 400d)"
         )
 

@@ -157,7 +157,7 @@ def _system_certificates(url: PostgresUrl) -> str:
     )
 
 
-# --- How earlier builds read the URL ------------------------------------------------------------------------
+# --- How builds of 0.1 read the URL -------------------------------------------------------------------------
 
 
 class EarlierReading(NamedTuple):
@@ -173,7 +173,7 @@ def place(hosts: list[Host], database: str) -> str:
 
 
 def earlier_reading(url: PostgresUrl, **known: str) -> EarlierReading:
-    """Return what asyncpg makes of the URL by itself, as it did in earlier builds. Connects nowhere."""
+    """Return what asyncpg makes of the URL by itself, as it did in builds of 0.1. Connects nowhere."""
     try:
         from asyncpg import connect_utils  # type: ignore[import-untyped]  # noqa: PLC0415 - private
 
@@ -189,5 +189,5 @@ def earlier_reading(url: PostgresUrl, **known: str) -> EarlierReading:
         if tuple(each.host for each in hosts[:-1]) == _SOCKET_FOLDERS:
             hosts = [Host(_local_host(hosts[0].port), hosts[0].port)]
         return EarlierReading(place(hosts, login.database or login.user), login.password)
-    except Exception:  # An earlier build failed in the same way, so it has no store.
+    except Exception:  # Version 0.1 failed in the same way, so it has no store.
         return EarlierReading()

@@ -230,7 +230,7 @@ async def _create(batch: Batch, commands: Sequence[c.Command], sql: Mapping[str,
         await batch.flushed()
         return [outcome], transaction_id
     if scope is None:
-        raise LostRaceError("an idempotency key was taken by another process")
+        raise LostRaceError("a run key was taken by another process")
     if standby:
         await _write_something(batch.connection, sql)
     rows.keys = {(row[2], row[3]): key_from(row[2:]) for row in found}

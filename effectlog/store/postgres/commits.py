@@ -456,7 +456,7 @@ class Stalled:
         return await self._end(pool, KEEPS_A_RUN, [APPLICATION, EFFECT_APPLICATION], sorted(run_ids))
 
     async def end_in_the_way(self, pool: Pool) -> bool:
-        """Terminate stalled transactions that may block a claim, a concurrency limit or an idempotency key.
+        """Terminate stalled transactions that may block a claim, a concurrency limit or a run key.
 
         The search is throttled. Effects' own transactions are exempt, because they may wait for user code.
         """

@@ -53,7 +53,7 @@ _INTERNAL_ERROR = "XX000"
 
 
 class LostRaceError(Exception):
-    """Another transaction inserted the same idempotency key first. A retry will see that key."""
+    """Another transaction inserted the same run key first. A retry will see that key."""
 
 
 def sqlstate(error: BaseException) -> str:
@@ -252,7 +252,7 @@ async def connect(
 
 
 async def _log_in(url: PostgresUrl, host: Host, options: dict[str, Any]) -> Any:
-    """Use libpq's password, or else the one that earlier builds read, as with an unescaped colon."""
+    """Use libpq's password, or else the one that builds of 0.1 read, as with an unescaped colon."""
     address = resolved(url)
     own, earlier = address.password(host), earlier_reading(url).password
     first, second = (earlier, own) if address.uses_earlier_password or not own else (own, earlier)

@@ -42,7 +42,7 @@ _BLOCKED_FOR = 0.3
 """Seconds to wait when locked runs block a whole batch. Kept short, because later batches wait too."""
 _UP_WITHIN = 0.5
 _LOCKED_FOR = 2.0
-"""Seconds to wait for another transaction's lock on a concurrency limit or an idempotency key."""
+"""Seconds to wait for another transaction's lock on a concurrency limit or a run key."""
 
 
 class Applier:

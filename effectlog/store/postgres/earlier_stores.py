@@ -1,4 +1,4 @@
-"""Finds a store that an earlier build created elsewhere, or under another role, for the same address."""
+"""Finds a store that version 0.1 created elsewhere, or under another role, for the same address."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def refuse_moved(url: PostgresUrl, sql: Mapping[str, str]) -> None:
         await _keep_login_role(url, sql)
     if there and there != here and (store := await _earlier_store(url, sql, there)):
         refusal = (
-            f"{url.name}: this address means {here}, but earlier builds of effectlog read it as {there}, and "
+            f"{url.name}: this address means {here}, but effectlog 0.1 read it as {there}, and "
             "a store is there. A second store would repeat its effects, so nothing was opened. To keep that "
             "store, write its host, port and database in this form (in Django, as EFFECTLOG['STORE']), or stop "
             "all workers and move its schema. If it isn't yours, write the first address in this form "
@@ -62,7 +62,7 @@ async def _earlier_store(url: PostgresUrl, sql: Mapping[str, str], there: str) -
             if (await which_database(here, sql)).runs:
                 return None
         unknown = (
-            f"{url.name}: earlier builds read this address as {there}, which can't be checked for a store "
+            f"{url.name}: builds of 0.1 read this address as {there}, which can't be checked for a store "
             f"({url.hide(str(error)) or type(error).__name__}). To skip this check, write the address as "
             "postgresql://user@host:port/database (in Django, as HOST, PORT and NAME)"
         )
@@ -79,7 +79,7 @@ async def _earlier_store(url: PostgresUrl, sql: Mapping[str, str], there: str) -
 
 
 async def _keep_login_role(url: PostgresUrl, sql: Mapping[str, str]) -> None:
-    """Earlier builds ignored Django's ``assume_role``. Keep using a store that only the login can."""
+    """Builds of 0.1 ignored Django's ``assume_role``. Keep using a store that only the login can."""
     try:
         async with apart(url) as connection:
             if await connection.fetchval(sql["tables_exist"]):

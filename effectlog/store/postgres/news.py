@@ -49,7 +49,7 @@ News: TypeAlias = list[Hint]
 CHANGED = Hint("", math.inf, 0)
 """A run has changed, but none has become due."""
 ANYTHING = Hint("", -math.inf, 0)
-"""Any run may be due. A notification of an earlier build means this."""
+"""Any run may be due. A notification of version 0.1 means this."""
 
 
 def hints(working_set: WorkingSet) -> dict[str, Hint]:

@@ -300,7 +300,7 @@ FROM pg_catalog.set_config('synchronous_commit', 'off', true);
 SELECT current_user;
 
 -- name: missing_rights
--- Lists the table privileges that the role lacks. Idempotency keys and marks need no UPDATE. Only the role
+-- Lists the table privileges that the role lacks. Run keys and marks need no UPDATE. Only the role
 -- that runs migrations needs INSERT or DELETE on the migrations table.
 SELECT c.relname, wanted.privilege
 FROM pg_catalog.pg_class AS c CROSS JOIN pg_catalog.unnest($1::text[]) WITH ORDINALITY AS wanted(privilege, place)

@@ -1,6 +1,6 @@
 """Applies a batch of commands in one PostgreSQL transaction.
 
-The lock order is fixed: concurrency-limited tasks, dead owners, marks, runs by id, idempotency keys. A
+The lock order is fixed: concurrency-limited tasks, dead owners, marks, runs by id, run keys. A
 command that would stall the batch is *set aside*: it is skipped and returns ``Refusal.BUSY``. Commands are
 set aside if another transaction locks their run, or if they start an effect while the session is down.
 
@@ -43,7 +43,7 @@ LEASE_CLOCK = "server"
 _CANDIDATE, _RUN, _PAYLOAD = slice(1, 6), slice(6, 25), slice(25, None)
 """The parts of a row of ``claimable``."""
 _ATTEMPT = columns_in("postgres", "run_columns").index("attempt")
-_TAKEN_ONCE = {"insert_key": "an idempotency key", "insert_schedule": "a schedule's name"}
+_TAKEN_ONCE = {"insert_key": "a run key", "insert_schedule": "a schedule's name"}
 
 
 class BlockedError(Exception):

@@ -1,4 +1,4 @@
-"""Decides what a purge leaves of an idempotency key. A *kept* key has outlived one of its runs."""
+"""Decides what a purge leaves of a run key. A *kept* key has outlived one of its runs."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from effectlog.store import commands as c
 
 BLANK = "{}"
-"""The stored fingerprints of an erased run's key. Earlier builds take anything but an object for damage."""
+"""The stored fingerprints of an erased run's key. Builds of 0.1 take anything but an object for damage."""
 SHARED = "effectlog:shared"
 """The key of a mark of the kind ``doubt``: ``once`` made this run, and its caller has been erased."""
 _TICK = re.compile(r"tick:\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")

@@ -29,7 +29,7 @@ _CLAIMABLE = frozenset({RunState.PENDING, RunState.WAITING, RunState.HELD})
 
 
 def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
-    """Store new runs, or return the runs that already have the idempotency key.
+    """Store new runs, or return the runs that already have the run key.
 
     The key is looked up under the task's current and former names. Existing runs are returned with their
     argument fingerprints, for the caller to compare. Child runs are refused as ``NOT_OWNER`` if the attempt
@@ -53,7 +53,7 @@ def create(working_set: WorkingSet, command: c.CreateRuns) -> c.Outcome:
 
 
 def need_to_create(rows: RowsNeeded, command: c.CreateRuns) -> None:
-    """Add the rows that ``create`` reads: the parent run and the idempotency key."""
+    """Add the rows that ``create`` reads: the parent run and the run key."""
     if command.fence is not None:
         rows.runs.add(command.fence.run_id)
     if command.idempotency_key is not None:

@@ -3,7 +3,7 @@
 An undo uses only rows that every released build can read, and that its purge deletes with the run:
 
     mark ``fact``, ``effectlog:undo``   the undo has begun, so the run is never retried
-    run with the key ``dead:RUN:undo``  the child that does it; earlier builds take it for ``on_dead=``
+    run with the key ``dead:RUN:undo``  the child that does it; builds of 0.1 take it for ``on_dead=``
     mark ``doubt``, ``undo:KEY``        the arguments for undoing effect KEY; records omit marks of this kind
 """
 
@@ -32,12 +32,12 @@ NO_WAY_BACK = "its undo has begun, so its recorded results no longer hold; enque
 
 
 def child_key(run_id: str) -> str:
-    """Return the idempotency key of this run's undo. The statement ``purgeable`` builds it too."""
+    """Return the run key of this run's undo. The statement ``purgeable`` builds it too."""
     return f"dead:{run_id}:undo"
 
 
 def is_child(run_id: str | None, key: str | None) -> bool:
-    """Whether a run with this idempotency key undoes the run ``run_id``."""
+    """Whether a run with this run key undoes the run ``run_id``."""
     return run_id is not None and key == child_key(run_id)
 
 

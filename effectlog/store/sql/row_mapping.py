@@ -96,7 +96,7 @@ def end_from(row: Sequence[Any]) -> RunEnd | None:
 def _failure_label(attempt: int, error: ErrorInfo) -> bytes:
     """Return the line that precedes a run's stored error fields, and says which failure they belong to.
 
-    An earlier build leaves the column as it is when it retries the run, and when it fails the run again.
+    Version 0.1 leaves the column as it is when it retries the run, and when it fails the run again.
     """
     return f"{attempt} {error.type}\n".encode()
 
@@ -336,7 +336,7 @@ def mark_id_columns(identity: MarkId) -> tuple[str, str, str]:
 
 
 def key_from(row: Sequence[Any]) -> KeyRow:
-    """Decode an idempotency key's run ids and fingerprints. ``row`` begins with the scope and key."""
+    """Decode a run key's run ids and fingerprints. ``row`` begins with the scope and key."""
     try:
         _fingerprints(row[3])
         run_ids, task = _keys(row[2]), row[0].removeprefix("task:")
@@ -345,9 +345,7 @@ def key_from(row: Sequence[Any]) -> KeyRow:
         ended = _ends(row[4]) if row[4].startswith("{") else {run_ids[0]: (task, RunState(row[4]))}
         return KeyRow(run_ids, row[3], ended, math.inf if row[5] is None else row[5])
     except ValueError as error:
-        raise StoreError(
-            f"idempotency key {shown(row[1])} of {row[0]} is damaged in the store: {error}"
-        ) from error
+        raise StoreError(f"run key {shown(row[1])} of {row[0]} is damaged in the store: {error}") from error
 
 
 def _key_insert(new: tuple[IdempotencyKey, KeyRow]) -> Columns:

@@ -86,7 +86,7 @@ _FILE = re.compile(r"^(\d{4})_[a-z]+(_[a-z]+)*\.sql$")
 _NUMBER_OFFSET = 100
 """The offset added to a migration file's number, so that the earliest builds refuse the store."""
 _OPEN_TO_ALL = 111
-"""The highest migration number that build 6eef58e accepts. Later ones are stored as negative until used."""
+"""The highest migration number that version 0.1 knows. Later ones are stored as negative until used."""
 
 
 class Migration(NamedTuple):

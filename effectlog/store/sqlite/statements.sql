@@ -579,7 +579,7 @@ FROM effectlog_workers ORDER BY beat_at DESC;
 -- include: to_purge
 -- A request's failed run keeps its children, or a repeat would restart it and create them again.
 -- If a run sent a request since this boot, its age is also checked on the boot clock, which can't be set.
--- Otherwise a forward jump of the wall clock could purge idempotency keys that still prevent duplicates. Only
+-- Otherwise a forward jump of the wall clock could purge run keys that still prevent duplicates. Only
 -- the oldest runs are checked: if they must be kept, so must the newer runs.
 SELECT r.id, r.scope, r.idempotency_key, r.task, r.state, r.finished_at, r.parent_id
 FROM json_each(:states) AS wanted

@@ -46,7 +46,7 @@ async def _(bench: Bench) -> None:
     equal(
         (stored.depth, stored.trace, stored.row.due_at), (3, "00-ab-cd-01", 12.5), "depth, trace and due time"
     )
-    equal((stored.scope, stored.idempotency_key), (bench.name("scope"), "key 'ü\" 1"), "run idempotency key")
+    equal((stored.scope, stored.idempotency_key), (bench.name("scope"), "key 'ü\" 1"), "run key")
 
 
 @RUNS.guarantee("a batch is applied whole or not at all")
@@ -304,7 +304,7 @@ async def _(bench: Bench) -> None:
 
 
 IDEMPOTENCY = Topic("idempotency")
-"""Checks that an idempotency key maps to one set of runs per scope until they are purged."""
+"""Checks that a run key maps to one set of runs per scope until they are purged."""
 
 
 def _keyed(bench: Bench, key: str | None = "k", scope: str = "scope", prints: str = "{}") -> c.CreateRuns:

@@ -69,7 +69,7 @@ async def test_a_child_without_a_key_is_refused_with_the_reason(log: EffectLog) 
     async def parent() -> list[str]:
         told = []
         for call in (log.enqueue(child, 1), log.emit("child.event", 1), log.enqueue_many(child, [(1,)])):
-            with pytest.raises(ConfigurationError, match="needs an idempotency key") as caught:
+            with pytest.raises(ConfigurationError, match="needs a run key") as caught:
                 await call
             told.append(str(caught.value))
         return told
@@ -125,7 +125,7 @@ async def test_a_fenced_out_attempt_makes_no_child(log: EffectLog) -> None:
 
 async def test_a_run_without_a_key_is_not_executed_inside_an_attempt(log: EffectLog) -> None:
     async def parent() -> str:
-        with pytest.raises(ConfigurationError, match="needs an idempotency key") as caught:
+        with pytest.raises(ConfigurationError, match="needs a run key") as caught:
             await log.run(child, 1)
         return str(caught.value)
 

@@ -279,7 +279,7 @@ async def test_a_purge_that_frees_keys_says_so_once_and_never_raises(action, cap
         with pytest.raises(RunNotFound, match="may have been purged"):
             await log.find_run(refund, "a")
     said = [str(one.message) for one in seen if one.filename == __file__] + caplog.messages
-    assert sum("freed 1 idempotency key" in text for text in said) == 1
+    assert sum("freed 1 run key" in text for text in said) == 1
     assert sent == ["a", "a"]
 
 

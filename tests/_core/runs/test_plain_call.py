@@ -443,7 +443,7 @@ def test_an_unrecorded_effect_beside_an_open_log_warns_once(tmp_path: Path) -> N
 
 
 def test_a_call_through_with_options_warns_that_its_key_is_ignored() -> None:
-    with pytest.warns(EffectLogWarning, match="idempotency key is ignored"):
+    with pytest.warns(EffectLogWarning, match="run key is ignored"):
         unkeyed.with_options(idempotency_key="k")("A")
 
 

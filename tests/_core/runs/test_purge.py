@@ -256,7 +256,7 @@ async def test_ten_thousand_runs_in_one_call_take_seconds(log: EffectLog) -> Non
 
 
 async def test_bulk_mistakes_are_told_before_anything_is_stored(log: EffectLog) -> None:
-    with pytest.raises(ConfigurationError, match="3 calls and 2 idempotency keys"):
+    with pytest.raises(ConfigurationError, match="3 calls and 2 run keys"):
         await log.enqueue_many(quick, [("a",), ("b",), ("c",)], idempotency_keys=["a", "b"])
     with pytest.raises(ConfigurationError, match="one tuple of positional arguments"):
         await log.enqueue_many(quick, ["ab"])  # type: ignore[list-item]

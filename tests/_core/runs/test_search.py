@@ -77,9 +77,7 @@ async def test_a_key_leads_to_its_run_and_its_result(log: EffectLog) -> None:
 
 async def test_a_key_that_no_run_has_is_told(log: EffectLog) -> None:
     await log.enqueue(decline.with_options(idempotency_key="order:1"), "a")
-    with pytest.raises(
-        RunNotFound, match=r"no run of finding\.pay has the idempotency key 'order:1'"
-    ) as told:
+    with pytest.raises(RunNotFound, match=r"no run of finding\.pay has the run key 'order:1'") as told:
         await log.find_run(pay, "order:1")
     assert (told.value.task, told.value.idempotency_key) == ("finding.pay", "order:1")
     with pytest.raises(ConfigurationError, match="string of 1 to 512 characters"):

@@ -89,6 +89,8 @@ REWORDED = {
     "What made it, and what it made": "Parent and child runs",
     "{child.id[-8:]} page.greet": "{child.idempotency_key} page.greet",
     "name=child.id[-8:]": "name=child.idempotency_key",
+    "an idempotency key": "a run key",
+    "idempotency key": "run key",
     'as in shop_app:"': 'as in shop_app,"',
     "is no EffectLog": "is not an EffectLog",
     "its answer, as JSON": "its result, as JSON",

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 _UNUSED_FOR = 86_400.0
 """Seconds after its last use at which a rate limit is deleted."""
 _EXTEND_AFTER = 60.0
-"""Seconds after which a worker extends an operator's pause for earlier builds."""
+"""Seconds after which a worker extends an operator's pause for builds of 0.1."""
 
 
 async def list_limits(engine: Engine, *, unused: bool = False) -> list[LimitRecord]:

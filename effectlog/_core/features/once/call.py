@@ -121,7 +121,7 @@ class OnceCall(_ExecutingWait):
         key = options_of(task).idempotency_key
         if key is None:
             raise ConfigurationError(
-                f"{what} inside run {attempt.run_id} needs an idempotency key: without one, each attempt "
+                f"{what} inside run {attempt.run_id} needs a run key: without one, each attempt "
                 "would make another run. Write task.once(key, ...), or call the function directly to make "
                 "it part of this run"
             )
@@ -204,7 +204,7 @@ class OnceCall(_ExecutingWait):
                 await _TraceJoined(attempt, self._service, run.id, producer)
 
     def _remember(self, key: str, value: object) -> None:
-        """Record which run it is. After a crash before that, an idempotency key finds the run again."""
+        """Record which run it is. After a crash before that, a run key finds the run again."""
         attempt = self.attempt
         data = attempt.runtime.codec.encode(value)
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))

@@ -351,7 +351,7 @@ async def refused(what: str, depth: int = 0) -> Any:
         ("its own key", "would wait for itself"),
         ("a key above", "which it was made by"),
         ("blocking", r"await asyncio.to_thread\(refund_blocking.once, key"),
-        ("no key", "needs an idempotency key"),
+        ("no key", "needs a run key"),
         ("not awaited", r"called refund.once\(...\) without awaiting it"),
     ],
 )
