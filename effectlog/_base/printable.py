@@ -157,6 +157,8 @@ def awaited(
     if waiting.run_ids:
         doubts = [
             f"{', '.join(map(one_line, held[run_id]))} of run {short(run_id)} is in doubt"
+            if held[run_id]
+            else f"run {short(run_id)} waits for a person"
             for run_id in waiting.run_ids
             if run_id in held
         ]

@@ -380,7 +380,7 @@ async def _explain_key(log: RunService, key: str | None) -> None:
     if key is not None:
         found = await log.find(run_filter("runs", {"idempotency_key": key}, limit=5))
         others = _states(found)
-        why = others and f"the key exists, but its state or a filter rules it out: {others}"
+        why = others and f"the key exists, but its state or a filter rules it out (see --state): {others}"
         echo(f"effectlog: {one_line(why or RunName('', key, None).missing())}", err=True)
 
 

@@ -85,12 +85,15 @@ async def _why_it_waits(log: RunService, run: RunRecord) -> str:
     if run.state is RunState.HELD:
         asked = [question.effect_key for question in run.questions if question.open]
         keys = [*(effect.key for effect in run.effects if effect.in_doubt), *asked]
-        named = listed(keys, _NAMED) or "An effect of this run"
-        return f"{named} {'wait' if len(keys) > 1 else 'waits'} for a decision."
-    if run.state is not RunState.PENDING:
+        if not keys:
+            return "Nothing is left to decide, as when a question has expired. It waits for a worker."
+        return f"{listed(keys, _NAMED)} {'wait' if len(keys) > 1 else 'waits'} for a decision."
+    if run.state not in (RunState.PENDING, RunState.RUNNING):
         return ""
     summary = await log.summary(run.id)
     notes = await notes_about(log, [summary])
+    if run.state is RunState.RUNNING:
+        return "Its worker is gone. It waits for another." if run.id in notes.gone else ""
     if run.task in notes.queues:
         return f"It {notes.why_not_begun(summary)}."
     if run.task not in notes.known:

@@ -67,7 +67,7 @@ async def needs_you(request: Request) -> Response:
         more_doubts=len(doubts) > _DOUBTS or len(open_doubts) == 4 * _DOUBTS,
         answering=len(open_doubts) - len(doubts),
         causes=dead[:_CAUSES],
-        permanent={cause.id for cause in dead[:_CAUSES] if await is_permanent(log.run_service, cause)},
+        permanent={cause.id for cause in dead[:_CAUSES] if await _is_permanent(log.run_service, cause)},
         more_causes=len(dead) - _CAUSES,
         unserved=unserved,
         paused=await pauses(log.run_service),
@@ -221,7 +221,7 @@ async def _causes(log: RunService) -> list[Cause]:
     return await asyncio.to_thread(_by_cause, await log.engine.read(log.engine.reads.failures(MOST)))
 
 
-async def is_permanent(log: RunService, cause: Cause) -> bool:
+async def _is_permanent(log: RunService, cause: Cause) -> bool:
     """Whether a retry would only repeat the cause, judged by its newest run."""
     newest = await log.engine.read(log.engine.store.summary(cause.rows[0].id))
     return newest is not None and bool(why_no_retry(newest.row.error))
@@ -230,7 +230,7 @@ async def is_permanent(log: RunService, cause: Cause) -> bool:
 def why_no_retry(error: ErrorInfo | None) -> str:
     """Explain why a retry would end with this error again, or return "" if it could help."""
     if error is not None and error.type == type_name(EffectRejected):
-        return "an effect was not approved. To send it anyway, start a new run"
+        return "an effect was not approved. To send it anyway, start a new run for what is left to do"
     if is_final(error):
         return "an effect has failed permanently. Start a new run, with another key, for what is left to do"
     return ""

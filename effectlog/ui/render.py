@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup
-from starlette.exceptions import HTTPException
 from starlette.responses import HTMLResponse, RedirectResponse
 
 from effectlog._base.model import RunState
@@ -24,7 +23,6 @@ from effectlog._base.printable import (
 )
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
-from effectlog.errors import EffectLogError
 from effectlog.store.protocol import RunFilter
 from effectlog.ui import words
 from effectlog.ui.access import Action, Visitor, digest
@@ -71,6 +69,7 @@ _PAGES.filters |= {
     "when": _when,
     "moment": moment,
     "pace": pace,
+    "run_key": words.run_key,
     "duration": words.duration,
     "value": _value,
     "digest": digest,
@@ -89,7 +88,8 @@ async def page(
     """Render a page. A visitor who may view all runs also sees the store and the keys of ``linked`` runs."""
     log: EffectLog = request.app.state.log
     engine, keys = log.run_service.engine, {}
-    with suppress(HTTPException, EffectLogError):  # The page may report an action that is already done.
+    # The page may report an action that is already done, and authorize= may know only tasks' names.
+    with suppress(Exception):
         if await Visitor(request).may(Action.LOOK):
             shown["store"] = words.store_name(engine.store.name)
             for run_id in set(filter(None, linked)):

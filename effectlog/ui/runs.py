@@ -30,7 +30,7 @@ from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.errors import ActionRefused, NotInDoubt
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number
-from effectlog.ui.overview import MOST, cause_of, count, is_permanent
+from effectlog.ui.overview import MOST, cause_of, count
 from effectlog.ui.render import page, redirect
 from effectlog.ui.words import error_text
 
@@ -71,7 +71,6 @@ async def runs(request: Request) -> Response:
         runs=[(run_summary(run), notes.about(run, error_text)) for run in found.runs],
         filters=selected.link,
         cause=selected.cause,
-        permanent=selected.cause and await is_permanent(service, selected.cause),
         wanted=wanted,
         before=found.before,
         all_states=list(RunState),

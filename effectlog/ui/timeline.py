@@ -69,6 +69,7 @@ class Timeline:
 
 
 def _work(run: RunRecord, now: datetime) -> Iterator[Row]:
+    starts = {attempt.number: attempt.started_at for attempt in run.attempts}
     ends = {attempt.number: attempt.ended_at or now for attempt in run.attempts}
     for one in run.attempts:
         note, state = f"{plain(one.outcome or 'under way')}, on {one.worker}", one.outcome or "running"
@@ -76,9 +77,17 @@ def _work(run: RunRecord, now: datetime) -> Iterator[Row]:
     for effect in run.effects:
         # A decision finishes an effect long after its last request.
         until = min(effect.finished_at or now, ends.get(effect.attempt, now))
-        label = f"{'Request' if effect.requests == 1 else counted(effect.requests, 'request')} {effect.key}"
+        since, note = effect.started_at, effect_state(effect)
+        label = "Request" if effect.requests == 1 else counted(effect.requests, "request")
+        if effect.requests > 1 and since < starts.get(effect.attempt, since):
+            # Only the first request's time is stored, so the last one is drawn from its attempt's start.
+            lost = min((end for end in ends.values() if end >= since), default=since)
+            yield Row("request", f"Request {effect.key}", since, lost, "started", "no result")
+            since, label = starts[effect.attempt], f"Request {effect.requests} of"
+        if effect.resolved_by and effect.finished_at and effect.finished_at > until:
+            note = f"no result; later found {note}"
         state = "in-doubt" if effect.in_doubt else effect.state
-        yield Row("request", label, effect.started_at, until, state, effect_state(effect))
+        yield Row("request", f"{label} {effect.key}", since, until, state, note)
 
 
 def _waits(run: RunRecord, now: datetime) -> Iterator[Row]:

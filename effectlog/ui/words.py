@@ -46,6 +46,13 @@ def name(path: str) -> str:
     return re.sub(r"^__(mp_)?main__\.|<locals>\.", "", path)
 
 
+def run_key(key: str) -> str:
+    """Fit a run key into a heading or a cell. Long keys often differ only at their end."""
+    if undone := re.fullmatch(r"dead:[0-9a-f-]{28}(\w{8}):undo", key):
+        return f"undo of run {undone[1]}"
+    return re.sub(r"(?s)^(.{50}).{2,}(.{30})$", r"\1…\2", key)
+
+
 def error_text(error: ErrorInfo | None) -> str:
     """Format an error. effectlog's own messages are complete without their type."""
     if error is None:
