@@ -246,6 +246,8 @@ async def test_a_fallback_for_an_effect_in_doubt_is_sent_and_warns_once(
 ) -> None:
     await execute(log, falls_back, first)
     assert sent.count("card") == 2
+    if first == "resend":  # This policy holds no run, so the task is warned of its doubt as it returns.
+        assert "is in doubt after an error" in str(caught.pop().message)
     assert [line_of(warning) for warning in caught] == ["await card(1)"] * (first in DOUBTS)
     assert all("after_doubt=True" in str(warning.message) for warning in caught)
 
