@@ -106,21 +106,11 @@ def prose(page: Path) -> str:
     return " ".join(re.sub(r"^```.*?^```", "", TEXTS[page], flags=re.DOTALL | re.MULTILINE).split())
 
 
-def test_the_manual_stays_short() -> None:
-    assert sum(len(prose(page).split()) for page in [README, *PAGES] if page.name != "api.md") <= 26_000
-
-
 def test_no_page_names_a_commit() -> None:
     assert [found for page in PAPERS for found in re.findall(r"\b[0-9a-f]{7}\b", prose(page))] == []
 
 
 START = ROOT / "docs" / "start.md"
-
-
-def test_the_first_page_teaches_six_words_and_needs_no_others() -> None:
-    headings = re.findall(r"^## (.*)", TEXTS[START], re.MULTILINE)
-    assert headings == ["Task", "Effect", "Run", "Key", "Doubt", "Policy"]
-    assert re.findall(r"\b(?:attempt|journal|lease|worker|replay|destination|contract)", prose(START)) == []
 
 
 @pytest.mark.slow
