@@ -354,7 +354,8 @@ class EffectLog:
         run if its owner is gone or waiting if its owner is alive. Execution starts only when the run is due
         (``delay=``, ``at=`` or a retry delay), even after the process is killed and restarted. Cancelling the
         caller stops new effects and releases the run. A request in flight finishes and is recorded before the
-        release, even if the caller has left. Raises the same errors as ``enqueue`` and ``Run.result``.
+        release, even if the caller has left. Raises the same errors as ``enqueue`` and ``Run.result``. Under
+        ``retry="caller"``, the call restarts a run that has failed.
 
         This process also executes the run's undo, and the runs that the task calls with ``once``. RunHeld may
         therefore name a run that was called with ``once``. Inside an attempt, this method works like

@@ -90,11 +90,13 @@ class Retry:
         return given
 
     @staticmethod
-    def checked(given: Any, what: str) -> "Retry | None":
+    def checked(given: Any, what: str, otherwise: str = "") -> "Retry | None":
         """Return ``given`` if it is a ``Retry`` or None. Otherwise raise ConfigurationError."""
         if given is None or isinstance(given, Retry):
             return given
-        raise ConfigurationError(f"{what}: retry={given!r}; give a Retry, as in Retry(max_attempts=5)")
+        raise ConfigurationError(
+            f"{what}: retry={given!r}; give a Retry, as in Retry(max_attempts=5){otherwise}"
+        )
 
     def delay_after(self, errors: int, at_least: float = 0.0) -> float:
         """Return the seconds to wait after error number ``errors``.

@@ -111,6 +111,12 @@ class Request(Struct):
     """The keys that ``derived_key`` has given out during this request."""
     follows_unkeyed: bool = False
     """Whether a request in doubt may have been sent under a key that Stripe's SDK invented."""
+    one_count: bool = False
+    """Whether a build that counted Stripe's keys across accounts has begun this effect."""
+    to_stripe: list[Any] = []
+    """The ``Sent`` of each request of Stripe's SDK. Typed as ``Any`` because a higher layer defines it."""
+    stripe_logins: dict[tuple[str, str], int] = {}
+    """A hash of the API key of the first write to each Stripe account and path."""
     unanswered: dict[int, list[str]] = {}
     """The derived keys of Stripe requests that got no definite response, by the hash of the request."""
 
@@ -250,20 +256,20 @@ def current_attempt() -> CurrentAttempt:
     return attempt.view
 
 
-def derived_key(content: object) -> str:
+def derived_key(content: object, *, scope: str = "") -> str:
     """Return a key for a call that the user can't name, such as a framework's. Requires an attempt.
 
     ``content`` is JSON that identifies the call. The n-th call with equal content gets the same key in every
     attempt of the run, whichever other calls are made or skipped. Calls inside an effect are counted apart,
-    because a replay skips them.
+    because a replay skips them. So are those of each ``scope``, whose keys equal those of other scopes.
     """
     request = current_request()
     salted = json.dumps([current_attempt().run_id, request and request.key, content], sort_keys=True)
     digest = hashlib.sha256(salted.encode()).hexdigest()[:24]
     taken = derived_keys()
     with _counting:
-        key = next(key for number in itertools.count(1) if (key := f"{digest}:{number}") not in taken)
-        taken.add(key)
+        key = next(key for number in itertools.count(1) if scope + (key := f"{digest}:{number}") not in taken)
+        taken.add(scope + key)
     return key
 
 

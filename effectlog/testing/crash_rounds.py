@@ -47,6 +47,7 @@ from effectlog.errors import (
     ConfigurationError,
     EffectLogError,
     EffectLogWarning,
+    RunFailed,
     RunHeld,
     StoreError,
 )
@@ -112,7 +113,8 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
     Faults are also injected into the runs that the task joins by ``once``, and into undos. A task with
     ``on_failure="undo"`` may fail, with or without a fault, provided that it is undone. If it succeeds,
     further rounds make it fail at the end of its body, and inject faults only into its undo. If any other
-    task fails without a fault, or an undo does, only that failure is reported.
+    task fails without a fault, or an undo does, only that failure is reported. A task with
+    ``retry="caller"`` is called up to three times in a round, as its caller would after an error.
 
     The task's effects are really called, several times each, so point them at test destinations. Both sync
     and async tests can call this function. In an async test it blocks the event loop, so use ``run_matrix``
@@ -759,10 +761,17 @@ class _Surroundings:
 
 
 async def _run_approved(log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> Any:
-    """Call ``EffectLog.run`` for a task with a run key, granting every approval it asks for."""
+    """Call ``EffectLog.run`` for a task with a run key, granting every approval it asks for.
+
+    A task that leaves its retries to the caller gets as many calls as another task gets attempts.
+    """
+    calls_left = task.spec.retry.max_attempts if task.spec.by_caller else 1
     while True:
         try:
             return await log.run_watched(task, args, kwargs)
+        except RunFailed:
+            if not (calls_left := calls_left - 1):
+                raise
         except RunHeld as held:
             if not await _approve(log, held.run_id):
                 raise

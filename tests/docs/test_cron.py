@@ -138,20 +138,14 @@ def test_of_two_starts_that_overlap_the_second_waits(machine: Machine) -> None:
     assert machine.mails(machine.today) == ["ann", "bob", "cy"]
 
 
-def test_a_failed_run_is_reported_with_the_command_that_retries_it(machine: Machine) -> None:
-    machine.edit('name="nightly"', 'name="nightly", retry=__import__("effectlog").Retry(delay=0)')
+def test_a_failed_run_is_reported_and_the_next_start_resumes_it(machine: Machine) -> None:
     machine.edit("    with open(", "    raise ConnectionRefusedError\n    with open(")
     status, mail = finish(machine.cron(machine.yesterday))
     assert status == 1
-    assert "(try 3 of 3)" in mail
-
-    machine.edit("    raise ConnectionRefusedError\n", "")
-    status, mail = finish(machine.cron(machine.today))
-    assert status == 1
-    (retry,) = re.findall(r"failed with ConnectionRefusedError.*'(effectlog retry [^']+)'", mail)
+    assert re.search(rf"^{machine.yesterday}: run \S+ failed with ConnectionRefusedError", mail, re.MULTILINE)
     assert machine.mails(machine.yesterday) == []
 
-    assert machine.shell(f".venv/bin/{retry}")[0] == 0
+    machine.edit("    raise ConnectionRefusedError\n", "")
     machine.edit("timedelta(days=30)", "timedelta(0)")
     assert finish(machine.cron(machine.today)) == QUIET
     assert machine.mails(machine.yesterday) == machine.mails(machine.today) == ["ann", "bob", "cy"]

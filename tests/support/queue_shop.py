@@ -58,7 +58,7 @@ class QueueShop:
         for name, code in blocks:
             (folder / name).write_text(code)
         self.edit("shop.py", "time.sleep(10)", "gate(order)")
-        self.edit("shop.py", "Retry(max_attempts=3)", "Retry(max_attempts=3, delay=0)")
+        self.edit("tasks.py", "countdown=60", "countdown=0")
         self.append("shop.py", _GATE)
 
     def __enter__(self) -> Self:

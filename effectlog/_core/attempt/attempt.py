@@ -197,6 +197,8 @@ class Attempt:
     resting: Resting = field(default_factory=Resting)
     unawaited: dict[int, tuple[str, Any]] = field(default_factory=dict)
     unanswered: dict[str, Unanswered] = field(default_factory=dict)
+    unkeyed: dict[str, Any] = field(default_factory=dict)
+    """The ``CallState`` of each effect whose function raised without using a key, by effect key."""
     given_up: set[str] = field(default_factory=set)
     """The keys of the calls whose callers were cancelled since the task last moved on."""
     _in_flight: dict[str, InFlight] = field(default_factory=dict)
@@ -685,7 +687,7 @@ class Attempt:
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
         self.earlier = None  # It refers to this attempt too.
-        self.unstored, self.stand_ins = {}, {}
+        self.unstored, self.stand_ins, self.unkeyed = {}, {}, {}
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])
             self.journal, self.waits = {}, Waits(())

@@ -15,7 +15,6 @@ from msgspec import Struct
 
 from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
 from effectlog._base.model import MarkKind
-from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
@@ -272,6 +271,15 @@ class Waits:
         mark = self.marks.get((MarkKind.RESULT, run_id))
         return None if mark is None else mark.run_end
 
+    def is_unrecorded(self, run_id: str) -> bool:
+        """Whether this attempt has seen the run fail, and has written nothing since."""
+        return any(failure.key == run_id for failure in self.failures)
+
+    def forget_failure(self, run_id: str) -> None:
+        """Drop an unrecorded failure, so that the next wait reads the run again."""
+        self.failures = [failure for failure in self.failures if failure.key != run_id]
+        del self.marks[MarkKind.RESULT, run_id]
+
     def for_runs(self, calls: Sequence[Awaited], within: float = math.inf) -> c.Wait:
         """Return the wait that parks the run until one of these calls may be able to continue."""
         # Also await the ended runs whose outcome isn't recorded yet, so that a purge can't delete them.
@@ -288,15 +296,8 @@ class Waits:
             enough=len(ended) + 1 if len(calls) > 1 and len(runs) > 1 else None,
         )
 
-    def claim_once(self, kind: MarkKind, key: str, what: str) -> MarkRow | None:
-        """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
-        if (kind, key) in self._reached:
-            raise ConfigurationError(
-                f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
-                "give each wait and each fact of a run a key of its own"
-            )
-        self._reached.add((kind, key))
-        return self.marks.get((kind, key))
+    def has_reached(self, kind: MarkKind, key: str) -> bool:
+        return (kind, key) in self._reached
 
     def note_reached(self, kind: MarkKind, key: str) -> None:
         """Note that the attempt has reached a mark. A signal may be read repeatedly, with the same value."""

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
-from effectlog._base.user_warnings import warn_caller
+from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 from effectlog._core import context
 from effectlog._core.child_processes import SentByValue, started_by
@@ -29,7 +29,7 @@ from effectlog._core.decorators.functions import (
     refuse_uncallable,
     short_name,
 )
-from effectlog._core.decorators.registry import Definition, declare
+from effectlog._core.decorators.registry import Definition, declare, has_tasks
 from effectlog._core.decorators.spec import (
     Annotation,
     EffectCall,
@@ -80,7 +80,8 @@ def effect(
 
     Inside an attempt, effectlog commits a *started* record before the call and the result, or a ``final``
     error, before the caller gets it. A later attempt gets the recorded result and sends nothing. Outside an
-    attempt, the function behaves as if it were not decorated.
+    attempt, the function behaves as if it were not decorated, and nothing is recorded. To record a direct
+    call, put ``@durable_task(key=...)`` above this decorator.
 
     The effect is not duplicated if the destination deduplicates by operation id (within its send horizon), if
     the policy is ``"hold"``, or if a look-up finds the first request. Without deduplication, one risk
@@ -318,6 +319,12 @@ class _Caller:
                 "in a process whose parent is executing a task: the effect ran, but nothing is recorded. "
                 "If the call belongs to that task, have the process return what it computed, and call the "
                 "effect in the task"
+            )
+        elif not (has_tasks() or self._warned) and context.open_logs:
+            self._warned = True  # With a task, the program knows the rule, and its direct calls are meant.
+            warn(
+                f"effect {self.spec.name} was called outside a task, so nothing is recorded, and a repeat sends "
+                "it again. Put both decorators on the function: @durable_task(key=...) above its @effect"
             )
         if self.spec.is_async:
             return _outside_async(self.spec, wrapped, args, kwargs)

@@ -109,6 +109,10 @@ def registered() -> Mapping[str, TaskSpec]:
     return {**found, **specs}
 
 
+def has_tasks() -> bool:
+    return bool(_tasks.specs)
+
+
 DEFAULT_QUEUE = "default"
 """The queue of the tasks that name none, as in Django."""
 

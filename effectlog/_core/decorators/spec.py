@@ -202,6 +202,8 @@ class TaskSpec(Struct, frozen=True, weakref=True):
     """Whether the keys take turns."""
     priority: int = 0
     queue: str | None = None
+    by_caller: bool = False
+    """Whether an error fails the run at once, and the next call restarts it. ``retry`` is the default."""
 
     @property
     def names(self) -> tuple[str, ...]:

@@ -92,7 +92,7 @@ def durable_task(
     name: str | None = None,
     aliases: str | tuple[str, ...] | list[str] = (),
     on: str | tuple[str, ...] | list[str] | None = None,
-    retry: Retry | None = None,
+    retry: Retry | Literal["caller"] | None = None,
     timeout: Duration | None = None,
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
@@ -121,7 +121,9 @@ def durable_task(function: Any = None, /, **options: Any) -> Any:  # noqa: D417 
         name: the stored name, by default ``module.function``. After renaming the function, pass its old name.
         aliases: additional stored names whose runs this function executes.
         on: the event or events to subscribe to. Each ``emit`` of such an event creates one run.
-        retry: the policy for retrying the run after an attempt raises.
+        retry: the policy for retrying the run after an attempt raises. With ``"caller"``, an error fails the
+            run at once, and the next plain call, ``once`` or ``log.run`` with its key starts another attempt.
+            ``enqueue`` never does. ``"caller"`` excludes ``on_dead``, ``on_failure``, ``on`` and ``every``.
         timeout: how long an attempt may take, in seconds or as a timedelta. An async task that times out is
             cancelled, while a sync task is only reported. Time during which the whole process was suspended
             (by an OS signal or with its host) does not count.
@@ -188,7 +190,7 @@ def _checked_spec(
     name: str | None = None,
     aliases: str | tuple[str, ...] | list[str] = (),
     on: str | tuple[str, ...] | list[str] | None = None,
-    retry: Retry | None = None,
+    retry: Retry | Literal["caller"] | None = None,
     timeout: Duration | None = None,
     concurrency: int | None = None,
     concurrency_key: str | Callable[..., str] | None = None,
@@ -216,6 +218,7 @@ def _checked_spec(
             f"task {stored}: key= excludes on= and every=, because an event or a tick gives its runs their "
             "key. Remove key=, or have this task call another task that has it"
         )
+    by_caller = _by_caller(stored, retry, on_dead=on_dead, on_failure=on_failure, on=on, **schedule)
 
     def template(option: str, given: Any) -> KeyTemplate | None:
         what = f"task {stored} ({option}=)"
@@ -235,7 +238,8 @@ def _checked_spec(
         signature=signature,
         returns=Annotation(annotated(inner), return_annotation),
         accepts=Annotation(annotated(inner), argument_annotations),
-        retry=Retry.checked(retry, f"task {stored}") or Retry(),
+        retry=retry if isinstance(retry, Retry) else Retry(),
+        by_caller=by_caller,
         aliases=(
             *texts(aliases, f"task {stored}: aliases="),
             *(all_names(function)[1:] if name is None else ()),
@@ -265,6 +269,20 @@ def _checked_spec(
 
 _SCHEDULE = ("every", "timezone", "missed", "overlap")
 _OPTIONS = (*tuple(inspect.signature(_checked_spec).parameters)[1:-1], *_SCHEDULE)
+
+
+def _by_caller(task: str, retry: object, **options: object) -> bool:
+    """Whether ``retry`` is "caller". Raise ConfigurationError if it is invalid, or excludes an option."""
+    if retry != "caller":
+        Retry.checked(retry, f"task {task}", otherwise=", or 'caller'")
+        return False
+    for name in ("on_dead", "on_failure", "on", "every"):
+        if options.get(name) is not None:
+            why = "such a run has no caller" if name in ("on", "every") else "no failure is the last one"
+            raise ConfigurationError(
+                f"task {task}: retry='caller' excludes {name}=, because {why}; remove one of them"
+            )
+    return True
 
 
 def _check_order(task: str, priority: int, queue: str | None) -> None:
@@ -525,7 +543,8 @@ class Task(_Options, FunctionWrapper, Generic[P, R_co, Call_co]):
 
         Raises:
             IdempotencyConflict: the key belongs to a run with different arguments.
-            RunFailed: the run failed; RunCancelled if it was cancelled.
+            RunFailed: the run failed; RunCancelled if it was cancelled. Under ``retry="caller"``, the next
+                call restarts a failed run.
             RunHeld: outside attempts, if the run waits for a person.
             ConfigurationError: the call is inside an effect, the runs would wait for each other, or the
                 process has no log or several.

@@ -18,6 +18,7 @@ from effectlog._base.error_info import describe
 from effectlog._base.model import Policy
 from effectlog._base.user_warnings import warn
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
+from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
 from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.doubt import park_for
@@ -45,6 +46,7 @@ _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
 _AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
 """What a function may raise because a client has refused its request."""
+_AFTER_WRITE = "final= doesn't name this error, and an earlier write to Stripe may have been applied"
 
 
 async def after_error(
@@ -67,7 +69,10 @@ async def after_error(
     if verdict is Verdict.KEY_MISUSED:
         state.finish(c.RequestOutcome.UNKNOWN, error)
         state.hold(_misused(state, error))
-    if final:
+    sent = () if request is None else request.to_stripe
+    declared = verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied)
+    refusal, alone = refusal_of(sent, error), state.effect is not None and state.effect.open_requests == 1
+    if final or (refusal == "declined" and alone and not declared):
         runtime, info = state.attempt.runtime, describe(error)
         wraps = not isinstance(error, by_class(state.spec.final))
         encode = partial(stored_fields, error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)
@@ -78,12 +83,13 @@ async def after_error(
             state.finish(c.RequestOutcome.FINAL, info, error_fields=fields)
         failed = await state.failure(info, fields)
         raise failed from (error if failed.__cause__ is None else failed.__cause__)
-    if verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied):
+    after_write = follows_write(sent, error)
+    if (declared or refusal) and not after_write:
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
     else:
         hold = _may_have_lost_its_key(state, error, request)
-        state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error), hold=hold)
+        state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error, after_write=after_write), hold=hold)
     slowed = note_slow_down(state, error)
     if state.attempt.is_left_behind(state.call.key):
         raise error
@@ -99,11 +105,11 @@ def _is_final(spec: EffectSpec, error: BaseException) -> bool:
     return not named and isinstance(error, spec.final)
 
 
-def _with_cure(state: CallState, error: BaseException) -> ErrorInfo:
+def _with_cure(state: CallState, error: BaseException, *, after_write: bool) -> ErrorInfo:
     """Describe an error that leaves a doubt. If it wraps a ``final=`` error, name ``caused_by`` and warn."""
     info, spec, cause = describe(error), state.spec, error.__cause__
     if not isinstance(error, Exception) or not isinstance(cause, by_class(spec.final)):
-        return info
+        return replace(info, message=f"{info.message} ({_AFTER_WRITE})") if after_write else info
     name = type(cause).__qualname__
     cure = (
         f"final= doesn't follow causes: if {name} proves that the destination refused the request, add "

@@ -379,6 +379,7 @@ class Call(CallState):
             if spec.transactional:
                 self._check_not_committed(error)
                 return await after_rollback(self, error)
+            sent_keys.check_error(self, keyed=scope.keyed, resent=effect.open_requests > 1)
             return await after_error(self, error, scope)
         else:
             note_response(self, scope)

@@ -13,12 +13,15 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 from msgspec import json
 
+from effectlog._base.caused_by import caused_by
 from effectlog._base.error_info import declared_failure, describe
 from effectlog._base.model import UNREADABLE_HERE, EffectState, ErrorInfo, Policy
 from effectlog._base.printable import effect_command
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stand_in import StandIn
+from effectlog._core.clients.failures import CARD_DECLINED_STRIPE
+from effectlog._core.clients.stripe_sdk import is_stripe
 from effectlog._core.context import Request
 from effectlog._core.effects.codec_outage import UNAVAILABLE, patiently
 from effectlog._core.effects.doubt_policy import contract_of
@@ -48,6 +51,8 @@ if TYPE_CHECKING:
 
 
 _UNKEYED = Seals()
+_DECLINES = (CARD_DECLINED_STRIPE, caused_by(CARD_DECLINED_STRIPE))
+"""The errors that can be final under a Stripe contract without being declared."""
 
 
 class NextStep(Enum):
@@ -273,6 +278,8 @@ class CallState:
     """The record of the call's result or permanent failure, which the caller must wait for."""
     follows_unkeyed = False
     """Whether a request in doubt lacks the note that Stripe's SDK was given keys."""
+    one_count = False
+    """Whether the effect keeps the keys of a build that counted Stripe's requests across accounts."""
 
     def __init__(self, attempt: Attempt, call: EffectCall, *, in_time: bool) -> None:
         self.attempt = attempt
@@ -318,6 +325,7 @@ class CallState:
             effect.operation_id,
             spec=self.spec,
             follows_unkeyed=self.follows_unkeyed,
+            one_count=self.one_count,
         )
 
     def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
@@ -334,7 +342,8 @@ class CallState:
         attempt, spec, kept = self.attempt, self.spec, vars(original.error) if original else {}
         cause = kept.pop(CAUSE, None)
         await loaded(attempt, kept)
-        failed = declared_failure(error, spec.final, attempt.run_id, self.call.key, original)
+        final = (*spec.final, *_DECLINES) if is_stripe(spec.destination) else spec.final
+        failed = declared_failure(error, final, attempt.run_id, self.call.key, original)
         failed.__cause__ = cause
         names = ("", *(kind.__name__ for kind in type(failed).__mro__[1:]))
         if error.type.rpartition(".")[2] not in names and attempt.runtime.is_first("other class", spec.name):

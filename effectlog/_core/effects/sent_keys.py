@@ -14,23 +14,32 @@ from effectlog._base.user_warnings import warn
 from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
 
 if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.effects.journal import CallState
     from effectlog.store.rows import EffectRow
 
-_NOTE = "keys_supplied_in"
+_NOTE = "keys_per_account_in"
 """A field of the stored contract: the last attempt to start a request, if all open requests got keys.
 
-Builds of 0.1 ignore the field. When one of them resends, the field no longer matches the effect's attempt.
+Earlier builds ignore the field. When 0.1 resends, the field no longer matches the effect's attempt. 0.2
+misses its own field, and so holds the run instead of resending under other keys.
 """
+_ONE_COUNT_NOTE = "keys_supplied_in"
+"""The same field of 0.2, which counted requests across accounts. An effect that has it keeps that count."""
 _OWN_KEY = "If it sends a stable key of its own, declare own_key=True"
 _ever_keyed: dict[str, bool] = {}
-"""Whether an effect's function has used a key in any call that returned in this process, by name."""
+"""Whether an effect's function has used a key in any call that has ended in this process, by name."""
 _warned: set[str] = set()
 
 
 def keys_were_supplied(effect: EffectRow) -> bool:
     """Whether Stripe's SDK was given derived keys in each of the effect's open requests."""
-    return bool(json.loads(effect.destination or "{}").get(_NOTE) == effect.attempt)
+    return bool(json.loads(effect.destination or "{}").get(_note_of(effect)) == effect.attempt)
+
+
+def _note_of(effect: EffectRow | None) -> str:
+    """Also without a doubt, because 0.2 recorded a refusal after a successful write as not applied."""
+    return _ONE_COUNT_NOTE if effect and _ONE_COUNT_NOTE in json.loads(effect.destination or "{}") else _NOTE
 
 
 def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
@@ -42,15 +51,16 @@ def noted_contract(state: CallState, effect: EffectRow | None) -> str | None:
     state.older_threads = [*threading.enumerate(), *unbound_writer]
     earlier = effect if effect is not None and effect.open_requests else None
     state.follows_unkeyed = earlier is not None and not keys_were_supplied(earlier)
+    state.one_count = (note := _note_of(effect)) == _ONE_COUNT_NOTE
     if state.follows_unkeyed:
         return None
     contract = state.spec.destination_json if earlier is None else earlier.destination
-    return _with_note(contract, state.attempt.fence.attempt)
+    return _with_note(contract, note, state.attempt.fence.attempt)
 
 
 @lru_cache
-def _with_note(contract: str, attempt: int) -> str:
-    return json.dumps(json.loads(contract) | {_NOTE: attempt})
+def _with_note(contract: str, note: str, attempt: int) -> str:
+    return json.dumps(json.loads(contract) | {note: attempt})
 
 
 def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
@@ -76,6 +86,24 @@ def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
         )
     elif resent:
         _warn_of_duplicate(state)
+
+
+def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
+    """Note whether a function that raised has used a key. Warn if this was a resend without one."""
+    if is_stripe(state.spec.destination):
+        return  # The function may have raised before the SDK got its key.
+    _ever_keyed[state.spec.name] = keyed or _ever_keyed.get(state.spec.name, False)
+    if resent:
+        check_resend(state)
+    elif not keyed:
+        state.attempt.unkeyed[state.call.key] = state
+
+
+def check_next_attempt(attempt: Attempt) -> None:
+    """Warn as an attempt ends that another will follow, because another process may make the resend."""
+    for state in list(attempt.unkeyed.values()):
+        if state.effect is not None and state.effect.unsettled:
+            check_resend(state)
 
 
 def check_resend(state: CallState) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
 from effectlog._base.printable import shell_word
+from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import post_mark, stopped_by
 from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
@@ -75,8 +76,26 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
             return await wait_for_ends(attempt, call)
 
 
+def _claim_once(attempt: Attempt, kind: MarkKind, key: str, what: str) -> MarkRow | None:
+    """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
+    if attempt.waits.has_reached(kind, key):
+        problem = (
+            f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
+            "give each wait and each fact of a run a key of its own"
+        )
+        # A loop's ``except Exception`` would swallow the error, and skip every item but the first.
+        if attempt.runtime.is_first("repeated key", attempt.task.name, kind):
+            warn(
+                f"run {attempt.run_id} of task {attempt.task.name} gets an error from {problem}",
+                **attempt.extra,
+            )
+        raise ConfigurationError(problem)
+    attempt.waits.note_reached(kind, key)
+    return attempt.waits.marks.get((kind, key))
+
+
 async def _fact(attempt: Attempt, call: FactCall) -> Any:
-    mark = attempt.waits.claim_once(MarkKind.FACT, call.key, call.what)
+    mark = _claim_once(attempt, MarkKind.FACT, call.key, call.what)
     if mark is None:
         value = call.function()
         if inspect.isawaitable(value):
@@ -126,7 +145,7 @@ def _timer(attempt: Attempt, key: str, delay: float | None, until: float | None)
 
 
 async def _sleep(attempt: Attempt, call: SleepCall) -> None:
-    timer = attempt.waits.claim_once(MarkKind.TIMER, call.key, call.what)
+    timer = _claim_once(attempt, MarkKind.TIMER, call.key, call.what)
     if timer is None and call.delay is not None and call.delay < PARK_AFTER:
         await Sleep(attempt, call.delay)
         attempt.check_open()
@@ -197,7 +216,7 @@ class _SignalWait:
             looked = True
 
     async def _begin(self, deadline: str) -> None:
-        timer = self._waits.claim_once(MarkKind.TIMER, deadline, self._call.what)
+        timer = _claim_once(self._attempt, MarkKind.TIMER, deadline, self._call.what)
         self._waits.note_reached(MarkKind.OVER, deadline)
         if timer is None:
             wanted = _timer(self._attempt, deadline, self._call.delay, self._call.until)

@@ -52,7 +52,6 @@ class PlainCall:
         self._arguments = bound(self._spec, args, kwargs)
         self._rows = orm_rows.rows_in(self._arguments)
         self._executed = expect(runtime, self._spec, options_of(task).idempotency_key)
-        self._attempts_before = self._executed.attempts
 
     def make(self) -> Any:
         """Return the task's result, or for an async task a coroutine that does."""
@@ -106,7 +105,7 @@ class PlainCall:
             stored = _stand_in(error)
         if not isinstance(error, RunFailed):
             return stored if returned is None or returned.error is not None else returned.value
-        own = as_own_error(error, replayed=self._executed.attempts == self._attempts_before)
+        own = as_own_error(error)
         raised = None if returned is None else returned.error
         if raised is None or type(own).__name__ != type(raised).__name__:
             raise own from None

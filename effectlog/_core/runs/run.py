@@ -61,7 +61,7 @@ if TYPE_CHECKING:
 
     from effectlog._base.model import ErrorInfo
     from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.decorators.spec import Annotation
+    from effectlog._core.decorators.spec import Annotation, TaskSpec
     from effectlog._core.runs.service import RunService
     from effectlog.clock import Duration
     from effectlog.codec import Codec
@@ -75,7 +75,7 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
-    __slots__ = ("_key", "_log", "_returns", "_undo", "_undoes", "created", "id")
+    __slots__ = ("_key", "_log", "_replay", "_returns", "_undo", "_undoes", "created", "id")
 
     def __init__(
         self,
@@ -93,6 +93,8 @@ class Run(Generic[R_co]):
         self._undoes = undoes
         self._undo: RunState | None = None
         """The state of the run's undo, if the caller has waited for it."""
+        self._replay: str | None = None
+        """Set if the run had ended before the call that made this handle: the cures of a failure, if any."""
         self.id: str = run_id
         """The run's id."""
         self.created: bool = created
@@ -187,7 +189,9 @@ class Run(Generic[R_co]):
         # After an EncodingError, a retry helps only once the user has followed the error's advice.
         then = "once that is done, " if kind.endswith(".EncodingError") else ""
         store = store_flag(self._log.engine.store.name)
-        retry = f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
+        retry = another_round = (
+            f"; {then}'effectlog retry {self.id}{store}' gives it another round of attempts"
+        )
         if kind.endswith(".EffectRejected"):
             retry = ""  # A rejection is final, and its message already says what to do.
         elif is_final(error):
@@ -207,6 +211,12 @@ class Run(Generic[R_co]):
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
+        if self._replay is not None:
+            failed.add_note(
+                f"This error is a replay: run {self.id} had already failed under this key, so the task was not "
+                f"executed again. {self._replay if retry == another_round else ''}A new key would send every "
+                "request again, even those that were applied. Use one only if nothing was, as after a declined card"
+            )
         if end.error_fields is not None:
             _fields[failed] = end.error_fields, guarded(self._log.codec)
         raise failed
@@ -285,23 +295,26 @@ def note_undo(run: Run[Any], state: RunState) -> None:
     run._undo = state  # noqa: SLF001 - same module
 
 
+def note_replay(run: Run[Any], task: TaskSpec, *, recorded: bool = False) -> None:
+    """Let the run's RunFailed say that the call has only found it. ``recorded``: the calling run keeps it."""
+    cures = (
+        "To try again, run 'effectlog retry' once, or declare retry=\"caller\" in @durable_task, so that each "
+        "call does. Neither repeats a completed effect. "
+    )
+    run._replay = "" if recorded or task.on_dead or task.by_caller else cures  # noqa: SLF001 - same module
+
+
 # --- The task's own error -----------------------------------------------------------------------------------
 
 _fields: WeakKeyDictionary[RunFailed, tuple[bytes, Codec]] = WeakKeyDictionary()
 """The stored attributes behind each RunFailed. They may hold secrets, which must not be pickled with it."""
 
 
-def as_own_error(failed: RunFailed, *, replayed: bool = False) -> RunFailed:
+def as_own_error(failed: RunFailed) -> RunFailed:
     """Return an error that is also of the task's class, with the text and the kept fields of its error.
 
-    ``failed`` is the error that a ``Run`` has raised. ``replayed``: the run had failed before this call.
+    ``failed`` is the error that a ``Run`` has raised.
     """
-    if replayed:
-        failed.add_note(
-            f"This error is a replay: run {failed.run_id} had already failed under this key, so the task was "
-            "not executed again. A new key would send every request again, even those that were applied. "
-            "Use one only if nothing was, as after a declined card"
-        )
     original = read_fields(*_fields[failed]) if failed in _fields else None
     name, text = _first_error(failed)
     kind = original.kind if original else loaded_class([name if "." in name else f"builtins.{name}"])

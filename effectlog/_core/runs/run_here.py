@@ -14,12 +14,14 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
+from effectlog._core.features.children.tree import aftermath
 from effectlog._core.features.children.wait import wake_parents
 from effectlog._core.features.once.marks import joined_runs, undone_runs
 from effectlog._core.features.undo.declared import undos
@@ -27,7 +29,7 @@ from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
 from effectlog._core.runs import patience
 from effectlog._core.runs.callers_thread import on_callers_thread
-from effectlog._core.runs.run import note_undo, why_held
+from effectlog._core.runs.run import note_replay, note_undo, results_of, why_held
 from effectlog._core.runs.watchers import Watcher
 from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog._core.worker.shutdown import finish_alone
@@ -79,12 +81,15 @@ class RunHere:
         """The caller's open transaction, if any."""
         self._finishing: asyncio.Task[None] | None = None
         """The asyncio task that releases the run if the caller is cancelled."""
+        self._waited = False
+        """Whether this call has seen a run that had not ended."""
 
     async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         """Execute the run, unless another worker claims it, and return it once it has ended or is held.
 
         Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
-        With the key of an HTTP request, raises RunUnderWay in place of a long wait.
+        With the key of an HTTP request, raises RunUnderWay in place of a long wait. Raises the RunFailed of a
+        run that another call may restart.
         """
         if hooks.around_once is None:
             return await self._run(args, kwargs)
@@ -116,19 +121,29 @@ class RunHere:
         return run
 
     async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
-        outcome = None
+        outcome = restart = None
+        if claimed is None and (restart := await restart_of(self._service, run, self._spec)):
+            _, claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
         if claimed is not None:
             outcome = await self._execute(claimed, self._spec, sent)
-        elif run.created or await self._patience.resume(self._service, run, self._spec):
+        elif run.created or restart or await self._patience.resume(self._service, run, self._spec):
             self._patience.begin()
         if isinstance(outcome, c.RunMoved) and outcome.state.ended:
             state = outcome.state
         else:
             state = await self._finish(_Next(run.id, self._spec))
+        if not (claimed or restart or run.created or self._waited):
+            note_replay(run, self._spec)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
             note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
         await self._patience.conclude(self._service, run, self._spec, state)
+        # ``result()`` would wait for ever if another caller restarted the run now, and then died.
+        while self._spec.by_caller and state is RunState.FAILED:
+            end = (await self._engine.read(self._engine.store.ends([run.id]))).get(run.id)
+            if end is not None and end.state is RunState.FAILED:
+                results_of([run], [end])  # Raises the failure.
+            state = await self._finish(_Next(run.id, self._spec))
 
     async def _finish(self, run: _Next) -> RunState:
         """Execute attempts until the run has ended or is held, and return that state."""
@@ -228,6 +243,7 @@ class RunHere:
             row = summary.row
             if row.state.settled:
                 return row.state
+            self._waited = True
             wait = await claimable_in(self._service, row, run.task)
             if wait == 0:
                 return run
@@ -279,6 +295,20 @@ class RunHere:
             self._joined[parked] = {one: one for one in joined_runs(marks, codec)} | undone_runs(marks, codec)
         joined = self._joined.get(parked, {})
         return {joined[one] for one in run.awaited if one in joined}
+
+
+async def restart_of(service: RunService, run: Run[Any], task: TaskSpec) -> c.RetryRun | None:
+    """Return the command by which a call restarts a failed run of ``retry="caller"``, if it may.
+
+    The store accepts one such command for each failure, and none once the run's undo has begun.
+    """
+    if not task.by_caller or run.created:
+        return None
+    found = await service.engine.read(service.engine.store.summary(run.id))
+    if found is None or found.row.state is not RunState.FAILED or is_final(found.row.error):
+        return None
+    # Earlier code may have had ``on_dead=``, which refunded what the journal would replay as charged.
+    return None if await aftermath(service, run.id) else c.RetryRun(run.id, failed_in=found.row.attempt)
 
 
 def warn_if_written(runtime: Runtime, task: TaskSpec, transaction: CallersTransaction) -> None:

@@ -21,7 +21,7 @@ from effectlog._core.attempt.attempt import Attempt, StopReason
 from effectlog._core.attempt.lease import trusted_until
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
-from effectlog._core.effects import call
+from effectlog._core.effects import call, sent_keys
 from effectlog._core.effects.journal import released
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
@@ -37,7 +37,9 @@ from effectlog._core.worker.outcome import (
     has_crashed_too_often,
     is_control,
     report_caught_doubts,
+    report_caught_refusals,
     report_end,
+    report_false,
     report_late_error,
     report_left_behind,
     report_unclaimed,
@@ -124,6 +126,8 @@ class AttemptExecutor:
         if command is None:
             self._log_lost()
             return None
+        if not command.state.ended or (command.state is RunState.FAILED and self.attempt.task.by_caller):
+            sent_keys.check_next_attempt(self.attempt)
         return await self._record(command)
 
     async def _attempted(self) -> c.EndAttempt | None:
@@ -151,8 +155,7 @@ class AttemptExecutor:
         if has_crashed_too_often(attempt.task.retry, attempt.run):
             return crashed_too_often(attempt)
         began = time.monotonic()
-        if (waiting := first_caller.expected(attempt)) is not None:
-            waiting.attempts += 1
+        waiting = first_caller.expected(attempt)
         body = await self._execute(args, kwargs, values)
         self._error = body.error
         if isinstance(body.error, Exception):
@@ -170,6 +173,9 @@ class AttemptExecutor:
             report_left_behind(attempt)
             report_unclaimed(attempt)
             report_caught_doubts(attempt)
+            if attempt.run.idempotency_key is not None:
+                report_caught_refusals(attempt)
+                report_false(attempt, body.value)
             if attempt.waits.marks:
                 report_unused_marks(attempt)
                 report_unused_signals(attempt)

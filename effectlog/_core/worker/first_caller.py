@@ -23,8 +23,6 @@ class Executed:
     """What this process has done for one key, kept while a plain call waits for the key's run."""
 
     def __init__(self) -> None:
-        self.attempts = 0
-        """How many attempts of the run have begun in this process."""
         self.returned: list[Returned] = []
 
     def take(self) -> Returned | None:

@@ -36,6 +36,7 @@ from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
+from effectlog._core.decorators.effect import is_effect
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.engine.stand_back import StandBack
@@ -286,6 +287,8 @@ def _after_error(
 ) -> c.EndAttempt:
     errors = attempt.run.row.errors + 1
     retry = attempt.task.retry
+    if attempt.task.by_caller:  # Only a later attempt looks a doubt up, and failing now would hold the run.
+        give_up |= not any(one.unsettled and one.policy is Policy.LOOK_UP for one in attempt.journal.values())
     if give_up or retry.ends_after_error(errors):
         try:
             on_dead = dead_letter_run(attempt.task, attempt.run, error, attempt.runtime.codec)
@@ -524,6 +527,39 @@ def report_caught_doubts(attempt: Attempt) -> None:
         )
 
 
+def report_caught_refusals(attempt: Attempt) -> None:
+    """Warn if a run with a key is about to succeed without an effect that a later call could have sent."""
+    followed = False
+    for effect in reversed(list(attempt.journal.values())):
+        followed |= effect.state is EffectState.COMPLETED
+        unsent = effect.state is EffectState.FAILED and not effect.final and effect.requests
+        if not unsent or effect.key not in attempt.called:
+            continue
+        problem = (
+            f"run {attempt.run_id} of task {attempt.task.name} returned although effect {effect.key!r} was not "
+            "applied, so its run key is used up, and no later call sends the effect"
+        )
+        if followed:
+            extra = attempt.extra | {"effect_key": effect.key}
+            logger.warning("effectlog: %s; a later effect may have replaced it", problem, extra=extra)
+        elif attempt.runtime.is_first("caught refusal", attempt.task.name, effect.name):
+            cure = "Catch the error outside the task, or declare it in final= if the effect may be skipped"
+            warn(f"{problem}. {cure}", attempt.task.function, **attempt.extra)
+
+
+def report_false(attempt: Attempt, value: object) -> None:
+    """Warn if a function under both decorators returns False, as one does that catches its own errors."""
+    task = attempt.task
+    if value is False and is_effect(task.function) and attempt.runtime.is_first("returned False", task.name):
+        warn(
+            f"run {attempt.run_id} of task {task.name} returned False, which counts as a success, so every "
+            "later call with its key gets False and sends nothing. If False reports a failure, raise the "
+            "error, and catch it outside the task",
+            task.function,
+            **attempt.extra,
+        )
+
+
 def report_unused_marks(attempt: Attempt) -> None:
     """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
     left = [f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT)]
@@ -603,15 +639,18 @@ def report_end(
             extra=attempt.extra,
         )
     elif moved.state is RunState.FAILED:
-        logger.error(
-            "effectlog: %s failed (%s), and the run is a dead letter; %s%s",
+        has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
+        logger.log(
+            logging.WARNING if has_caller else logging.ERROR,
+            "effectlog: %s failed (%s), and the run is a dead letter%s; %s%s",
             _named(attempt),
             _try(attempt, command),
+            " until it is called again" if attempt.task.by_caller and not is_final(command.error) else "",
             ONLY_REPLAYED
             if is_final(command.error) and not attempt.task.undoes
             else retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
             _why(attempt, command, ". The cause"),
-            exc_info=_raised(error),
+            exc_info=None if has_caller else _raised(error),
             extra=_about_error(attempt, command),
         )
     elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
@@ -682,6 +721,8 @@ def _try(attempt: Attempt, command: c.EndAttempt) -> str:
     made = min(attempt.run.row.errors + 1, retry.max_attempts)
     if command.error is not None and command.error.type == WORKER_LOST:
         return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
+    if attempt.task.by_caller and command.state is RunState.FAILED:
+        return "retry='caller'"
     text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
     in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
     return f"{text}, and another would fail the same" if in_vain else text

@@ -58,12 +58,12 @@ def without_key() -> None:
     raise raising.pop()
 
 
-async def own_error(log: EffectLog, error: Exception, task: Any, *args: Any, replayed: bool = False) -> Any:
+async def own_error(log: EffectLog, error: Exception, task: Any, *args: Any) -> Any:
     raising[:] = [error]
     with pytest.raises(RunFailed) as failed:
         await log.run(task.with_options(idempotency_key=repr(error)), *args)
     assert type(failed.value) is RunFailed
-    own = as_own_error(failed.value, replayed=replayed)
+    own = as_own_error(failed.value)
     assert isinstance(own, RunFailed)
     assert own.run_id == failed.value.run_id
     return own
@@ -115,7 +115,8 @@ async def test_a_class_that_is_not_loaded_gives_way_to_its_base(log: EffectLog) 
 
 
 async def test_a_repeated_error_says_that_it_is_a_replay(log: EffectLog) -> None:
-    own = await own_error(log, Shop.Declined("lost"), fails, replayed=True)
+    await own_error(log, Shop.Declined("lost"), fails)
+    own = await own_error(log, Shop.Declined("lost"), fails)
     assert str(own) == "declined: lost"
     assert "This error is a replay" in own.__notes__[-1]
     assert "new key" in own.__notes__[-1]

@@ -30,6 +30,7 @@ class Task:
     timeout: float = 5.0
     on_dead: str | None = None
     undoes: bool = False
+    by_caller: bool = False
     key: None = None
 
 

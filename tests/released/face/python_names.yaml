@@ -196,7 +196,7 @@ effectlog.Retry:
   is: [dataclass]
   made: (max_attempts=3, max_crashes=5, delay=1.0, backoff=2.0, max_delay=300.0, jitter=0.1, give_up_on=())
   methods:
-    checked: (given, what)
+    checked: (given, what, otherwise='')
     delay_after: (errors, at_least=0.0)
     ends_after_crash: (crashes)
     ends_after_error: (errors)

@@ -102,14 +102,15 @@ def test_a_killed_child_is_replaced_by_one_that_resumes_the_run(prefork: Broker)
     prefork.shop.check_resumed(key, "killed", prefork.result(key))
 
 
-def test_effectlog_retries_and_a_retry_by_celery_calls_nothing(prefork: Broker) -> None:
+def test_each_retry_by_celery_is_one_attempt_that_skips_what_had_returned(prefork: Broker) -> None:
     key = prefork.send("declined")
-    for _ in range(2):
-        error = prefork.result(key, "FAILURE")
-        assert isinstance(error, RunFailed)
-        assert "the card was declined" in str(error)
-        assert len(prefork.shop.requests("charge declined")) == 3
-        prefork.send("declined", key)
+    error = prefork.result(key, "FAILURE")
+    assert isinstance(error, RunFailed)
+    assert "the card was declined" in str(error)
+    charges = prefork.shop.requests("charge declined")
+    assert (len(charges), len(set(charges))) == (4, 1)
+    assert len(prefork.shop.requests("reserve declined")) == 1
+    assert prefork.shop.output().count(f"began {key}") == 4
 
 
 def test_threads_share_one_log_without_the_signal(broker: Broker) -> None:

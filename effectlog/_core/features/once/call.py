@@ -7,7 +7,7 @@ from concurrent import futures
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from effectlog._base.model import MarkKind, RunState
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.attempt.calls import running_loop
@@ -21,8 +21,14 @@ from effectlog._core.features.once.guest import Take
 from effectlog._core.features.once.marks import fact_key, fact_value, read_fact, undo_fact_key
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
-from effectlog._core.runs.run import if_purged, note_undo, results_of
-from effectlog._core.runs.run_here import LOOK_INTERVAL, claimable_in, trace_joined, warn_if_written
+from effectlog._core.runs.run import if_purged, note_replay, note_undo, results_of
+from effectlog._core.runs.run_here import (
+    LOOK_INTERVAL,
+    claimable_in,
+    restart_of,
+    trace_joined,
+    warn_if_written,
+)
 from effectlog.errors import ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.rows import MarkRow
@@ -54,6 +60,8 @@ class _ExecutingWait(RunWait):
         self._service = service
         self._spec = task
         self._guest: InFlight | None = None
+        self._waited = False
+        """Whether this call has waited for the run, instead of finding that it had ended."""
         self._unattended = not attempt.host.takes_up(task.name)
         self._backoff = min(2.0 ** min(attempt.fence.attempt - 1, 10), _LONGEST_UNATTENDED)
         if self._unattended:
@@ -80,6 +88,7 @@ class _ExecutingWait(RunWait):
     async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
         while True:
             if self._guest is not None:
+                self._waited = True
                 self.work(run_ids)
                 for transaction in self._callers:
                     while futures.wait([self._guest.over()], LOOK_INTERVAL).not_done:
@@ -94,6 +103,7 @@ class _ExecutingWait(RunWait):
         """Begin an attempt of the run here. Return False if it isn't due, or its task has no room."""
         attempt, task = self.attempt, self._spec
         attempt.check_open()
+        self._waited = True
         due_in = await _ClaimableIn(attempt, self._service, run_id, task)
         if self._unattended:
             self.look_in = due_in if 0 < due_in < math.inf else self._backoff
@@ -144,6 +154,8 @@ class OnceCall(_ExecutingWait):
         self.attempt.waits.note_caller()
         self.attempt.check_open()
         (end,) = await self.ends()
+        if not self._waited:
+            note_replay(self._run, self._spec, recorded=not self.attempt.waits.is_unrecorded(self._run.id))
         await self._await_undo()
         return await loaded(self.attempt, results_of([self._run], [end])[0])
 
@@ -174,7 +186,9 @@ class OnceCall(_ExecutingWait):
             if (watcher := current_watcher.get()) is not None:
                 await watcher.before_once(self._spec.name, self._facts[0])
             await self._create_or_find()
+            await self._restart()
             return
+        self._waited = _resumes(attempt)  # It only repeats this call, which must not restart the run again.
         attempt.waits.note_reached(MarkKind.FACT, fact.key)
         run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
         command = self._enqueuer.command(*self._call, None, None)
@@ -183,6 +197,21 @@ class OnceCall(_ExecutingWait):
         )
         self.run_ids, self.if_purged = (run_id,), if_purged([self._run])
         await super().begin()
+        await self._restart()
+
+    async def _restart(self) -> None:
+        """Restart a failed run of ``retry="caller"``, unless the calling run has recorded that failure."""
+        attempt, run = self.attempt, self._run
+        if not self._spec.by_caller or self._waited or self._guest is not None:
+            return
+        # A retry loop of the body calls again. A concurrent call must keep the failure that it has just read.
+        if attempt.under_way == 1 and attempt.waits.is_unrecorded(run.id):
+            attempt.waits.forget_failure(run.id)
+        if attempt.waits.end_of(run.id) is None:
+            self.work(self.run_ids)
+            if restart := await _FindRestart(attempt, self._service, run, self._spec):
+                attempt.check_open()
+                _, self._guest = await Take(attempt, self._spec, run.id, (restart,), self._callers)
 
     async def _create_or_find(self) -> None:
         attempt, spec, callers = self.attempt, self._spec, self._callers
@@ -210,6 +239,21 @@ class OnceCall(_ExecutingWait):
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
         attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
         attempt.waits.note_reached(MarkKind.FACT, key)
+
+
+def _resumes(attempt: Attempt) -> bool:
+    """Whether the previous attempt ended with a wait or a hold."""
+    previous = (one for one in attempt.run.attempts if one.number == attempt.fence.attempt - 1)
+    return any(one.outcome in (AttemptOutcome.WAITED, AttemptOutcome.HELD) for one in previous)
+
+
+class _FindRestart(Read["c.RetryRun | None"]):
+    service: RunService
+    run: Run[Any]
+    task: TaskSpec
+
+    async def read(self, store: Store) -> c.RetryRun | None:  # noqa: ARG002 - the service reads it
+        return await restart_of(self.service, self.run, self.task)
 
 
 class _ClaimableIn(Read[float]):

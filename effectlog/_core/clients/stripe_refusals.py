@@ -1,0 +1,77 @@
+"""Decides what an error proves, given the requests that Stripe's SDK has sent in one call of an effect.
+
+A refusal speaks only for its own request. If another write may have been applied, the effect is in doubt.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Literal
+
+from msgspec import Struct
+
+from effectlog._base.internals.of_clients import is_a
+from effectlog._core.clients.failures import NOT_SENT
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+_UNAUTHORIZED, _DECLINED, _IN_FLIGHT = 401, 402, 409
+_REFUSALS: Final = {
+    400: "stripe.InvalidRequestError",
+    402: "stripe.CardError",
+    404: "stripe.InvalidRequestError",
+}
+
+
+class Sent(Struct):
+    """One request of the SDK, including the SDK's own retries of it."""
+
+    writes: bool
+    v1: bool
+    """Whether both the contract and the path are those of API v1. API v2 may do a part of the work."""
+    our_key: bool
+    """Whether effectlog chose the key, so that a resend would get the same response."""
+    retried: bool = False
+    status: int | None = None
+    error: BaseException | None = None
+    """What the SDK raised instead of returning a response."""
+
+    @property
+    def may_be_applied(self) -> bool:
+        if not self.writes or self.status is None:
+            return self.writes and not isinstance(self.error, NOT_SENT)
+        if self.status == _UNAUTHORIZED:
+            return False
+        # Stripe stores a 402 under the key. Most other refusals come before it looks for a lost try.
+        after_lost_try = self.retried and self.status != _DECLINED
+        return after_lost_try or self.status == _IN_FLIGHT or self.status not in range(400, 500)
+
+    def has_raised(self, error: BaseException) -> bool:
+        if self.status is None:
+            return error is self.error
+        return is_a(error, "stripe.StripeError") and getattr(error, "http_status", None) == self.status
+
+
+def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
+    """Whether a write may have been applied, apart from the one that the error is about."""
+    return any(one.may_be_applied and not any(map(one.has_raised, _with_cause(error))) for one in sent)
+
+
+def refusal_of(sent: Sequence[Sent], error: BaseException) -> Literal["declined", "refused"] | None:
+    """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied."""
+    if any(one.may_be_applied or not one.v1 for one in sent):
+        return None
+    for cause in _with_cause(error):
+        refused = [
+            one for one in sent if one.has_raised(cause) and is_a(cause, _REFUSALS.get(one.status or 0, ""))
+        ]
+        if refused:
+            return (
+                "declined" if all(one.status == _DECLINED and one.our_key for one in refused) else "refused"
+            )
+    return None
+
+
+def _with_cause(error: BaseException) -> tuple[BaseException, ...]:
+    """Leave out ``__context__``, because a fallback's error has the refusal there."""
+    return (error,) if error.__cause__ is None else (error, error.__cause__)
