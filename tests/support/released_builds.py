@@ -21,11 +21,12 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-FIRST, SECOND, THIRD = "647e976", "6eef58e", "23a7a89"
+FIRST, SECOND, THIRD, FOURTH = "647e976", "6eef58e", "23a7a89", "5665f57"
 _WHOLE_NAMES = {
     FIRST: "647e976c0052dd5a395631408ede764be420d868",
     SECOND: "6eef58e855eda220bf7c4b92f63bb7296bc7c8c3",
     THIRD: "23a7a89a9b56c2e58dfbd4626b10f24f79bf8498",
+    FOURTH: "5665f57c150191385ef917a33e1ac1c0e8875498",
 }
 _AIOSQLITE = "0.22.1"
 """What the first two builds work with: they reach into its connections."""
@@ -56,7 +57,11 @@ def environment_of(commit: str) -> dict[str, str]:
     Start it in another folder than this source: Python may look there first.
     """
     folder = laid_out(commit, "effectlog")
-    if commit != THIRD and version("aiosqlite") != _AIOSQLITE and not (folder / "aiosqlite").exists():
+    if (
+        commit in (FIRST, SECOND)
+        and version("aiosqlite") != _AIOSQLITE
+        and not (folder / "aiosqlite").exists()
+    ):
         install = ["pip", "install", "--quiet", "--no-deps", f"--target={folder}", f"aiosqlite=={_AIOSQLITE}"]
         subprocess.run([sys.executable, "-m", *install], check=True)
     return os.environ | {"PYTHONPATH": str(folder)}

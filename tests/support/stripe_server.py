@@ -19,7 +19,11 @@ class StripeServer(ThreadingHTTPServer):
         self.keys: list[str] = []
         """The key of each write that arrived."""
         self.applied: dict[str, tuple[str, bytes]] = {}
-        """The path and body of each write that took effect, by key."""
+        """The path and body of each write that took effect, by key. A connected account's name precedes it."""
+        self.refusals: list[int | None] = []
+        """The status with which each of the next writes is refused, or None if it is executed."""
+        self.declined: set[str] = set()
+        """The keys whose stored response is a 402."""
         self.loses = 0
         """How many of the next responses are lost."""
         self.lock = threading.Lock()
@@ -33,6 +37,15 @@ class _Handler(BaseHTTPRequestHandler):
         request = (self.path, self.rfile.read(int(self.headers["Content-Length"] or 0)))
         with server.lock:
             server.keys.append(key)
+            key = " ".join(
+                filter(None, (self.headers["Stripe-Context"], self.headers["Stripe-Account"], key))
+            )
+            refusal = server.refusals.pop(0) if server.refusals else None
+            if refusal == 402:
+                server.declined.add(key)
+            if refusal or key in server.declined:
+                self._refuse(refusal or 402)
+                return
             first = server.applied.setdefault(key, request)
             number = list(server.applied).index(key) + 1
             if server.loses:
@@ -44,6 +57,17 @@ class _Handler(BaseHTTPRequestHandler):
         self.wfile.write(json.dumps({"id": f"re_{number}"} if first == request else misused).encode())
 
     do_DELETE = do_POST
+
+    def do_GET(self) -> None:
+        self._refuse(404)
+
+    def _refuse(self, status: int) -> None:
+        kind, code = ("card_error", "card_declined") if status == 402 else ("invalid_request_error", "other")
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(
+            json.dumps({"error": {"type": kind, "code": code, "message": f"no: {status}"}}).encode()
+        )
 
     def log_message(self, *_: object) -> None:
         pass

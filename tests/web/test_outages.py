@@ -69,6 +69,7 @@ OPTIONS = {
     "limited": {"concurrency_key": "{how}"},
 }
 TASKS = {name: durable_task(name=f"web.{name}", retry=TWICE, **more)(body) for name, more in OPTIONS.items()}
+TASKS["caller"] = durable_task(name="web.caller", retry="caller")(body)
 Key = Annotated[str, IdempotencyKey(scope=None)]
 app = FastAPI(exception_handlers={ConnectionAbortedError: lambda *_: Response(status_code=418)})
 answer_errors(app, final={BrokenPipeError: 402})
@@ -115,6 +116,16 @@ async def test_repeats_after_an_outage_pay_once(log: EffectLog) -> None:
             assert {one.status_code for one in answers} <= statuses
             bank["up"] = 1
         assert ((await post(*case)).json(), bank["charges"]) == ("paid", 1)
+
+
+@pytest.mark.parametrize(("how", "status"), [("plain", 503), ("applied", 500), ("mapped", 402)])
+async def test_a_repeat_restarts_any_failure_that_is_left_to_the_caller(
+    log: EffectLog, how: str, status: int
+) -> None:
+    assert [(await post("caller", how)).status_code for _ in range(2)] == [status] * 2
+    bank["up"] = 1
+    assert [(await post("caller", how)).json() for _ in range(2)] == ["paid"] * 2
+    assert (bank["charges"], [len(run.attempts) for run in await log.list_runs()]) == (1, [3])
 
 
 @on_sqlite

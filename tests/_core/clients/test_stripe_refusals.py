@@ -1,0 +1,282 @@
+"""Danger: a refusal of Stripe is resent in vain, or is taken for proof although another write was applied."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import uuid
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import pytest
+import stripe
+from support.earlier import let_pass
+from support.own_log import log
+from support.released_builds import FOURTH, ROOT, environment_of
+from support.stripe_server import StripeServer, stripe_server
+
+from effectlog import EffectFailed, EffectLog, RunFailed, RunHeld, durable_task, effect
+from effectlog.clients.failures import NOT_SENT_STRIPE
+from effectlog.clients.stripe import request_options
+from effectlog.destinations import STRIPE, STRIPE_V2
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+    from pathlib import Path
+
+__all__ = ["log"]
+# The oldest SDK passes its body to httpx in a deprecated way.
+pytestmark = pytest.mark.filterwarnings("ignore:Use 'content=:DeprecationWarning")
+CONTRACT = STRIPE.replace(settle=0)
+
+
+@pytest.fixture
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[StripeServer]:
+    http = stripe.HTTPXClient(allow_sync_methods=True)
+    with stripe_server() as serving:
+        settings = {"api_key": "sk_test_x", "api_base": serving.url, "max_network_retries": 0}
+        for name, value in (settings | {"default_http_client": http}).items():
+            monkeypatch.setattr(stripe, name, value)
+        monkeypatch.setattr(stripe.HTTPClient, "_sleep_time_seconds", lambda *_: 0)
+        yield serving
+    http.close()
+
+
+class PaymentError(Exception):
+    pass
+
+
+def task_of(function: Callable[[], Any], **options: Any) -> Any:
+    name = uuid.uuid4().hex
+
+    @effect(key="pay", name=name, **{"destination": CONTRACT} | options)
+    def pay() -> None:
+        function()
+
+    return durable_task(key="one", name=name, retry="caller")(lambda: pay())  # noqa: PLW0108 - no effect
+
+
+async def outcome(log: EffectLog, task: Any) -> str:
+    """Call the task, and say what is recorded of its effect."""
+    with suppress(RunFailed, RunHeld):
+        await log.run(task)
+    (run,) = await log.list_runs(task=task)
+    (one,) = (await log.run_service.stored(run.id)).effects
+    if run.state == "held":
+        return "held"
+    return "final" if one.final else {"failed": "not applied", "started": "doubt"}.get(one.state, one.state)
+
+
+def charge(**options: Any) -> None:
+    stripe.Charge.create(amount=5, **options)
+
+
+def charge_and_transfer() -> None:
+    charge()
+    stripe.Transfer.create(amount=4)
+
+
+def wrapped() -> None:
+    try:
+        charge()
+    except stripe.StripeError as error:
+        raise PaymentError(error.code) from error
+
+
+def falls_back(to: Callable[[], Any]) -> Callable[[], None]:
+    def pay() -> None:
+        try:
+            charge()
+        except stripe.StripeError:
+            to()
+
+    return pay
+
+
+def raises(error: type[Exception]) -> Callable[[], None]:
+    def request() -> None:
+        raise error
+
+    return request
+
+
+def v2() -> None:
+    stripe.StripeClient(
+        "sk_test_x", base_addresses={"api": stripe.api_base}, http_client=stripe.default_http_client
+    ).raw_request("post", "/v2/core/accounts")
+
+
+LOST = "lost"
+CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
+    "402": (charge, [402], {}, "final"),
+    "402 as the cause": (wrapped, [402], {}, "final"),
+    "402 for the operation id": (lambda: charge(**request_options()), [402], {}, "final"),
+    "402 for an own key": (lambda: charge(idempotency_key="mine"), [402], {}, "not applied"),
+    "402 in not_applied": (charge, [402], {"not_applied": stripe.CardError}, "not applied"),
+    "402 after a 402": (falls_back(charge), [402, 402], {}, "final"),
+    "402 after a 429": (falls_back(charge), [429, 402], {}, "final"),
+    "402 as the context": (falls_back(raises(TimeoutError)), [402], {}, "doubt"),
+    "402 without a contract": (charge, [402], {"destination": None, "in_doubt": "resend"}, "doubt"),
+    "402 under the contract of v2": (charge, [402], {"destination": STRIPE_V2}, "doubt"),
+    "400": (charge, [400], {}, "not applied"),
+    "400 as the cause": (wrapped, [400], {}, "not applied"),
+    "400 of v2": (v2, [400], {}, "doubt"),
+    "401": (charge, [401], {}, "not applied"),
+    "404": (charge, [404], {}, "not applied"),
+    "404 of a read": (lambda: stripe.Customer.retrieve("cus_1"), [], {}, "not applied"),
+    "500": (charge, [500], {}, "doubt"),
+    "500 in not_applied": (charge, [500], {"not_applied": stripe.APIError}, "not applied"),
+    "no answer in not_applied": (charge, [LOST], {"not_applied": stripe.APIConnectionError}, "not applied"),
+    "400 after a write": (charge_and_transfer, [None, 400], {}, "doubt"),
+    "401 after a write": (charge_and_transfer, [None, 401], {}, "doubt"),
+    "402 after a write": (charge_and_transfer, [None, 402], {}, "doubt"),
+    "not_applied after a write": (
+        charge_and_transfer,
+        [None, 402],
+        {"not_applied": stripe.CardError},
+        "doubt",
+    ),
+    "final after a write": (charge_and_transfer, [None, 402], {"final": stripe.CardError}, "final"),
+    "404 of a read after a write": (lambda: (charge(), stripe.Customer.retrieve("cus_1")), [], {}, "doubt"),
+    "402 after a 500": (falls_back(charge), [500, 402], {}, "doubt"),
+    "402 after no answer": (falls_back(stripe.Transfer.create), [LOST, 402], {}, "doubt"),
+    "another provider's refusal after no answer": (
+        falls_back(raises(ConnectionRefusedError)),
+        [LOST],
+        {"not_applied": ConnectionRefusedError},
+        "doubt",
+    ),
+    "400 for the SDK's retry": (lambda: charge(max_network_retries=1), [LOST, 400], {}, "doubt"),
+    "402 for the SDK's retry": (lambda: charge(max_network_retries=1), [500, 402], {}, "final"),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+async def test_what_an_error_proves(case: str, server: StripeServer, log: EffectLog) -> None:
+    function, answers, options, expected = CASES[case]
+    server.refusals, server.loses = [None if one == LOST else one for one in answers], answers.count(LOST)
+    assert await outcome(log, task_of(function, **options)) == expected
+    assert not server.refusals
+
+
+async def test_writes_that_never_connected_leave_no_doubt(
+    server: StripeServer, log: EffectLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        monkeypatch.setattr(stripe, "api_base", f"http://127.0.0.1:{closed.getsockname()[1]}")
+        assert await outcome(log, task_of(falls_back(charge), not_applied=NOT_SENT_STRIPE)) == "not applied"
+
+
+@pytest.mark.parametrize(("function", "kind"), [(charge, stripe.CardError), (wrapped, PaymentError)])
+@pytest.mark.parametrize("final", [(), KeyError])
+async def test_a_decline_keeps_its_class_in_a_replay(
+    function: Any, kind: type[Exception], final: Any, server: StripeServer, log: EffectLog
+) -> None:
+    name, caught = uuid.uuid4().hex, []
+    pay = effect(key="pay", name=name, destination=CONTRACT, final=final)(function)
+
+    @durable_task(key="one", name=name, retry="caller")
+    def task() -> None:
+        try:
+            pay()
+        except kind as error:
+            caught.append(error)
+        raise TimeoutError
+
+    server.refusals = [402]
+    for _ in range(2):
+        with pytest.raises(TimeoutError):
+            await asyncio.to_thread(task)
+    assert len(server.keys) == 1
+    assert [(error.__cause__ if kind is PaymentError else error).code for error in caught] == [
+        "card_declined"
+    ] * 2
+    assert all(isinstance(error, EffectFailed) and not isinstance(error, KeyError) for error in caught)
+
+
+async def test_a_400_keeps_its_key(server: StripeServer, log: EffectLog) -> None:
+    server.refusals, task = [400], task_of(charge)
+    assert [await outcome(log, task) for _ in range(2)] == ["not applied", "completed"]
+    assert server.keys[0] == server.keys[1]
+
+
+@pytest.mark.parametrize("status", [400, 402])
+async def test_a_refusal_settles_no_earlier_doubt(status: int, server: StripeServer, log: EffectLog) -> None:
+    server.refusals, server.loses, task = [None, status], 1, task_of(charge)
+    assert [await outcome(log, task) for _ in range(2)] == ["doubt", "doubt"]
+
+
+async def test_a_misused_key_holds_the_run(server: StripeServer, log: EffectLog) -> None:
+    server.loses, task = 1, task_of(lambda: charge(description=str(len(server.keys))))
+    assert [await outcome(log, task) for _ in range(2)] == ["doubt", "held"]
+
+
+async def test_a_charge_before_a_401_is_not_sent_again_a_day_later(
+    server: StripeServer, log: EffectLog, tmp_path: Path
+) -> None:
+    server.refusals, task = [None, 401], task_of(charge_and_transfer)
+    assert await outcome(log, task) == "doubt"
+    (doubt,) = await log.list_doubts()
+    assert "an earlier write to Stripe may have been applied" in doubt.effect.error.message
+    let_pass(str(tmp_path / "runs.db"), 86_400)
+    assert (await outcome(log, task), len(server.keys)) == ("held", 2)
+
+
+# --- Connected accounts -------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("header", ["stripe_account", "stripe_context"])
+async def test_a_resend_that_skips_a_seller_pays_each_once(
+    header: str, server: StripeServer, log: EffectLog
+) -> None:
+    sellers = ["ann", "bob", None, "bob"]
+
+    def pay_out() -> None:
+        for seller in sellers:
+            charge(**{header: seller})
+        if sellers.pop(0) == "ann":
+            raise TimeoutError
+
+    task = task_of(pay_out)
+    assert [await outcome(log, task) for _ in range(2)] == ["doubt", "completed"]
+    assert (len(server.keys), len(server.applied)) == (7, 4)
+
+
+@pytest.mark.parametrize(("second", "warns"), [("sk_test_x", False), ("sk_test_y", True)])
+async def test_accounts_that_only_their_api_keys_name_warn(
+    second: str, warns: bool, server: StripeServer, log: EffectLog, caplog: pytest.LogCaptureFixture
+) -> None:
+    await log.run(task_of(lambda: [charge(api_key=key) for key in ("sk_test_x", second, second)]))
+    assert (len(server.applied), caplog.text.count("several API keys")) == (3, warns)
+    assert "sk_test" not in caplog.text
+
+
+@pytest.mark.history
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("sellers", "refusals", "starts"),
+    [
+        ("ann bob", [None, 500], "0.2: in doubt, today: paid"),
+        ("ann bob", [None, 401, None, 500], "0.2: not applied, today: in doubt, 0.2: paid"),
+        ("ann bob", [None, 401], "today: in doubt, 0.2: held, today: paid"),
+        ("ann ann", [None, 500], "today: in doubt, 0.2: held, 0.2: paid"),
+        ("ann ann", [401], "today: not applied, 0.2: paid"),
+    ],
+)
+def test_no_version_repeats_the_others_request_under_another_key(
+    sellers: str, refusals: list[int | None], starts: str, server: StripeServer, tmp_path: Path
+) -> None:
+    server.refusals = list(refusals)
+    command = [sys.executable, ROOT / "tests/apps/stripe_payouts.py", "runs.db", server.url, *sellers.split()]
+    for build, expected in (start.split(": ") for start in starts.split(", ")):
+        environment = environment_of(FOURTH) if build == "0.2" else os.environ
+        done = subprocess.run(
+            command, env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
+        )
+        assert done.stdout == f"{expected}\n", done.stderr
+    assert len(server.applied) == 2
+    assert set(server.keys) == {name.split()[1] for name in server.applied}
