@@ -113,10 +113,12 @@ class Request(Struct):
     """Whether a request in doubt may have been sent under a key that Stripe's SDK invented."""
     one_count: bool = False
     """Whether a build that counted Stripe's keys across accounts has begun this effect."""
+    follows_one_count: bool = False
+    """Whether such an effect has a request in doubt."""
+    writes: int = 0
+    """How many requests that may write were seen, through any client."""
     to_stripe: list[Any] = []
     """The ``Sent`` of each request of Stripe's SDK. Typed as ``Any`` because a higher layer defines it."""
-    stripe_logins: dict[tuple[str, str], int] = {}
-    """A hash of the API key of the first write to each Stripe account and path."""
     unanswered: dict[int, list[str]] = {}
     """The derived keys of Stripe requests that got no definite response, by the hash of the request."""
 

@@ -19,7 +19,7 @@ class StripeServer(ThreadingHTTPServer):
         self.keys: list[str] = []
         """The key of each write that arrived."""
         self.applied: dict[str, tuple[str, bytes]] = {}
-        """The path and body of each write that took effect, by key. A connected account's name precedes it."""
+        """The path and body of each write that took effect, by its account, if named, and key."""
         self.refusals: list[int | None] = []
         """The status with which each of the next writes is refused, or None if it is executed."""
         self.declined: set[str] = set()
@@ -37,15 +37,15 @@ class _Handler(BaseHTTPRequestHandler):
         request = (self.path, self.rfile.read(int(self.headers["Content-Length"] or 0)))
         with server.lock:
             server.keys.append(key)
-            key = " ".join(
-                filter(None, (self.headers["Stripe-Context"], self.headers["Stripe-Account"], key))
-            )
+            account = (self.headers["Stripe-Account"] or self.headers["Stripe-Context"] or "").split("/")[-1]
+            key = key if account in ("", "platform") else f"{account} {key}"
             refusal = server.refusals.pop(0) if server.refusals else None
             if refusal == 402:
                 server.declined.add(key)
             if refusal or key in server.declined:
                 self._refuse(refusal or 402)
                 return
+            replayed = key in server.applied
             first = server.applied.setdefault(key, request)
             number = list(server.applied).index(key) + 1
             if server.loses:
@@ -53,6 +53,8 @@ class _Handler(BaseHTTPRequestHandler):
                 return
         misused = {"error": {"type": "idempotency_error", "message": "other parameters"}}
         self.send_response(200 if first == request else 409 if self.path.startswith("/v2/") else 400)
+        if replayed:
+            self.send_header("Idempotent-Replayed", "true")
         self.end_headers()
         self.wfile.write(json.dumps({"id": f"re_{number}"} if first == request else misused).encode())
 

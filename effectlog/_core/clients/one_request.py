@@ -105,6 +105,8 @@ class Sending:
         seen = key or headers.get("Idempotency-Key")
         if here is not None and seen and not isinstance(seen, InventedKey):
             here.keyed = True
+        if here is not None:
+            here.writes += method.upper() not in _READ_ONLY
         checked = here is not None and here.sends_once and here.is_own_key(key)
         self._here = here if checked and method.upper() not in _READ_ONLY else None
         self._request = _FirstRequest(method.upper(), url)

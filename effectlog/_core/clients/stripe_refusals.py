@@ -27,12 +27,19 @@ class Sent(Struct):
     """One request of the SDK, including the SDK's own retries of it."""
 
     writes: bool
-    v1: bool
+    path: str
+    account: str
+    """The account that the headers name, or "" for that of the API key."""
+    login: int
+    """A hash of the API key."""
+    v1: bool = False
     """Whether both the contract and the path are those of API v1. API v2 may do a part of the work."""
-    our_key: bool
+    our_key: bool = False
     """Whether effectlog chose the key, so that a resend would get the same response."""
     retried: bool = False
     status: int | None = None
+    answer: int | None = None
+    """A hash of the key and the body of a successful response."""
     error: BaseException | None = None
     """What the SDK raised instead of returning a response."""
 
@@ -59,7 +66,8 @@ def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
 
 def refusal_of(sent: Sequence[Sent], error: BaseException) -> Literal["declined", "refused"] | None:
     """Return "declined" for a 402 that a resend would get again, or "refused" if nothing was applied."""
-    if any(one.may_be_applied or not one.v1 for one in sent):
+    # Even an open read belongs to concurrent code, which may write next.
+    if any(one.may_be_applied or not one.v1 or (one.status or one.error) is None for one in sent):
         return None
     for cause in _with_cause(error):
         refused = [

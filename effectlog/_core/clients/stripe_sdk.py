@@ -14,7 +14,7 @@ import threading
 from contextlib import contextmanager, suppress
 from functools import cache, wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 from urllib.parse import urlsplit
 
 from wrapt import register_post_import_hook
@@ -111,63 +111,90 @@ def _noting_retries(decide: Callable[..., bool]) -> Callable[..., bool]:
 
 
 @contextmanager
-def _sending(method: str, url: str, headers: Any, body: Any) -> Iterator[Sending]:
-    """Wrap one request of the SDK, and replace its key if the SDK has invented it."""
-    here, identity, path = current_request(), None, urlsplit(url).path
+def _sending(method: str, url: str, headers: Any, body: Any) -> Iterator[Callable[[Any], None]]:
+    """Wrap one request of the SDK, and replace a key that it has invented. Yields what takes the response."""
+    if (here := current_request()) is None:
+        yield lambda _: None
+        return
     # The caller's own headers come last, and may spell the name in another case.
     named = {name.lower(): value for name, value in headers.items()}
-    key = named.get(_HEADER.lower())
-    in_call = here is not None and here.attempt is not None and here.sends_once  # Not in a look-up.
-    if here is not None and in_call and isinstance(key, InventedKey) and is_stripe(here.destination):
+    key, identity = named.get(_HEADER.lower()), None
+    account = str(named.get("stripe-account") or named.get("stripe-context") or "").rpartition("/")[2]
+    sent = Sent(method.upper() != "GET", urlsplit(url).path, account, hash(named.get("authorization")))
+    in_call = here.attempt is not None and here.sends_once  # Not in a look-up.
+    if in_call and isinstance(key, InventedKey) and is_stripe(here.destination):
         identity = hash((method, url, repr(body), repr({**headers, _HEADER: None})))
-        key = headers[_HEADER] = _derive(here, method, path, named, identity)
+        key = headers[_HEADER] = _derive(here, method.upper(), sent, identity)
+    sent.v1 = _is_v1(here.destination) and not sent.path.startswith("/v2/")
+    sent.our_key = identity is not None or here.is_own_key(key)
+
+    def responded(response: Any) -> None:
+        sent.status = response[1]
+        sending.responded(response[1], None)
+        if identity is not None and response[1] in range(200, 300):
+            sent.answer = hash((key, repr(response[0])))
+            _check_replay(here, sent, response[2] or {})
+
     with Sending(method, url, headers, key, body) as sending:
-        sent = Sent(method.upper() != "GET", v1=False, our_key=identity is not None)
-        if here is not None:
-            sent.v1 = _is_v1(here.destination) and not path.startswith("/v2/")
-            sent.our_key |= here.is_own_key(key)
-            here.to_stripe.append(sent)
+        here.to_stripe.append(sent)
         try:
-            yield sending
+            yield responded
         except BaseException as error:
             sent.error = error
             raise
         finally:
-            sent.status = sending.status
-            if here is not None and identity is not None and sending.status in _UNDECIDED:
+            if identity is not None and sent.status in _UNDECIDED:
                 here.unanswered.setdefault(identity, []).append(headers[_HEADER])
 
 
-def _derive(here: Request, method: str, path: str, headers: dict[str, Any], identity: int) -> str:
+def _derive(here: Request, method: str, sent: Sent, identity: int) -> str:
     """Return the key for a request. Never change its form: a resend must match what earlier builds sent."""
-    if here.follows_unkeyed:
-        # Not an ``Exception``, so that the function can't take it for a failure and run a fallback.
-        here.refused = EffectHeld(
-            f"{method.upper()} {path} was not sent again: an earlier request may have carried a random key "
-            "of Stripe's SDK, so Stripe would not recognise a repeat. Check at Stripe whether it was "
-            "applied, then resolve the effect",
-            effect_key=here.key,
+    if here.follows_unkeyed or (here.follows_one_count and sent.account):
+        earlier = (
+            "a random key of Stripe's SDK" if here.follows_unkeyed else "another key under effectlog 0.2"
         )
-        raise here.refused
+        _hold(
+            here,
+            f"{method} {sent.path} was not sent again: an earlier request may have carried {earlier}, so Stripe "
+            "would not recognise a repeat. Check at Stripe whether it was applied, then resolve the effect",
+        )
     with suppress(KeyError, IndexError):
         return here.unanswered[identity].pop(0)  # The function retries by itself, so this is no new write.
     # Stripe remembers keys for each account, so a resend that skips one account must not shift another's.
-    names = () if here.one_count else ("stripe-context", "stripe-account")
-    account = "/".join(str(headers[name]) for name in names if headers.get(name))
-    login = hash(headers.get("authorization"))
-    if here.stripe_logins.setdefault((account, path), login) != login:
-        _warn_of_logins(here, path)
-    return f"{here.operation_id}:{derived_key(['stripe', method.upper(), path], scope=account)}"
+    scope = "" if here.one_count else sent.account
+    for other in here.to_stripe:
+        counted = other.writes and other.path == sent.path and (here.one_count or other.account == scope)
+        if counted and (other.account, other.login) != (sent.account, sent.login):
+            _warn_of_shared_count(here, sent.path)
+    return f"{here.operation_id}:{derived_key(['stripe', method, sent.path], scope=scope)}"
 
 
-def _warn_of_logins(here: Request, path: str) -> None:
-    """Two API keys may belong to one account, so their requests must share a count."""
-    if here.attempt is not None and here.attempt.runtime.is_first("API keys", here.spec.name):
+def _hold(here: Request, why: str) -> NoReturn:
+    """Raise what is not an ``Exception``, so that the function can't take it for a failure and fall back."""
+    here.refused = EffectHeld(why, effect_key=here.key)
+    raise here.refused
+
+
+def _warn_of_shared_count(here: Request, path: str) -> None:
+    """Two API keys may belong to one account, so their requests can't be counted apart."""
+    if here.attempt is not None and here.attempt.runtime.is_first("shared count", here.spec.name):
+        whom = "accounts in a run that 0.2 has begun" if here.one_count else "API keys"
         warn(
-            f"effect {here.spec.name} of run {here.attempt.run_id} writes to {path} with several API keys. "
-            "effectlog can't tell their accounts apart, so a resend that skips one write would repeat the "
-            "next. Make each account's write an effect of its own, or name the account with stripe_account=",
+            f"effect {here.spec.name} of run {here.attempt.run_id} writes to {path} for several {whom}, so a "
+            "resend that skips one write would repeat the next. Make each account's write an effect of its "
+            "own, or use one API key with stripe_account=",
             run_id=here.attempt.run_id,
+        )
+
+
+def _check_replay(here: Request, sent: Sent, headers: Any) -> None:
+    """Hold the run if two names stand for one account, which has taken the second write for the first."""
+    replayed = any(name.lower() == "idempotent-replayed" for name in headers)
+    if replayed and any(one.answer == sent.answer and one.account != sent.account for one in here.to_stripe):
+        _hold(
+            here,
+            f"Stripe took the second write to {sent.path} for a repeat of the first, and didn't apply it: the "
+            "function names one account in two ways. Name it in one way, then resolve the effect",
         )
 
 
@@ -176,9 +203,9 @@ def _checked(send: Callable[..., Any]) -> Callable[..., Any]:
     def checked(
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
-        with _sending(method, url, headers, post_data) as sending:
+        with _sending(method, url, headers, post_data) as responded:
             response = send(client, method, url, headers, post_data, *more, **options)
-            sending.responded(response[1], None)
+            responded(response)
             return response
 
     return checked
@@ -189,9 +216,9 @@ def _checked_async(send: Callable[..., Any]) -> Callable[..., Any]:
     async def checked(
         client: Any, method: str, url: str, headers: Any, post_data: Any = None, *more: Any, **options: Any
     ) -> Any:
-        with _sending(method, url, headers, post_data) as sending:
+        with _sending(method, url, headers, post_data) as responded:
             response = await send(client, method, url, headers, post_data, *more, **options)
-            sending.responded(response[1], None)
+            responded(response)
             return response
 
     return checked

@@ -23,6 +23,7 @@ from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.doubt import park_for
 from effectlog._core.effects.error_fields import stored_fields
+from effectlog._core.effects.sent_keys import has_unbound_write
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog._core.features.limits.outages import note_response
 from effectlog._core.features.limits.slots import note_slow_down
@@ -71,7 +72,8 @@ async def after_error(
         state.hold(_misused(state, error))
     sent = () if request is None else request.to_stripe
     declared = verdict is Verdict.NOT_APPLIED or isinstance(error, state.spec.not_applied)
-    refusal, alone = refusal_of(sent, error), state.effect is not None and state.effect.open_requests == 1
+    refusal = refusal_of(sent, error) if request and _saw_all_writes(state, request) else None
+    alone = state.effect is not None and state.effect.open_requests == 1
     if final or (refusal == "declined" and alone and not declared):
         runtime, info = state.attempt.runtime, describe(error)
         wraps = not isinstance(error, by_class(state.spec.final))
@@ -103,6 +105,11 @@ def _is_final(spec: EffectSpec, error: BaseException) -> bool:
         return True
     named = not spec.transactional and isinstance(error, by_class(spec.not_applied))
     return not named and isinstance(error, spec.final)
+
+
+def _saw_all_writes(state: CallState, request: Request) -> bool:
+    """Whether no write is known to have gone through another client, or through a thread without keys."""
+    return request.writes == sum(one.writes for one in request.to_stripe) and not has_unbound_write(state)
 
 
 def _with_cure(state: CallState, error: BaseException, *, after_write: bool) -> ErrorInfo:

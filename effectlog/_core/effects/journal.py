@@ -326,6 +326,7 @@ class CallState:
             spec=self.spec,
             follows_unkeyed=self.follows_unkeyed,
             one_count=self.one_count,
+            follows_one_count=self.one_count and effect.open_requests > 1,
         )
 
     def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
@@ -342,7 +343,8 @@ class CallState:
         attempt, spec, kept = self.attempt, self.spec, vars(original.error) if original else {}
         cause = kept.pop(CAUSE, None)
         await loaded(attempt, kept)
-        final = (*spec.final, *_DECLINES) if is_stripe(spec.destination) else spec.final
+        declined = is_stripe(spec.destination) and (cause is not None or error.type.endswith(".CardError"))
+        final = (*spec.final, *_DECLINES) if declined else spec.final
         failed = declared_failure(error, final, attempt.run_id, self.call.key, original)
         failed.__cause__ = cause
         names = ("", *(kind.__name__ for kind in type(failed).__mro__[1:]))

@@ -68,12 +68,7 @@ def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
     name, contract = state.spec.name, state.spec.destination
     _ever_keyed[name] = keyed or _ever_keyed.get(name, False)
     if keyed:
-        if state.older_threads is not None and any(one not in state.older_threads for one in unbound_writer):
-            _warn_once(
-                state,
-                "ran while a new thread sent a Stripe request under a random key. If the function started that "
-                "thread, a resend would apply the request twice: submit current_attempt().bind(function)",
-            )
+        _check_threads(state)
         return
     if contract is not None and contract.deduplicates:
         cure = "Send operation_id() as the idempotency key"
@@ -88,9 +83,24 @@ def check_return(state: CallState, *, keyed: bool, resent: bool) -> None:
         _warn_of_duplicate(state)
 
 
+def has_unbound_write(state: CallState) -> bool:
+    """Whether a thread that the function may have started has sent a Stripe request under a random key."""
+    return state.older_threads is not None and any(one not in state.older_threads for one in unbound_writer)
+
+
+def _check_threads(state: CallState) -> None:
+    if has_unbound_write(state):
+        _warn_once(
+            state,
+            "ran while a new thread sent a Stripe request under a random key. If the function started that "
+            "thread, a resend would apply the request twice: submit current_attempt().bind(function)",
+        )
+
+
 def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
     """Note whether a function that raised has used a key. Warn if this was a resend without one."""
     if is_stripe(state.spec.destination):
+        _check_threads(state)
         return  # The function may have raised before the SDK got its key.
     _ever_keyed[state.spec.name] = keyed or _ever_keyed.get(state.spec.name, False)
     if resent:
@@ -100,7 +110,7 @@ def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
 
 
 def check_next_attempt(attempt: Attempt) -> None:
-    """Warn as an attempt ends that another will follow, because another process may make the resend."""
+    """Warn as an attempt ends that another may follow, because another process may make the resend."""
     for state in list(attempt.unkeyed.values()):
         if state.effect is not None and state.effect.unsettled:
             check_resend(state)
@@ -116,9 +126,10 @@ def _warn_of_duplicate(state: CallState) -> None:
     if not state.spec.declared_doubt and not state.spec.transactional:
         _warn_once(
             state,
-            f"is resent after a doubt in run {state.attempt.run_id}, and its function doesn't read its "
-            "operation id, so the resend may be a duplicate. Send operation_id() as the idempotency key, or "
-            f"declare in_doubt='hold', a look-up, or in_doubt='resend' to accept duplicates. {_OWN_KEY}",
+            f"is in doubt in run {state.attempt.run_id}, and its function doesn't read its "
+            "operation id, so a resend may be a duplicate. Send operation_id() as the idempotency key, or "
+            f"declare in_doubt='hold', a look-up, or in_doubt='resend' to accept duplicates. "
+            f"Name errors that prove a failure in not_applied=. {_OWN_KEY}",
         )
 
 

@@ -87,6 +87,9 @@ def _claim_once(attempt: Attempt, kind: MarkKind, key: str, what: str) -> MarkRo
         if attempt.runtime.is_first("repeated key", attempt.task.name, kind):
             warn(
                 f"run {attempt.run_id} of task {attempt.task.name} gets an error from {problem}",
+                None
+                if attempt.waits.in_body
+                else attempt.task.function,  # A gather has no line of the user's.
                 **attempt.extra,
             )
         raise ConfigurationError(problem)

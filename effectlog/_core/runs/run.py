@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import re
 import time
 from functools import partial
@@ -66,6 +67,8 @@ if TYPE_CHECKING:
     from effectlog.clock import Duration
     from effectlog.codec import Codec
     from effectlog.store.rows import RunEnd, StoredRun
+
+logger = logging.getLogger("effectlog")
 
 R_co = TypeVar("R_co", covariant=True)
 R = TypeVar("R")
@@ -211,6 +214,9 @@ class Run(Generic[R_co]):
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
+        if self._replay and retry == another_round:  # A caller that logs only the error's text sees no note.
+            line = "effectlog: run %s had already failed, so this call only raises its stored error. %s"
+            logger.warning(line, self.id, self._replay.strip(), extra={"run_id": self.id})
         if self._replay is not None:
             failed.add_note(
                 f"This error is a replay: run {self.id} had already failed under this key, so the task was not "
@@ -295,13 +301,13 @@ def note_undo(run: Run[Any], state: RunState) -> None:
     run._undo = state  # noqa: SLF001 - same module
 
 
-def note_replay(run: Run[Any], task: TaskSpec, *, recorded: bool = False) -> None:
-    """Let the run's RunFailed say that the call has only found it. ``recorded``: the calling run keeps it."""
+def note_replay(run: Run[Any], task: TaskSpec, *, acted_on: bool) -> None:
+    """Let the run's RunFailed say that the call has only found it. ``acted_on``: by a handler or a caller."""
     cures = (
         "To try again, run 'effectlog retry' once, or declare retry=\"caller\" in @durable_task, so that each "
         "call does. Neither repeats a completed effect. "
     )
-    run._replay = "" if recorded or task.on_dead or task.by_caller else cures  # noqa: SLF001 - same module
+    run._replay = "" if acted_on or task.on_dead or task.by_caller else cures  # noqa: SLF001 - same module
 
 
 # --- The task's own error -----------------------------------------------------------------------------------

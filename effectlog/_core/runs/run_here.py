@@ -21,7 +21,7 @@ from effectlog._core import telemetry
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
-from effectlog._core.features.children.tree import aftermath
+from effectlog._core.features.children.tree import aftermath, handles_failure
 from effectlog._core.features.children.wait import wake_parents
 from effectlog._core.features.once.marks import joined_runs, undone_runs
 from effectlog._core.features.undo.declared import undos
@@ -36,7 +36,9 @@ from effectlog._core.worker.shutdown import finish_alone
 from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.store import commands as c
+from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.holds_and_waits import FOREVER
+from effectlog.store.rules.undo import is_child
 
 if TYPE_CHECKING:
     from effectlog._core.decorators.spec import TaskSpec
@@ -123,7 +125,8 @@ class RunHere:
     async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
         outcome = restart = None
         if claimed is None and (restart := await restart_of(self._service, run, self._spec)):
-            _, claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
+            (moved,), claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
+            restart = None if isinstance(moved, c.Refused) and moved.reason is c.Refusal.UNDONE else restart
         if claimed is not None:
             outcome = await self._execute(claimed, self._spec, sent)
         elif run.created or restart or await self._patience.resume(self._service, run, self._spec):
@@ -132,8 +135,14 @@ class RunHere:
             state = outcome.state
         else:
             state = await self._finish(_Next(run.id, self._spec))
-        if not (claimed or restart or run.created or self._waited):
-            note_replay(run, self._spec)
+        if state is RunState.FAILED and not (claimed or restart or run.created or self._waited):
+            # Its undo or ``on_dead=`` run is its newest child, whatever the task declares today.
+            handlers = [
+                *filter(handles_failure, await self._service.find(RunFilter(parent_id=run.id, limit=1)))
+            ]
+            note_replay(run, self._spec, acted_on=bool(handlers))
+            if handlers and is_child(run.id, handlers[0].idempotency_key):
+                note_undo(run, handlers[0].row.state)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
             note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))

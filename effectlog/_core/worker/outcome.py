@@ -5,6 +5,7 @@ The decision uses the attempt's own state too, because user code may swallow or 
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import inspect
 import logging
@@ -36,7 +37,6 @@ from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
-from effectlog._core.decorators.effect import is_effect
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.engine.stand_back import StandBack
@@ -548,11 +548,15 @@ def report_caught_refusals(attempt: Attempt) -> None:
 
 
 def report_false(attempt: Attempt, value: object) -> None:
-    """Warn if a function under both decorators returns False, as one does that catches its own errors."""
-    task = attempt.task
-    if value is False and is_effect(task.function) and attempt.runtime.is_first("returned False", task.name):
+    """Warn if a plain call passes on its last effect's False, as when that function catches its errors."""
+    task, last = attempt.task, None
+    if value is not False or task.key is None or not attempt.journal:
+        return
+    with contextlib.suppress(Exception):  # The effect may have no result that this process can read.
+        last = attempt.runtime.codec.decode(list(attempt.journal.values())[-1].result or b"")
+    if last is False and attempt.runtime.is_first("returned False", task.name):
         warn(
-            f"run {attempt.run_id} of task {task.name} returned False, which counts as a success, so every "
+            f"run {attempt.run_id} of task {task.name} returned False, as its effect did. That is a success, so every "
             "later call with its key gets False and sends nothing. If False reports a failure, raise the "
             "error, and catch it outside the task",
             task.function,

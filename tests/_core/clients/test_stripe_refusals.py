@@ -7,10 +7,13 @@ import os
 import socket
 import subprocess
 import sys
+import threading
 import uuid
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import httpx
 import pytest
 import stripe
 from support.earlier import let_pass
@@ -18,8 +21,9 @@ from support.own_log import log
 from support.released_builds import FOURTH, ROOT, environment_of
 from support.stripe_server import StripeServer, stripe_server
 
-from effectlog import EffectFailed, EffectLog, RunFailed, RunHeld, durable_task, effect
+from effectlog import EffectFailed, EffectLog, RunFailed, RunHeld, current_attempt, durable_task, effect
 from effectlog.clients.failures import NOT_SENT_STRIPE
+from effectlog.clients.httpx import EffectKeyTransport
 from effectlog.clients.stripe import request_options
 from effectlog.destinations import STRIPE, STRIPE_V2
 
@@ -109,6 +113,18 @@ def v2() -> None:
     ).raw_request("post", "/v2/core/accounts")
 
 
+def charge_by_httpx_and_transfer() -> None:
+    with httpx.Client(transport=EffectKeyTransport()) as client:
+        client.post(f"{stripe.api_base}/v1/charges")
+    stripe.Transfer.create(amount=4)
+
+
+def charge_in_a_thread_and_transfer() -> None:
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(charge).result()
+    stripe.Transfer.create(amount=4)
+
+
 LOST = "lost"
 CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
     "402": (charge, [402], {}, "final"),
@@ -131,6 +147,8 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
     "500 in not_applied": (charge, [500], {"not_applied": stripe.APIError}, "not applied"),
     "no answer in not_applied": (charge, [LOST], {"not_applied": stripe.APIConnectionError}, "not applied"),
     "400 after a write": (charge_and_transfer, [None, 400], {}, "doubt"),
+    "400 after another client's write": (charge_by_httpx_and_transfer, [None, 400], {}, "doubt"),
+    "400 after an unbound thread's write": (charge_in_a_thread_and_transfer, [None, 400], {}, "doubt"),
     "401 after a write": (charge_and_transfer, [None, 401], {}, "doubt"),
     "402 after a write": (charge_and_transfer, [None, 402], {}, "doubt"),
     "not_applied after a write": (
@@ -198,6 +216,31 @@ async def test_a_decline_keeps_its_class_in_a_replay(
     assert all(isinstance(error, EffectFailed) and not isinstance(error, KeyError) for error in caught)
 
 
+async def test_a_refusal_beside_an_open_read_leaves_a_doubt(server: StripeServer, log: EffectLog) -> None:
+    reading, ended = threading.Event(), threading.Event()
+
+    class Slow(stripe.HTTPClient):
+        name = "slow"
+
+        def request(self, *_: Any, **__: Any) -> Any:
+            reading.set()
+            ended.wait()
+            return "{}", 200, {}
+
+    def pay() -> None:
+        customers = stripe.StripeClient("sk_test_x", http_client=Slow()).v1.customers
+        pool.submit(current_attempt().bind(customers.retrieve), "cus_1")  # Its code may write next.
+        reading.wait()
+        charge()
+
+    server.refusals = [400]
+    with ThreadPoolExecutor(1) as pool:
+        try:
+            assert await outcome(log, task_of(pay)) == "doubt"
+        finally:
+            ended.set()
+
+
 async def test_a_400_keeps_its_key(server: StripeServer, log: EffectLog) -> None:
     server.refusals, task = [400], task_of(charge)
     assert [await outcome(log, task) for _ in range(2)] == ["not applied", "completed"]
@@ -246,6 +289,20 @@ async def test_a_resend_that_skips_a_seller_pays_each_once(
     assert (len(server.keys), len(server.applied)) == (7, 4)
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ({"stripe_account": "ann"}, {"stripe_context": "org/ann"}, ("completed", 2)),
+        ({}, {"stripe_account": "platform"}, ("held", 1)),
+    ],
+)
+async def test_one_account_under_two_names_drops_no_write_in_silence(
+    first: Any, second: Any, expected: Any, server: StripeServer, log: EffectLog
+) -> None:
+    task = task_of(lambda: [charge(**first), charge(**second)])
+    assert (await outcome(log, task), len(server.applied)) == expected
+
+
 @pytest.mark.parametrize(("second", "warns"), [("sk_test_x", False), ("sk_test_y", True)])
 async def test_accounts_that_only_their_api_keys_name_warn(
     second: str, warns: bool, server: StripeServer, log: EffectLog, caplog: pytest.LogCaptureFixture
@@ -260,7 +317,8 @@ async def test_accounts_that_only_their_api_keys_name_warn(
 @pytest.mark.parametrize(
     ("sellers", "refusals", "starts"),
     [
-        ("ann bob", [None, 500], "0.2: in doubt, today: paid"),
+        ("ann bob", [None, 500], "0.2: in doubt, today: held, today: paid"),
+        ("ann bob", [None, 401], "0.2: not applied, today: paid"),
         ("ann bob", [None, 401, None, 500], "0.2: not applied, today: in doubt, 0.2: paid"),
         ("ann bob", [None, 401], "today: in doubt, 0.2: held, today: paid"),
         ("ann ann", [None, 500], "today: in doubt, 0.2: held, 0.2: paid"),
@@ -278,5 +336,6 @@ def test_no_version_repeats_the_others_request_under_another_key(
             command, env=environment, cwd=tmp_path, capture_output=True, text=True, check=False
         )
         assert done.stdout == f"{expected}\n", done.stderr
+    assert ("0.2 has begun" in done.stderr) == (starts.startswith("0.2") and build == "today")
     assert len(server.applied) == 2
     assert set(server.keys) == {name.split()[1] for name in server.applied}

@@ -69,10 +69,11 @@ async def test_a_function_that_never_returns_warns_before_its_first_resend(
     assert (before, lines(warned)) == ([0, 1, 1], ['@effect(key="pay", name=name, **options)'])
 
 
+@pytest.mark.parametrize("retry", ["caller", Retry(max_attempts=1)])
 async def test_the_process_that_leaves_the_doubt_warns_because_another_may_resend(
-    log: EffectLog, warned: list[Any]
+    log: EffectLog, warned: list[Any], retry: Any
 ) -> None:
-    task, _ = never_answered(warned, "caller")
+    task, _ = never_answered(warned, retry)
     with pytest.raises(RunFailed):
         await log.run(task)
     assert ["may be a duplicate" in str(one.message) for one in warned] == [True]
@@ -84,7 +85,9 @@ async def test_a_new_process_warns_when_its_resend_ends(
     task, before = never_answered(warned, Retry(max_attempts=1))
     with pytest.raises(RunFailed) as failed:
         await log.run(task)
+    warned.clear()
     monkeypatch.setattr(sent_keys, "_ever_keyed", {})
+    monkeypatch.setattr(sent_keys, "_warned", set())
     await (await log.get_run(failed.value.run_id)).retry()
     with pytest.raises(RunFailed):
         await log.run(task)
@@ -141,7 +144,7 @@ async def test_a_refusal_that_the_task_has_overcome_is_quiet(log: EffectLog, war
     def flaky() -> bool:
         if errors:
             raise errors.pop()
-        return False
+        return True
 
     @durable_task(key="one")
     def insists() -> bool:
@@ -149,7 +152,19 @@ async def test_a_refusal_that_the_task_has_overcome_is_quiet(log: EffectLog, war
             flaky()
         return flaky()
 
-    assert (await log.run(insists), warned) == (False, [])
+    assert (await log.run(insists), warned) == (True, [])
+
+
+@pytest.mark.parametrize(
+    ("of_effect", "key", "warns"), [(False, "one", 1), (None, "one", 0), (False, None, 0)]
+)
+async def test_a_plain_call_that_passes_on_its_effects_false_warns(
+    log: EffectLog, warned: list[Any], of_effect: Any, key: str | None, warns: int
+) -> None:
+    name = uuid.uuid4().hex
+    send = effect(key="mail", name=name)(lambda: of_effect)
+    await log.run(durable_task(key=key, name=name)(lambda: bool(send())).with_options(idempotency_key="one"))
+    assert ["returned False" in str(one.message) for one in warned] == [True] * warns
 
 
 # --- A repeated key of a fact or a sleep --------------------------------------------------------------------
@@ -176,9 +191,15 @@ async def with_async_sleeps() -> None:
             await sleep("pause", 0)
 
 
+@durable_task
+async def with_gather() -> None:
+    await asyncio.gather(sleep("pause", 0), sleep("pause", 0), return_exceptions=True)
+
+
 @pytest.mark.parametrize(
     ("task", "line"),
     [
+        (with_gather, "@durable_task"),
         (with_facts, 'fact("now", int)'),
         (with_sleeps, 'blocking.sleep("pause", 0)'),
         (with_async_sleeps, 'await sleep("pause", 0)'),

@@ -7,7 +7,9 @@ from concurrent import futures
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.error_info import is_final
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
+from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.attempt.calls import running_loop
@@ -44,8 +46,9 @@ if TYPE_CHECKING:
     from effectlog._core.runs.service import RunService
     from effectlog._core.telemetry.settings import Traced
     from effectlog.store.protocol import Store
-    from effectlog.store.rows import RunEnd
+    from effectlog.store.rows import AttemptRow, RunEnd
 
+_PARKED = (AttemptOutcome.WAITED, AttemptOutcome.HELD)
 _LONGEST_UNATTENDED = 600.0
 """Seconds between attempts of a caller whose worker doesn't have the task, and so won't notice its run."""
 
@@ -155,7 +158,7 @@ class OnceCall(_ExecutingWait):
         self.attempt.check_open()
         (end,) = await self.ends()
         if not self._waited:
-            note_replay(self._run, self._spec, recorded=not self.attempt.waits.is_unrecorded(self._run.id))
+            note_replay(self._run, self._spec, acted_on=not self.attempt.waits.is_unrecorded(self._run.id))
         await self._await_undo()
         return await loaded(self.attempt, results_of([self._run], [end])[0])
 
@@ -188,7 +191,11 @@ class OnceCall(_ExecutingWait):
             await self._create_or_find()
             await self._restart()
             return
-        self._waited = _resumes(attempt)  # It only repeats this call, which must not restart the run again.
+        # A resumed run only repeats its earlier calls. This attempt's own facts have no time yet.
+        previous = _previous(attempt)
+        self._waited = bool(fact.at) and previous is not None and previous.outcome in _PARKED
+        # The caller tries again: in a loop, or after the calling run has failed with this run's error.
+        insists = attempt.waits.has_reached(MarkKind.FACT, fact.key)
         attempt.waits.note_reached(MarkKind.FACT, fact.key)
         run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
         command = self._enqueuer.command(*self._call, None, None)
@@ -198,6 +205,22 @@ class OnceCall(_ExecutingWait):
         self.run_ids, self.if_purged = (run_id,), if_purged([self._run])
         await super().begin()
         await self._restart()
+        error = previous and previous.error
+        if self._spec.by_caller and (insists or (error and run_id in error.message + error.traceback)):
+            self._warn_if_kept()
+
+    def _warn_if_kept(self) -> None:
+        attempt, end = self.attempt, self.attempt.waits.end_of(self._run.id)
+        if end is None or end.state is not RunState.FAILED or is_final(end.error):
+            return
+        if attempt.runtime.is_first("kept failure", attempt.task.name, self._spec.name):
+            warn(
+                f"{self.what} in run {attempt.run_id} doesn't restart the failed run {self._run.id}, and raises "
+                "its old error: the calling run has waited for that failure, or has recorded something after "
+                "it, even in concurrent code. Call the task from outside, or from a run with another key",
+                attempt.task.function,
+                **attempt.extra,
+            )
 
     async def _restart(self) -> None:
         """Restart a failed run of ``retry="caller"``, unless the calling run has recorded that failure."""
@@ -241,10 +264,8 @@ class OnceCall(_ExecutingWait):
         attempt.waits.note_reached(MarkKind.FACT, key)
 
 
-def _resumes(attempt: Attempt) -> bool:
-    """Whether the previous attempt ended with a wait or a hold."""
-    previous = (one for one in attempt.run.attempts if one.number == attempt.fence.attempt - 1)
-    return any(one.outcome in (AttemptOutcome.WAITED, AttemptOutcome.HELD) for one in previous)
+def _previous(attempt: Attempt) -> AttemptRow | None:
+    return next((one for one in reversed(attempt.run.attempts) if one.number < attempt.fence.attempt), None)
 
 
 class _FindRestart(Read["c.RetryRun | None"]):

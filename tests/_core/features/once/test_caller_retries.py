@@ -15,6 +15,7 @@ from effectlog import (
     ConfigurationError,
     Destination,
     EffectLog,
+    EffectLogWarning,
     Retry,
     RunCancelled,
     RunFailed,
@@ -181,8 +182,10 @@ async def test_a_cancelled_run_stays(log: EffectLog) -> None:
 
 async def test_an_undone_run_stays(log: EffectLog) -> None:
     await (await log.get_run((await fail(order, DOWN())).run_id)).undo(by="Ada")
-    await fail(order)
-    assert sent == ["charge", "mail"]
+    failed = await fail(order)
+    assert (sent, failed.undone) == (["charge", "mail"], False)
+    assert "is a replay" in notes(failed)
+    assert "effectlog retry" not in notes(failed)
 
 
 @durable_task
@@ -266,6 +269,33 @@ async def test_a_retry_loop_in_the_outer_task_restarts_it(log: EffectLog) -> Non
     assert (await task_of(insists)(), sent) == ("sent", ["charge", *["mail"] * 3])
 
 
+async def test_a_loop_restarts_it_after_a_wait_for_something_else(log: EffectLog) -> None:
+    async def insists() -> str:
+        await go()
+        await fail(order, DOWN())
+        return await order()
+
+    outer = task_of(insists)
+    async with log.worker(tasks=[outer, order]):
+        await reached(run := await log.enqueue(outer), "waiting")
+        await run.send("go", None, by="Ada")
+        assert await run.result() == "sent"
+
+
+async def test_a_call_that_tries_a_recorded_failure_again_warns(log: EffectLog) -> None:
+    async def cleans_up() -> None:
+        try:
+            await order()
+        finally:
+            await send("report")
+
+    outer = task_of(cleans_up)
+    await fail(outer, DOWN())
+    with pytest.warns(EffectLogWarning, match="doesn't restart the failed run") as warned:
+        await fail(outer)
+    assert ([one.filename for one in warned], sent) == ([__file__], ["charge", "mail", "report"])
+
+
 async def test_a_recorded_failure_is_not_tried_again_beside_its_fallback(log: EffectLog) -> None:
     caught = []
 
@@ -341,7 +371,7 @@ async def test_a_failure_is_a_warning_for_a_caller_and_an_error_in_a_worker(
     ],
 )
 async def test_without_the_option_a_stored_failure_names_its_cures(
-    log: EffectLog, how: str, options: dict[str, Any], error: type[Exception], curable: bool
+    log: EffectLog, how: str, options: dict[str, Any], error: type[Exception], curable: bool, caplog: Any
 ) -> None:
     task = task_of(mail, retry=Retry(max_attempts=1), **options)
     call = CALLS.get(how, lambda _, inner: task_of(inner)())
@@ -349,7 +379,15 @@ async def test_without_the_option_a_stored_failure_names_its_cures(
     note = notes(await fail(lambda: call(log, task))).rpartition("This error is a replay")
     assert note[1]
     assert ("'effectlog retry'" in note[2], 'retry="caller"' in note[2]) == (curable, curable)
+    assert caplog.text.count("only raises its stored error") == curable
     assert sent == ["mail"]
+
+
+async def test_no_cure_is_named_after_the_handler_of_earlier_code(log: EffectLog) -> None:
+    earlier = task_of(mail, retry=Retry(max_attempts=1), on_dead=refund)
+    await fail(earlier, DOWN())
+    note = notes(await fail(task_of(mail, retry=None, aliases=earlier.spec.name)))
+    assert ("is a replay" in note, "To try again" in note) == (True, False)
 
 
 @pytest.mark.parametrize("keyed", [True, False])
