@@ -342,7 +342,8 @@ def _problem(row: Any, fresh: Any, *, given: bool) -> str:
     if changed := [field.name for field in _differing(row, fresh)]:
         return (
             f"differs from it in {', '.join(changed)}. Call save() to keep the instance's values, or "
-            "refresh_from_db() to take the database's, as when other code has changed the row. After saving an F() expression, call both"
+            "refresh_from_db() to take the database's, as when other code has changed the row. After "
+            "saving an F() expression, call both"
         )
     lost = _lost_attributes(row, fresh) if given else []
     # Libraries keep their books in private attributes, also from signals that every model sends.

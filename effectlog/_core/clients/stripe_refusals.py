@@ -36,7 +36,8 @@ class Sent(Struct):
     """Whether both the contract and the path are those of API v1. API v2 may do a part of the work."""
     our_key: bool = False
     """Whether effectlog chose the key, so that a resend would get the same response."""
-    retried: bool = False
+    lost_try: bool = False
+    """Whether the SDK has repeated a try whose outcome is unknown."""
     status: int | None = None
     answer: int | None = None
     """A hash of the key and the body of a successful response."""
@@ -50,7 +51,7 @@ class Sent(Struct):
         if self.status == _UNAUTHORIZED:
             return False
         # Stripe stores a 402 under the key. Most other refusals come before it looks for a lost try.
-        after_lost_try = self.retried and self.status != _DECLINED
+        after_lost_try = self.lost_try and self.status != _DECLINED
         return after_lost_try or self.status == _IN_FLIGHT or self.status not in range(400, 500)
 
     def has_raised(self, error: BaseException) -> bool:
@@ -61,7 +62,11 @@ class Sent(Struct):
 
 def follows_write(sent: Sequence[Sent], error: BaseException) -> bool:
     """Whether a write may have been applied, apart from the one that the error is about."""
-    return any(one.may_be_applied and not any(map(one.has_raised, _with_cause(error))) for one in sent)
+    for one in sent:
+        is_about_all_tries = not (one.lost_try and one.status in range(400, 500))
+        if one.may_be_applied and not (is_about_all_tries and any(map(one.has_raised, _with_cause(error)))):
+            return True
+    return False
 
 
 def refusal_of(sent: Sequence[Sent], error: BaseException) -> Literal["declined", "refused"] | None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from effectlog._core.context import Request
 
 _HEADER: Final = "Idempotency-Key"
+_TOO_MANY: Final = 429
 _UNDECIDED: Final = frozenset({None, 409, 429, *range(500, 600)})
 """Statuses that leave a request's outcome open. None stands for no response."""
 _lock: Final = threading.Lock()
@@ -101,10 +102,11 @@ def _noting_retries(decide: Callable[..., bool]) -> Callable[..., bool]:
     """Note the SDK's own retries, which no error mentions. Concurrent requests count as retried too."""
 
     @wraps(decide)
-    def noting(*args: Any, **kwargs: Any) -> bool:
-        if (again := decide(*args, **kwargs)) and (here := current_request()) is not None:
+    def noting(client: Any, response: Any, *args: Any, **kwargs: Any) -> bool:
+        again, here = decide(client, response, *args, **kwargs), current_request()
+        if again and here is not None and (response is None or response[1] != _TOO_MANY):
             for sent in here.to_stripe:
-                sent.retried |= sent.status is None
+                sent.lost_try |= sent.status is None
         return again
 
     return noting

@@ -556,9 +556,9 @@ def report_false(attempt: Attempt, value: object) -> None:
         last = attempt.runtime.codec.decode(list(attempt.journal.values())[-1].result or b"")
     if last is False and attempt.runtime.is_first("returned False", task.name):
         warn(
-            f"run {attempt.run_id} of task {task.name} returned False, as its effect did. That is a success, so every "
-            "later call with its key gets False and sends nothing. If False reports a failure, raise the "
-            "error, and catch it outside the task",
+            f"run {attempt.run_id} of task {task.name} returned False, as its effect did. That is a "
+            "success, so every later call with its key gets False and sends nothing. If False reports a "
+            "failure, raise the error, and catch it outside the task",
             task.function,
             **attempt.extra,
         )

@@ -168,6 +168,12 @@ CASES: dict[str, tuple[Callable[[], Any], list[Any], dict[str, Any], str]] = {
         "doubt",
     ),
     "400 for the SDK's retry": (lambda: charge(max_network_retries=1), [LOST, 400], {}, "doubt"),
+    "not_applied for the SDK's retry": (
+        lambda: charge(max_network_retries=1),
+        [LOST, 400],
+        {"not_applied": stripe.InvalidRequestError},
+        "doubt",
+    ),
     "402 for the SDK's retry": (lambda: charge(max_network_retries=1), [500, 402], {}, "final"),
 }
 
