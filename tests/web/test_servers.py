@@ -252,14 +252,17 @@ app.add_middleware(sometimes)
 def test_a_graceful_shutdown_answers_503_and_the_repeat_gets_the_payment(start, tmp_path: Path) -> None:
     (tmp_path / "shop.py").write_text(SHUTS_DOWN)
     first, second = (start("shop", tmp_path, UVICORN_TIMEOUT_GRACEFUL_SHUTDOWN="0") for _ in range(2))
-    keys = ("async", "def", "wrapped")
+    keys = ("async", "wrapped", "def")
     with ExitStack() as stack:
         connections = [stack.enter_context(closing(first.begin(key))) for key in keys]
         assert [first.process.stdout.readline() for _ in keys] == ["charged\n"] * 3
         first.process.terminate()
-        for connection in connections:
+        for connection in connections[:2]:
             with connection.getresponse() as answer:
                 assert (answer.status, answer.headers["Retry-After"]) == (503, "5")
-    (tmp_path / "go").touch()
+        # Since 4.17, anyio passes a cancellation on only when the thread has ended. uvicorn may exit first.
+        (tmp_path / "go").touch()
+        with suppress(ConnectionResetError), connections[2].getresponse() as answer:
+            assert (answer.status, answer.headers["Retry-After"]) == (503, "5")
     assert [second.outcome(key) for key in keys] == [(200, "paid")] * 3
     assert second.kill() == ""
