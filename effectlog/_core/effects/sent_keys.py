@@ -110,7 +110,7 @@ def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
 
 
 def check_next_attempt(attempt: Attempt) -> None:
-    """Warn as an attempt ends that another may follow, because another process may make the resend."""
+    """Warn as an attempt ends that another will follow, because another process may make the resend."""
     for state in list(attempt.unkeyed.values()):
         if state.effect is not None and state.effect.unsettled:
             check_resend(state)

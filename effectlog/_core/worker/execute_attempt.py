@@ -126,7 +126,7 @@ class AttemptExecutor:
         if command is None:
             self._log_lost()
             return None
-        if command.state not in (RunState.SUCCEEDED, RunState.CANCELLED):
+        if not command.state.ended or (command.state is RunState.FAILED and self.attempt.task.by_caller):
             sent_keys.check_next_attempt(self.attempt)
         return await self._record(command)
 

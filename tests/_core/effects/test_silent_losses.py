@@ -69,11 +69,10 @@ async def test_a_function_that_never_returns_warns_before_its_first_resend(
     assert (before, lines(warned)) == ([0, 1, 1], ['@effect(key="pay", name=name, **options)'])
 
 
-@pytest.mark.parametrize("retry", ["caller", Retry(max_attempts=1)])
 async def test_the_process_that_leaves_the_doubt_warns_because_another_may_resend(
-    log: EffectLog, warned: list[Any], retry: Any
+    log: EffectLog, warned: list[Any]
 ) -> None:
-    task, _ = never_answered(warned, retry)
+    task, _ = never_answered(warned, "caller")
     with pytest.raises(RunFailed):
         await log.run(task)
     assert ["may be a duplicate" in str(one.message) for one in warned] == [True]
@@ -85,9 +84,7 @@ async def test_a_new_process_warns_when_its_resend_ends(
     task, before = never_answered(warned, Retry(max_attempts=1))
     with pytest.raises(RunFailed) as failed:
         await log.run(task)
-    warned.clear()
     monkeypatch.setattr(sent_keys, "_ever_keyed", {})
-    monkeypatch.setattr(sent_keys, "_warned", set())
     await (await log.get_run(failed.value.run_id)).retry()
     with pytest.raises(RunFailed):
         await log.run(task)

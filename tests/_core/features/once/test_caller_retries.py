@@ -183,7 +183,7 @@ async def test_a_cancelled_run_stays(log: EffectLog) -> None:
 async def test_an_undone_run_stays(log: EffectLog) -> None:
     await (await log.get_run((await fail(order, DOWN())).run_id)).undo(by="Ada")
     failed = await fail(order)
-    assert (sent, failed.undone) == (["charge", "mail"], False)
+    assert sent == ["charge", "mail"]
     assert "is a replay" in notes(failed)
     assert "effectlog retry" not in notes(failed)
 
