@@ -85,13 +85,10 @@ def _claim_once(attempt: Attempt, kind: MarkKind, key: str, what: str) -> MarkRo
         )
         # A loop's ``except Exception`` would swallow the error, and skip every item but the first.
         if attempt.runtime.is_first("repeated key", attempt.task.name, kind):
-            warn(
-                f"run {attempt.run_id} of task {attempt.task.name} gets an error from {problem}",
-                None
-                if attempt.waits.in_body
-                else attempt.task.function,  # A gather has no line of the user's.
-                **attempt.extra,
-            )
+            # In a gather, the stack has no line of the user's.
+            about = None if attempt.waits.in_body else attempt.task.function
+            message = f"run {attempt.run_id} of task {attempt.task.name} gets an error from {problem}"
+            warn(message, about, **attempt.extra)
         raise ConfigurationError(problem)
     attempt.waits.note_reached(kind, key)
     return attempt.waits.marks.get((kind, key))

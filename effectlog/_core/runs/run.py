@@ -78,7 +78,7 @@ R = TypeVar("R")
 class Run(Generic[R_co]):
     """A handle for one durable call of a task. ``EffectLog.enqueue`` and ``EffectLog.get_run`` return it."""
 
-    __slots__ = ("_key", "_log", "_replay", "_returns", "_undo", "_undoes", "created", "id")
+    __slots__ = ("_curable", "_key", "_log", "_replayed", "_returns", "_undo", "_undoes", "created", "id")
 
     def __init__(
         self,
@@ -96,8 +96,10 @@ class Run(Generic[R_co]):
         self._undoes = undoes
         self._undo: RunState | None = None
         """The state of the run's undo, if the caller has waited for it."""
-        self._replay: str | None = None
-        """Set if the run had ended before the call that made this handle: the cures of a failure, if any."""
+        self._replayed = False
+        """Whether the run had ended before the call that made this handle."""
+        self._curable = False
+        """Whether to advise a retry of such a run."""
         self.id: str = run_id
         """The run's id."""
         self.created: bool = created
@@ -214,15 +216,8 @@ class Run(Generic[R_co]):
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
             failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
-        if self._replay and retry == another_round:  # A caller that logs only the error's text sees no note.
-            line = "effectlog: run %s had already failed, so this call only raises its stored error. %s"
-            logger.warning(line, self.id, self._replay.strip(), extra={"run_id": self.id})
-        if self._replay is not None:
-            failed.add_note(
-                f"This error is a replay: run {self.id} had already failed under this key, so the task was not "
-                f"executed again. {self._replay if retry == another_round else ''}A new key would send every "
-                "request again, even those that were applied. Use one only if nothing was, as after a declined card"
-            )
+        if self._replayed:
+            _explain_replay(failed, curable=self._curable and retry == another_round)
         if end.error_fields is not None:
             _fields[failed] = end.error_fields, guarded(self._log.codec)
         raise failed
@@ -303,11 +298,23 @@ def note_undo(run: Run[Any], state: RunState) -> None:
 
 def note_replay(run: Run[Any], task: TaskSpec, *, acted_on: bool) -> None:
     """Let the run's RunFailed say that the call has only found it. ``acted_on``: by a handler or a caller."""
+    run._replayed = True  # noqa: SLF001 - same module
+    run._curable = not (acted_on or task.on_dead or task.by_caller)  # noqa: SLF001 - same module
+
+
+def _explain_replay(failed: RunFailed, *, curable: bool) -> None:
     cures = (
         "To try again, run 'effectlog retry' once, or declare retry=\"caller\" in @durable_task, so that each "
-        "call does. Neither repeats a completed effect. "
+        "call does. Neither repeats a completed effect."
     )
-    run._replay = "" if acted_on or task.on_dead or task.by_caller else cures  # noqa: SLF001 - same module
+    failed.add_note(
+        f"This error is a replay: run {failed.run_id} had already failed under this key, so the task was "
+        f"not executed again. {f'{cures} ' if curable else ''}A new key would send every request again, "
+        "even those that were applied. Use one only if nothing was, as after a declined card"
+    )
+    if curable:  # A caller that logs only the error's text sees no note.
+        line = "effectlog: run %s had already failed, so this call only raises its stored error. %s"
+        logger.warning(line, failed.run_id, cures, extra={"run_id": failed.run_id})
 
 
 # --- The task's own error -----------------------------------------------------------------------------------

@@ -38,7 +38,6 @@ from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.holds_and_waits import FOREVER
-from effectlog.store.rules.undo import is_child
 
 if TYPE_CHECKING:
     from effectlog._core.decorators.spec import TaskSpec
@@ -135,23 +134,24 @@ class RunHere:
             state = outcome.state
         else:
             state = await self._finish(_Next(run.id, self._spec))
-        if state is RunState.FAILED and not (claimed or restart or run.created or self._waited):
-            # Its undo or ``on_dead=`` run is its newest child, whatever the task declares today.
-            handlers = [
-                *filter(handles_failure, await self._service.find(RunFilter(parent_id=run.id, limit=1)))
-            ]
-            note_replay(run, self._spec, acted_on=bool(handlers))
-            if handlers and is_child(run.id, handlers[0].idempotency_key):
-                note_undo(run, handlers[0].row.state)
+        replayed = state is RunState.FAILED and not (claimed or restart or run.created or self._waited)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
-        if may_be_undone and (undo := await undo_of(self._service, run.id)) is not None:
-            note_undo(run, await self._finish(_Next(undo.row.id, undo_task(self._spec))))
+        if (may_be_undone or replayed) and (undo := await undo_of(self._service, run.id)) is not None:
+            undoing = _Next(undo.row.id, undo_task(self._spec))
+            note_undo(run, await self._finish(undoing) if may_be_undone else undo.row.state)
+        if replayed:  # Its undo or ``on_dead=`` run is its newest child, whatever the task declares today.
+            newest = await self._service.find(RunFilter(parent_id=run.id, limit=1))
+            note_replay(run, self._spec, acted_on=any(map(handles_failure, newest)))
         await self._patience.conclude(self._service, run, self._spec, state)
-        # ``result()`` would wait for ever if another caller restarted the run now, and then died.
-        while self._spec.by_caller and state is RunState.FAILED:
+        if self._spec.by_caller:
+            await self._raise_failure(run, state)
+
+    async def _raise_failure(self, run: Run[Any], state: RunState) -> None:
+        """Raise a failure now: ``result()`` would hang if another caller restarted the run, and died."""
+        while state is RunState.FAILED:
             end = (await self._engine.read(self._engine.store.ends([run.id]))).get(run.id)
             if end is not None and end.state is RunState.FAILED:
-                results_of([run], [end])  # Raises the failure.
+                results_of([run], [end])
             state = await self._finish(_Next(run.id, self._spec))
 
     async def _finish(self, run: _Next) -> RunState:
