@@ -12,12 +12,12 @@ from effectlog._base.caused_by import by_class
 from effectlog._base.internals.callers import user_frame_indexes
 from effectlog._base.model import ErrorInfo
 from effectlog._compat.earlier_paths import loaded
-from effectlog.errors import EffectFailed, EffectLogError, RunFailed
+from effectlog.errors import EffectFailed, RunFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-E = TypeVar("E", bound=EffectLogError)
+E = TypeVar("E", bound=Exception)
 X = TypeVar("X", bound=BaseException)
 
 MESSAGE_LIMIT = 4_096

@@ -75,7 +75,7 @@ class MarkKind(StrEnum):
     SIGNAL = "signal"
     """A value that was sent to the run from outside."""
     DOUBT = "doubt"
-    """The time at which look-ups for an effect in doubt began."""
+    """A note about an effect, such as the time at which its look-ups began, or an error to replay."""
     QUESTION = "question"
     """The question that asks a person to approve a request."""
     ANSWER = "answer"
@@ -249,7 +249,11 @@ class AttemptRecord:
 
 @dataclass(frozen=True, slots=True)
 class EffectRecord:
-    """One logical operation of a run. ``requests`` counts the calls that were or may have been made."""
+    """One logical operation of a run. ``requests`` counts the calls that were or may have been made.
+
+    ``followed_by`` names the step that the task went on to after the effect's ``not_applied=`` error, if
+    later attempts therefore get that error again and don't send the effect.
+    """
 
     key: str
     name: str
@@ -266,6 +270,7 @@ class EffectRecord:
     destination: str | None
     resolved_by: str | None
     evidence: str | None
+    followed_by: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -117,6 +117,16 @@ def effect_state(effect: EffectRecord) -> str:
     return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
 
 
+def why_replayed(effect: EffectRecord) -> str:
+    """Explain why no attempt sends an effect that was not applied. Return "" if one may."""
+    if effect.followed_by is None:
+        return ""
+    return (
+        f"Its error is replayed, because the task went on to {effect.followed_by}, which may have replaced "
+        "it. A retry doesn't send it."
+    )
+
+
 def ago(moment: datetime, now: datetime | None = None) -> str:
     """Format a time relative to now, such as ``3 min ago`` or ``in 5 s``."""
     seconds = ((now or datetime.now(UTC)) - moment).total_seconds()

@@ -26,6 +26,7 @@ from effectlog._base.printable import (
     size,
     span,
     totals,
+    why_replayed,
 )
 from effectlog._core.features.approvals.answers import ended_by_rejection, question_lines
 from effectlog._core.features.children.tree import aftermath_of, below
@@ -328,7 +329,7 @@ def _history(record: RunRecord, *, whole: bool) -> Iterator[str]:
         return [*older[-_NEWEST:], *rows[-_NEWEST:]]
 
     attempts = _grouped(record.attempts)
-    effects = recent(record.effects, lambda effect: effect.state is EffectState.STARTED)
+    effects = recent(record.effects, lambda one: one.state is EffectState.STARTED or bool(one.followed_by))
     closed = [question for question in record.questions if not question.open]
     answers = (question.answer or "void" for question in closed)
     approvals = (
@@ -399,10 +400,14 @@ def _mark(mark: MarkRecord) -> tuple[object, ...]:
 
 
 def _notes(effect: EffectRecord) -> Iterator[str]:
-    """Yield the effect's resolver and evidence. For effects in doubt, ``doubt_lines`` shows these instead."""
-    if effect.in_doubt or not (effect.resolved_by or effect.evidence):
+    """Yield why the effect's error is replayed, who has decided it, and its evidence."""
+    decided = not effect.in_doubt and (effect.resolved_by or effect.evidence)  # See ``doubt_lines``.
+    if decided or effect.followed_by:
+        yield one_line(effect.key)
+    if effect.followed_by:
+        yield f"  {one_line(why_replayed(effect))}"
+    if not decided:
         return
-    yield one_line(effect.key)
     if effect.resolved_by:
         yield f"  decided by  {one_line(effect.resolved_by)}"
     for line in (effect.evidence or "").splitlines():

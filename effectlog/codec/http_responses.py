@@ -16,6 +16,22 @@ def is_credential(header: object) -> bool:
     return str(header).lower().endswith(("cookie", "cookie2", "authorization", "api-key"))
 
 
+def bare_url(url: object) -> str:
+    """Return the URL without its user, password, query and fragment."""
+    parts = urlsplit(str(url or ""))
+    return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+
+
+def bare_request(library: str, method: str, url: str) -> Any:
+    """Return a request without headers or a body. Raises KeyError if this process lacks the library."""
+    if library != "requests":
+        return sys.modules["httpx2" if library == "httpx2" else "httpx"].Request(method, url)
+    request = sys.modules[library].PreparedRequest()
+    request.method, request.url = method, url
+    request.prepare_headers(None)
+    return request
+
+
 def _encode(response: Any) -> dict[str, Any]:
     held, is_httpx = vars(response), hasattr(response, "reason_phrase")
     # Reading a stream here would take it from the caller, and may never end.
@@ -24,7 +40,6 @@ def _encode(response: Any) -> dict[str, Any]:
         reason = f"its body is a stream that is not loaded: use {load} first, or return what you need of it"
         raise RefusalError(reason, type_name(type(response)))
     request = held.get("_request" if is_httpx else "request")
-    url = urlsplit(str((request and request.url if is_httpx else response.url) or ""))
     headers = response.headers.multi_items() if is_httpx else response.headers.items()
     body, seconds = response.content or b"", 0.0
     with suppress(RuntimeError):  # httpx has no time for a response that no client has received.
@@ -35,7 +50,7 @@ def _encode(response: Any) -> dict[str, Any]:
         "status": response.status_code,
         "reason": response.reason_phrase if is_httpx else response.reason,
         "method": request.method if request else "GET",
-        "url": url._replace(netloc=url.netloc.rpartition("@")[2], query="", fragment="").geturl(),
+        "url": bare_url(request and request.url if is_httpx else response.url),
         "headers": [[name, text] for name, text in headers if not is_credential(name)],
         "encoding": response.encoding,
         "seconds": seconds,
@@ -52,18 +67,16 @@ def _decode(cls: Any, stored: Any) -> Any:
     method, url, reason = stored.get("method", "GET"), stored.get("url", ""), stored.get("reason")
     if not isinstance(body, bytes):
         body = (body if isinstance(body, str) else json.dumps(body)).encode()
+    request = bare_request(library.__name__, method, url)
     if library.__name__ == "requests":
         response = cls()
         response.status_code, response.reason, response.url = stored["status"], reason, url
         response._content, response._content_consumed = body, True
         response.headers.update(headers)
-        response.request = request = library.PreparedRequest()
-        request.method, request.url, request.headers = method, url, type(response.headers)()
+        response.request = request
     else:
         extensions = {"reason_phrase": reason.encode()} if reason else {}
-        response = cls(
-            stored["status"], content=body, request=library.Request(method, url), extensions=extensions
-        )
+        response = cls(stored["status"], content=body, request=request, extensions=extensions)
         # They are set last, or httpx would decompress the body again.
         response.headers = library.Headers(headers, encoding="utf-8")
     response.encoding = stored.get("encoding", "utf-8")

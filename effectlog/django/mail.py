@@ -127,7 +127,8 @@ class _Mail:
         contract = dataclasses.replace(
             SMTP, classify=self._classify, pause_after=setting("EMAIL_PAUSE_AFTER")
         )
-        call = replace(call, spec=replace(call.spec, destination=contract), noted_contract=stored)
+        spec = replace(call.spec, destination=contract, after_doubt=self.is_report)
+        call = replace(call, spec=spec, noted_contract=stored)
         if is_unsent(record) and not (record and record.final):
             self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.
         watcher = current_watcher.get()

@@ -131,6 +131,8 @@ class Calls:
     fault: tuple[str, str] | None = None
     """The single fault to inject, as (label of the effect, fault kind)."""
     injected: bool = False
+    down: str | None = None
+    """The label of an effect whose first request is refused too, so that the task takes its fallback."""
     names: dict[str, str] = field(default_factory=dict)
     """The names of the runs that have called an effect, by id."""
 
@@ -143,7 +145,7 @@ class Calls:
         effect = label(name, request.key)
         self.requests[effect] += 1
         self.specs[effect] = request.spec
-        if self._injects(effect, DESTINATION_DOWN):
+        if self._injects(effect, DESTINATION_DOWN) or (effect == self.down and self.requests[effect] == 1):
             raise ConnectionRefusedError(f"simulated: the destination of {request.key!r} is down")
         try:
             yield
@@ -178,7 +180,9 @@ def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
     problems: list[str] = []
     for name, record in runs.items():
         if name in expected and not is_undo(record):  # An undo's keys follow from those of its run.
-            problems += _changed_keys(name, record, expected[name])
+            problems += _sent_after_fallback(name, record, expected[name], calls)
+            if not took_another_way(record, expected[name]):
+                problems += _changed_keys(name, record, expected[name])
     problems += _sent_outside_effects(calls)
     for name, record in runs.items():
         if not is_undo(record):  # Nobody needs the result of an undo.
@@ -328,6 +332,34 @@ def _sent_twice(effect: str, count: EffectCount, spec: EffectSpec | None) -> lis
             f"no key was seen, so send operation_id() to {spec.destination.name}, or declare own_key=True"
         )
     return [f"{effect} would happen {count.accepted} times: {advice}"]
+
+
+def took_another_way(record: RunRecord, without_fault: RunRecord) -> bool:
+    """Whether the task has gone on after other refusals, and so may call other effects."""
+    one, other = (
+        {effect.key for effect in run.effects if effect.followed_by} for run in (record, without_fault)
+    )
+    return one != other
+
+
+def _sent_after_fallback(run: str, record: RunRecord, without_fault: RunRecord, calls: Calls) -> list[str]:
+    """Report an effect that the task had done without, and that was applied after the next one had begun."""
+    done = {effect.key: effect for effect in record.effects if effect.state is EffectState.COMPLETED}
+    problems = []
+    for refused in without_fault.effects if without_fault.state is RunState.SUCCEEDED else ():
+        if refused.state is not EffectState.FAILED or (sent := done.get(refused.key)) is None:
+            continue
+        for later in (one for one in without_fault.effects if one.key in done):
+            spec = calls.specs.get(label(run, later.key))
+            followed = refused.finished_at is not None and later.started_at >= refused.finished_at
+            overtook = sent.finished_at is not None and done[later.key].started_at < sent.finished_at
+            if followed and overtook and not (spec and spec.after_doubt):
+                problems.append(
+                    f"{_effect(run, refused.key)} was sent again after the task had gone on to {later.key!r}, "
+                    "so both have happened: if that is its fallback, declare its error in final="
+                )
+                break
+    return problems
 
 
 def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord) -> list[str]:

@@ -5,7 +5,8 @@ default. With ``kill=True``, each crash round runs in a child process that recei
 child's counts are then derived from its journal and from the point at which it was killed.
 
 The rounds are played once with the task as it is. If the task undoes its failures and succeeds, they are
-played again with a copy that fails at its end.
+played again with a copy that fails at its end. If it has a fallback for a destination that is down, they are
+played again with that destination down for one request.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ from effectlog.testing.crash_report import (
     behaviour_of,
     judge,
     other_runs,
+    took_another_way,
     unfinished,
 )
 from effectlog.testing.crash_runs import MAIN, UNDO, followed, is_undo, label, without_ids
@@ -114,7 +116,8 @@ def crash_matrix(  # noqa: D417 - args and kwargs are described under ``task``
     ``on_failure="undo"`` may fail, with or without a fault, provided that it is undone. If it succeeds,
     further rounds make it fail at the end of its body, and inject faults only into its undo. If any other
     task fails without a fault, or an undo does, only that failure is reported. A task with
-    ``retry="caller"`` is called up to three times in a round, as its caller would after an error.
+    ``retry="caller"`` is called up to three times in a round, as its caller would after an error. If the task
+    catches ``"destination down"`` and goes on to a fallback, further rounds inject each fault after that.
 
     The task's effects are really called, several times each, so point them at test destinations. Both sync
     and async tests can call this function. In an async test it blocks the event loop, so use ``run_matrix``
@@ -193,6 +196,8 @@ async def run_matrix(
     with tempfile.TemporaryDirectory(prefix="effectlog-matrix-") as folder, _quiet(), lost.watched():
         rounds = _Rounds(task, args, kwargs, places(Path(folder), store), setup, signals or {}, options, lost)
         results = await rounds.play(faults, kill=kill)
+        for effect in rounds.replaced.values():
+            results += (await replace(rounds, down=effect).play(faults, kill=kill))[1:]  # The first is known.
         if spec.undoes and results[0].state is RunState.SUCCEEDED:
             results += await replace(rounds, made_to_fail=True).play(faults, kill=kill)
     return CrashReport(spec.name, results)
@@ -227,6 +232,10 @@ class _Rounds:
     lost: LostContext
     made_to_fail: bool = False
     """Whether the task fails at the end of its body, and only its undo gets faults."""
+    down: str | None = None
+    """The effect whose first request is refused in every round. Only what follows that gets faults."""
+    replaced: dict[str, str] = field(init=False, default_factory=dict)
+    """For each effect function, the first effect whose refusal has led the task to a fallback."""
     results: list[CrashResult] = field(init=False, default_factory=list)
     # The fault-free round sets the remaining fields: its boundaries, runs, calls and child runs.
     boundaries: list[Boundary] = field(init=False, default_factory=list)
@@ -247,6 +256,9 @@ class _Rounds:
             return tuple(self.results)
         # The last boundary comes after the last run has ended.
         boundaries = [boundary for boundary in self.boundaries[:-1] if self._gets_faults(boundary.run)]
+        if self.down is not None:
+            refused = [at for at, one in enumerate(boundaries) if label(one.run, one.key) == self.down]
+            boundaries = boundaries[max(refused, default=0) :]
         if "crash" in faults:
             for boundary in boundaries:
                 await self._checked(partial(self.kill if kill else self.crash, boundary))
@@ -259,7 +271,7 @@ class _Rounds:
         effects = [label(name, effect.key) for name in names for effect in self.expected[name].effects]
         for kind in (LOST_ANSWER, DESTINATION_DOWN):
             if kind in faults:
-                for effect in effects:
+                for effect in (one for one in effects if one != self.down):
                     await self._checked(partial(self.request_fault, effect, kind))
         return tuple(self.results)
 
@@ -310,7 +322,7 @@ class _Rounds:
             await place.remove()
 
     def _around(self, place: Place) -> _Surroundings:
-        return _Surroundings(place, self.signals, self.made_to_fail, self.options)
+        return _Surroundings(place, self.signals, self.made_to_fail, self.options, self.down)
 
     async def _execute(self, log: _WatchedLog, place: Place) -> None:
         await self._around(place).execute(log, self.task, *self.args, **self.kwargs)
@@ -342,8 +354,13 @@ class _Rounds:
         self.changed = {part for part in seen | self.behaviour if seen.get(part) != self.behaviour.get(part)}
         if self.made_to_fail:
             fault = MADE_TO_FAIL if fault == WITHOUT_FAULT else f"{MADE_TO_FAIL}, {fault}"
+        elif self.down is not None:
+            fault = f"{DESTINATION_DOWN} {self.down}, {fault}"
         found = judge(fault, runs, calls, self.expected)
-        if runs[MAIN].state is RunState.SUCCEEDED or UNDO in runs:
+        turned = any(
+            took_another_way(runs[name], self.expected[name]) for name in runs.keys() & self.expected
+        )
+        if (runs[MAIN].state is RunState.SUCCEEDED or UNDO in runs) and not turned:
             # A run that has failed may not have come to all of its children.
             expected = self.made & made if UNDO in runs else self.made
             found = replace(found, problems=(*found.problems, *other_runs(made, expected)))
@@ -352,7 +369,7 @@ class _Rounds:
     async def without_fault(self) -> None:
         async with self._place() as place:
             store = stopping(place.store())
-            with _recording_sends(Calls()) as calls:
+            with _recording_sends(Calls(down=self.down)) as calls:
                 log = _WatchedLog(store, calls, self.options)
                 async with log:
                     await self._execute(log, place)
@@ -363,7 +380,7 @@ class _Rounds:
 
     async def crash(self, boundary: Boundary) -> None:
         async with self._place() as place:
-            with _recording_sends(Calls()) as calls:
+            with _recording_sends(Calls(down=self.down)) as calls:
                 store = stopping(place.store(), boundary)
                 first = _WatchedLog(store, calls, self.options)
                 with contextlib.suppress(EffectLogError):
@@ -407,8 +424,8 @@ class _Rounds:
                 own, last = label(name, effect.key), effect.requests - 1
                 announced_only = boundary == Boundary("after", "started", effect.key, last, name)
                 calls.requests[own] = effect.requests - announced_only
-                # An effect that always raises must not be reported as one that stays done.
-                raises = calls.has_undo(own) and not self.calls.accepted[own]
+                # An effect that raises without a fault must not be counted as accepted.
+                raises = not self.calls.accepted[own]
                 returned = boundary == Boundary("before", "completed", effect.key, last, name) and not raises
                 calls.accepted[own] = int(effect.state is EffectState.COMPLETED or returned)
         return calls
@@ -430,7 +447,7 @@ class _Rounds:
 
         async with self._place() as place:
             store = stopping(place.store(), boundary, pause)
-            with _recording_sends(Calls()) as calls:
+            with _recording_sends(Calls(down=self.down)) as calls:
                 log = _WatchedLog(store, calls, self.options)
                 async with asyncio.timeout(ROUND_TIMEOUT), log:
                     first = asyncio.create_task(self._execute(log, place))
@@ -448,9 +465,18 @@ class _Rounds:
 
     async def request_fault(self, effect: str, kind: str) -> None:
         async with self._place() as place:
-            with _recording_sends(Calls(fault=(effect, kind))) as calls:
+            with _recording_sends(Calls(fault=(effect, kind), down=self.down)) as calls:
                 ended = await self._finish(place, calls)
         self._judge(f"{kind} {effect}", ended, calls)
+        if kind == DESTINATION_DOWN and self._has_fallen_back(ended, calls, effect):
+            self.replaced.setdefault(calls.specs[effect].name, effect)
+
+    def _has_fallen_back(self, ended: Ended, calls: Calls, refused: str) -> bool:
+        """Whether the round has succeeded without the effect, and with other effects or runs instead."""
+        runs, made, _ = ended
+        instead = calls.requests.keys() - self.calls.requests.keys() or made - self.made
+        without = calls.injected and not calls.accepted[refused] and self.calls.accepted[refused]
+        return bool(runs[MAIN].state is RunState.SUCCEEDED and without and instead)
 
 
 def _execute_until_killed(
@@ -465,7 +491,7 @@ def _execute_until_killed(
 
     async def main() -> None:
         store = stopping(around.place.store(), boundary, kill_this_process)
-        log = _WatchedLog(store, Calls(), around.options)
+        log = _WatchedLog(store, Calls(down=around.down), around.options)
         async with log:
             await around.execute(log, task, *args, **kwargs)
 
@@ -673,6 +699,7 @@ class _Surroundings:
     signals: Mapping[str, Any]
     made_to_fail: bool
     options: Mapping[str, Any]
+    down: str | None
 
     async def execute(self, log: _WatchedLog, task: Task[..., Any, Any], *args: Any, **kwargs: Any) -> None:
         """Execute the task until its run and the undos have ended, or need an unavailable input.

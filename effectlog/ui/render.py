@@ -20,6 +20,7 @@ from effectlog._base.printable import (
     moment,
     pace,
     printable,
+    why_replayed,
 )
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
@@ -74,6 +75,7 @@ _PAGES.filters |= {
     "value": _value,
     "digest": digest,
     "effect_state": effect_state,
+    "why_replayed": why_replayed,
     "error_text": words.error_text,
     "plain": words.plain,
     "name": lambda path: _stored(words.name(path)),

@@ -78,6 +78,7 @@ STRANGERS = (("store.sqlite", "store.postgres"),)
 """Rooms of one floor that never know each other."""
 PURE = (
     "effectlog._core.effects.doubt_policy",
+    "effectlog._core.effects.fail_over_rule",
     "effectlog.store.rules",
     "effectlog.store.working_set",
 )

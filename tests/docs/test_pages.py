@@ -102,6 +102,12 @@ def test_the_first_example_sends_nothing_the_second_time(tmp_path: Path) -> None
     assert (second.returncode, second.stdout) == (0, "")
 
 
+def test_the_fail_over_prints_what_its_page_shows(tmp_path: Path) -> None:
+    page = TEXTS[ROOT / "docs" / "errors.md"]
+    ((_, code),) = snippets(page)
+    assert [run_snippet(code, tmp_path).stdout] == code_blocks(page, "text")
+
+
 def prose(page: Path) -> str:
     return " ".join(re.sub(r"^```.*?^```", "", TEXTS[page], flags=re.DOTALL | re.MULTILINE).split())
 

@@ -197,6 +197,8 @@ class Attempt:
     resting: Resting = field(default_factory=Resting)
     unawaited: dict[int, tuple[str, Any]] = field(default_factory=dict)
     unanswered: dict[str, Unanswered] = field(default_factory=dict)
+    refusals: Any = None
+    """The ``Refusals`` of ``effects/fail_over.py``, once an effect has raised an error."""
     unkeyed: dict[str, Any] = field(default_factory=dict)
     """The ``CallState`` of each effect whose function raised without using a key, by effect key."""
     given_up: set[str] = field(default_factory=set)
@@ -686,7 +688,7 @@ class Attempt:
         That context keeps the attempt alive for as long as the connection exists.
         """
         self.interrupt = _no_body  # Break the reference cycle, so memory is freed immediately.
-        self.earlier = None  # It refers to this attempt too.
+        self.earlier = self.refusals = None  # They refer to this attempt too.
         self.unstored, self.stand_ins, self.unkeyed = {}, {}, {}
         if not self._in_flight:
             self.run = replace(self.run, args=b"", effects=[], marks=[])

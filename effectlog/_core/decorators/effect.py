@@ -104,7 +104,8 @@ def effect(
         retry: the policy for retrying the request within the same attempt.
         timeout: how many seconds a request may take, measured as for tasks. An async request that times out
             is cancelled, and its outcome is unknown. A sync request can't be cancelled and is only reported.
-        not_applied: exceptions that prove that the destination did not apply this request.
+        not_applied: exceptions that prove that the destination did not apply this request. If the task
+            catches one and goes on to another effect, a run or a signal, later attempts get it again.
         final: exceptions that mean that the operation failed permanently. The caller's error keeps the
             attributes that can be stored. For an error that the function wraps, use ``caused_by``.
         ignore: parameters that are not fingerprinted, and so may differ between calls with the same key.
@@ -125,7 +126,8 @@ def effect(
         own_key: declares that the function sends an idempotency key of its own, which is the same in every
             attempt, instead of ``operation_id()``. effectlog then doesn't warn that no key is sent.
         after_doubt: declares that the effect is no fallback, as an alert isn't. It may then start without a
-            warning in the ``except`` block that handles the error of another effect in doubt.
+            warning in the ``except`` block that handles the error of another effect in doubt. Calling it
+            records no ``not_applied=`` error, so the effect that has raised that one is sent again.
 
     Raises:
         ConfigurationError: at decoration, for an invalid option (KeyTemplateError for an invalid key).

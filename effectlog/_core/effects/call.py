@@ -31,6 +31,7 @@ from effectlog._core.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
+from effectlog._core.effects.fail_over import note_error
 from effectlog._core.effects.fallbacks import caller, check_fallback
 from effectlog._core.effects.journal import CallState, NeedsDecision, NextStep, next_step, recorded_result
 from effectlog._core.effects.loaded_rows import loaded
@@ -96,6 +97,9 @@ class Call(CallState):
         task = attempt.waits.note_caller()
         if take_cancellation():
             raise asyncio.CancelledError
+        if attempt.refusals is not None and attempt.stop_reason is None:
+            self._next_step(self.effect)  # Another call must not get this record's error.
+            await attempt.refusals.before_call(self)
         if attempt.waits.unconfirmed is None and (effect := attempt.replayable(key)) is not None:
             # Nothing is awaited or written, so the key needs no reservation.
             attempt.check_open(self.spec.name if self.in_time else None)
@@ -128,6 +132,7 @@ class Call(CallState):
         except Exception as error:
             if unanswered is not None and self.binds and key not in attempt.given_up:
                 unanswered.error = error
+            _noted = note_error(self, error)
             raise
         finally:
             if unanswered is not None and unanswered.error is None and key not in attempt.given_up:

@@ -13,15 +13,25 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct, msgpack
 
-from effectlog._base.error_info import Original, attributes_of, bare_copy, is_joined, subclasses, text_of
+from effectlog._base.error_info import (
+    Original,
+    attributes_of,
+    bare_copy,
+    is_joined,
+    subclasses,
+    text_of,
+    with_original,
+)
 from effectlog._core.decorators.functions import all_names
 from effectlog.codec import encode_as
-from effectlog.codec.http_responses import is_credential
+from effectlog.codec.classes import type_name
+from effectlog.codec.http_responses import bare_request, bare_url, is_credential
 from effectlog.errors import CodecUnavailable, EffectFailed, EffectLogError, RunFailed
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from effectlog._base.model import ErrorInfo
     from effectlog.codec import Codec
 
 
@@ -34,8 +44,19 @@ class _Headers(dict[str, Any]):
         return {key.lower(): text for key, text in self.items()}[name.lower()]
 
 
+class _Request(list[str]):
+    """Replaces a request of requests or httpx: its library, its method, and its URL without credentials."""
+
+
 _TEXT, CAUSE = "__str__", "__cause__"
-_CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "dict": dict, "_Headers": _Headers}
+_CONTAINERS: dict[str, Any] = {
+    "list": list,
+    "tuple": tuple,
+    "dict": dict,
+    "_Headers": _Headers,
+    "_Request": lambda parts: bare_request(*parts),
+}
+_REQUESTS = ("requests.models.PreparedRequest", "httpx.Request", "httpx2.Request")
 _FRAMING = 12
 """The most bytes that msgpack adds to one name or value."""
 _CREDENTIALS = {"api_key", "auth", "authorization", "cookie", "cookies", "credentials", "password", "secret"}
@@ -121,7 +142,7 @@ def _needs_parts(value: Any, depth: int = 3) -> bool:
     """Whether the value holds what the codec doesn't take whole."""
     if depth and type(value) in (list, tuple, dict):
         return any(_needs_parts(one, depth - 1) for one in (value.values() if type(value) is dict else value))
-    return isinstance(value, BaseException | _Headers)
+    return isinstance(value, BaseException | _Headers | _Request)
 
 
 def _without_credentials(name: str, value: Any, named: dict[int, str], depth: int = 4) -> Any:
@@ -129,6 +150,8 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
 
     ``named`` has the name of each attribute by its value's id, because ``args`` often repeats them.
     """
+    if (kind := type_name(type(value))) in _REQUESTS:
+        return _Request([kind.partition(".")[0], value.method, bare_url(value.url)])
     word = name.strip("_").lower()
     has_headers = "request" in word and (
         "headers" in value if isinstance(value, Mapping) else hasattr(value, "headers")
@@ -159,6 +182,23 @@ def read_fields(data: bytes | None, codec: Codec) -> Original | None:
         raise
     except Exception:
         return None
+
+
+class _ReplayedError(Exception):
+    """The second base of a replayed error that has lost some of its attributes."""
+
+
+def as_raised(data: bytes | None, codec: Codec, latest: ErrorInfo | None) -> BaseException:
+    """Rebuild an error that a task has got before. Without ``data``, it resembles the ``latest`` one."""
+    if (original := read_fields(data, codec)) is None:
+        kind = loaded_class([latest.type, f"builtins.{latest.type}"] if latest else [])
+        original = Original(bare_copy(kind, ()), kind, latest.message if latest else "")
+    error = original.error
+    cause = vars(error).pop(CAUSE, None)
+    if original.lost - {CAUSE} or text_of(error) != original.text:  # The class's own code may need those.
+        error = with_original(_ReplayedError(original.text), original.kind, original, original.text)
+    BaseException.__setattr__(error, CAUSE, cause)  # A frozen class would refuse it.
+    return error
 
 
 class _Reader:

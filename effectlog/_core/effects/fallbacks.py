@@ -86,6 +86,12 @@ def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> No
         )
 
 
+def handled_error(attempt: Attempt) -> BaseException | None:
+    """Return the exception that the calling code is handling, or else the one that the task's body is."""
+    handled = sys.exception()
+    return _handled_by_body(attempt) if handled is None and caller() != attempt.waits.body else handled
+
+
 def _handled_by_body(attempt: Attempt) -> BaseException | None:
     """Return the exception that the task's body is handling, on another thread or while it awaits."""
     body = attempt.waits.body

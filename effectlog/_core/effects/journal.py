@@ -276,6 +276,8 @@ class CallState:
     """The asyncio task or the thread that made the call."""
     submitted: tuple[c.FinishEffect, Receipt] | None = None
     """The record of the call's result or permanent failure, which the caller must wait for."""
+    not_applied = False
+    """Whether the error of the latest request has proved that it was not applied."""
     follows_unkeyed = False
     """Whether a request in doubt lacks the note that Stripe's SDK was given keys."""
     one_count = False
@@ -332,6 +334,7 @@ class CallState:
     def finish(self, outcome: c.RequestOutcome, error: BaseException | ErrorInfo, **more: Any) -> None:
         info = error if isinstance(error, ErrorInfo) else describe(error)
         command = c.FinishEffect(self.attempt.fence, self.call.key, outcome, error=info, **more)
+        self.not_applied = outcome is c.RequestOutcome.NOT_APPLIED
         if outcome is c.RequestOutcome.FINAL:
             self._record_for_good(command)
         else:

@@ -174,6 +174,6 @@ async def _check_commit(state: CallState, error: StoreError) -> tuple[bool, Any]
         raise error
     state.attempt.learn(outcome.effect)
     if outcome.effect.state is not EffectState.COMPLETED:
-        error.reason = StoreTrouble.TRANSACTION_LOST
+        error.reason, state.not_applied = StoreTrouble.TRANSACTION_LOST, True
         raise error
     return False, None  # The journal has the result.

@@ -19,6 +19,7 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
+from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.journal import release_if_unknown
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
@@ -64,6 +65,8 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
         return await _fact(attempt, call)
     if take_cancellation():
         raise asyncio.CancelledError
+    if isinstance(call, SignalCall):
+        note_step(attempt, f"a wait for signal {call.key!r}")
     await confirm(attempt)
     match call:
         case SleepCall():

@@ -31,6 +31,7 @@ from effectlog._core.decorators.task import (
     with_key,
 )
 from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.fail_over import note_step
 from effectlog._core.keys import KeyTemplate, check_name, differing, fingerprints, new_run_id
 from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.moved_tasks import MovedTasks
@@ -452,10 +453,12 @@ class _ByEngine:
         return await self._engine.read(coroutine)
 
 
-def before_children(attempt: RunningAttempt | None) -> None:
-    """Record the failures of awaited runs first, because the new child run may be a reaction to them."""
-    if attempt is not None:
-        record_failures(cast("Attempt", attempt))
+def before_children(attempt: RunningAttempt | None) -> list[c.Mark]:
+    """Record failures first, because the new child run may be a reaction. Return the marks of refusals."""
+    if attempt is None:
+        return []
+    record_failures(cast("Attempt", attempt))
+    return note_step(cast("Attempt", attempt), "another run")
 
 
 # --- Child runs ---------------------------------------------------------------------------------------------

@@ -25,6 +25,7 @@ from effectlog._base.model import (
     RunSummary,
     Waiting,
 )
+from effectlog._core.effects.fail_over import recorded_refusals
 from effectlog._core.features.approvals.answers import KINDS as QUESTION_KINDS
 from effectlog._core.features.approvals.answers import question_records
 from effectlog.clock import utc
@@ -63,11 +64,15 @@ def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) ->
 
     ``now`` is the wall-clock time used to decide whether a question has expired.
     """
+    followed = {key: marks[-1].evidence for key, marks in recorded_refusals(run).items()}
     return RunRecord(
         **_summary_fields(run),
         args=_as_arguments(_value(run.args, codec)),
         attempts=tuple(_attempt(attempt) for attempt in run.attempts),
-        effects=tuple(effect_record(run.row, effect, codec, owner_gone=owner_gone) for effect in run.effects),
+        effects=tuple(
+            effect_record(run.row, effect, codec, owner_gone=owner_gone, followed_by=followed.get(effect.key))
+            for effect in run.effects
+        ),
         marks=tuple(_mark(mark, codec) for mark in run.marks if mark.kind not in _OMITTED_MARK_KINDS),
         questions=tuple(question_records(run.marks, now=now, ended=run.row.state.ended)),
         result=_value(run.result, codec),
@@ -127,7 +132,9 @@ def is_in_doubt(run: RunRow, effect: EffectRow, *, owner_gone: bool) -> bool:
     return effect.unsettled and (owner_gone or not executing_now(run, effect))
 
 
-def effect_record(run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: bool) -> EffectRecord:
+def effect_record(
+    run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: bool, followed_by: str | None = None
+) -> EffectRecord:
     return EffectRecord(
         key=effect.key,
         name=effect.name,
@@ -144,6 +151,7 @@ def effect_record(run: RunRow, effect: EffectRow, codec: Codec, *, owner_gone: b
         destination=None if effect.destination is None else _contract_name(effect.destination),
         resolved_by=effect.resolved_by,
         evidence=_evidence(effect, codec),
+        followed_by=None if effect.settled_for_good else followed_by,
     )
 
 

@@ -134,19 +134,21 @@ class Within:
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
         """Apply the commands in the caller's transaction, as a ``Target`` for ``enqueue`` and ``emit``."""
-        await self._wait_for_earlier_records(attempt)
-        return await self._store.apply_within(self._transaction, commands)
+        first = await self._wait_for_earlier_records(attempt)
+        return (await self._store.apply_within(self._transaction, (*first, *commands)))[len(first) :]
 
-    async def _wait_for_earlier_records(self, attempt: RunningAttempt | None) -> None:
+    async def _wait_for_earlier_records(self, attempt: RunningAttempt | None) -> list[c.Mark]:
         """Wait for the attempt's earlier records to commit, so that a child run never precedes them.
 
         Stores without concurrent transactions skip this, because the caller's transaction may be blocking
         those records. A transactional effect skips it too: the records commit before its function starts.
+        Returns the marks of refusals that were not awaited, which that transaction must store as well.
         """
-        before_children(attempt)
+        marks = before_children(attempt)
         if attempt is None or place.get() is not attempt or not isinstance(self._engine.store, Concurrent):
-            return
+            return marks
         await self._commit(attempt, c.CreateRuns((), scope="", fence=attempt.fence))
+        return []
 
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:
         await self._engine.commit(command, until=attempt.lease_until, chain=attempt.chain)
@@ -165,8 +167,8 @@ class BlockingWithin(Within):
         *commands: c.CreateRuns | c.Decision,
         attempt: RunningAttempt | None,
     ) -> list[c.Outcome]:
-        await self._wait_for_earlier_records(attempt)
-        return self._store.apply_within_sync(self._transaction, commands)
+        first = await self._wait_for_earlier_records(attempt)
+        return self._store.apply_within_sync(self._transaction, (*first, *commands))[len(first) :]
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
         return self._engine.call(coroutine).result()

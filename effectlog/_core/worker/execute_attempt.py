@@ -22,6 +22,7 @@ from effectlog._core.attempt.lease import trusted_until
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import call, sent_keys
+from effectlog._core.effects.fail_over import load_refusals
 from effectlog._core.effects.journal import released
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
@@ -134,8 +135,10 @@ class AttemptExecutor:
         attempt = self.attempt
         if attempt.run.damage is not None:
             return damaged(attempt, attempt.run.damage)
-        if attempt.run.marks and begun_mark(attempt.run.marks) is not None:
-            return undone(attempt)
+        if attempt.run.marks:
+            if begun_mark(attempt.run.marks) is not None:
+                return undone(attempt)
+            load_refusals(attempt)
         if (failed := failed_after_all(attempt)) is not None:
             return failed
         try:
@@ -158,6 +161,8 @@ class AttemptExecutor:
         waiting = first_caller.expected(attempt)
         body = await self._execute(args, kwargs, values)
         self._error = body.error
+        if attempt.refusals is not None:
+            attempt.refusals.note_end(body.error)
         if isinstance(body.error, Exception):
             for caller in attempt.callers:
                 caller.note_error(body.error)
@@ -173,8 +178,9 @@ class AttemptExecutor:
             report_left_behind(attempt)
             report_unclaimed(attempt)
             report_caught_doubts(attempt)
-            if attempt.run.idempotency_key is not None:
+            if attempt.refusals is not None:
                 report_caught_refusals(attempt)
+            if attempt.run.idempotency_key is not None:
                 report_false(attempt, body.value)
             if attempt.waits.marks:
                 report_unused_marks(attempt)

@@ -186,6 +186,18 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     error = body.error or _forgotten_effects(attempt)
     if error is None:
         return _success(attempt, body.value)
+    if attempt.refusals is None or body.error is None:
+        return _end_by_error(attempt, error)
+    decision = attempt.refusals.lift()
+    if decision.uses_try:
+        end = _end_by_error(attempt, error)
+    else:  # The error is an old one, and its destination may be back.
+        end = _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error))
+    attempt.refusals.report(decision, end)
+    return end
+
+
+def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
     if all(isinstance(leaf, CodecUnavailable) for leaf in _leaves(error)):
         return _without_codec(attempt, error)  # An effect's function used the log.
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
@@ -528,8 +540,8 @@ def report_caught_doubts(attempt: Attempt) -> None:
 
 
 def report_caught_refusals(attempt: Attempt) -> None:
-    """Warn if a run with a key is about to succeed without an effect that a later call could have sent."""
-    followed = False
+    """Log each effect that a successful run leaves unsent. Warn if that uses up a run key for nothing."""
+    followed, keyed = False, attempt.run.idempotency_key is not None
     for effect in reversed(list(attempt.journal.values())):
         followed |= effect.state is EffectState.COMPLETED
         unsent = effect.state is EffectState.FAILED and not effect.final and effect.requests
@@ -537,12 +549,15 @@ def report_caught_refusals(attempt: Attempt) -> None:
             continue
         problem = (
             f"run {attempt.run_id} of task {attempt.task.name} returned although effect {effect.key!r} was not "
-            "applied, so its run key is used up, and no later call sends the effect"
+            f"applied, so {'its run key is used up, and ' if keyed else ''}the effect stays unsent"
         )
-        if followed:
-            extra = attempt.extra | {"effect_key": effect.key}
-            logger.warning("effectlog: %s; a later effect may have replaced it", problem, extra=extra)
-        elif attempt.runtime.is_first("caught refusal", attempt.task.name, effect.name):
+        replaced = "; a later effect may have replaced it" if followed else ""
+        logger.warning("effectlog: %s%s", problem, replaced, extra=attempt.extra | {"effect_key": effect.key})
+        if (
+            keyed
+            and not followed
+            and attempt.runtime.is_first("caught refusal", attempt.task.name, effect.name)
+        ):
             cure = "Catch the error outside the task, or declare it in final= if the effect may be skipped"
             warn(f"{problem}. {cure}", attempt.task.function, **attempt.extra)
 
@@ -592,7 +607,12 @@ def report_unused_signals(attempt: Attempt) -> None:
 
 def report_unclaimed(attempt: Attempt) -> None:
     """Warn of recorded effects that this attempt did not call: the code may have changed."""
-    left = [effect for key, effect in attempt.journal.items() if key not in attempt.called]
+    left = [
+        effect
+        for key, effect in attempt.journal.items()
+        # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
+        if key not in attempt.called and (effect.final or effect.state is not EffectState.FAILED)
+    ]
     if not left:
         return
     new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]

@@ -116,6 +116,7 @@ def mail_all(names: str) -> None:
         ("down ann", True, 0, 2),
         ("unknown", True, 0, 0),
         ("down", False, 0, 0),
+        ("down ann", False, 0, 2),
     ],
 )
 async def test_a_caught_refusal_uses_up_the_key(
@@ -132,6 +133,8 @@ async def test_a_caught_refusal_uses_up_the_key(
     assert lines(warned) == ["@durable_task"] * warns
     assert all("'mail:down' was not applied, so its run key is used up" in str(one.message) for one in warned)
     assert caplog.text.count("a later effect may have replaced it") == logs
+    logged = [one.effect_key for one in caplog.records if "the effect stays unsent" in one.getMessage()]
+    assert logged == ["mail:down"] * 2 * ("down" in names)
 
 
 async def test_a_refusal_that_the_task_has_overcome_is_quiet(log: EffectLog, warned: list[Any]) -> None:

@@ -58,6 +58,7 @@ class State:
     lacks_codec: bool = False
     shut_out: StoreError | None = None
     misused: None = None
+    refusals: None = None
     stand_ins: tuple[()] = ()
     paused_for: float = 0.0
     fence: Fence = field(default_factory=lambda: Fence("run", 1))

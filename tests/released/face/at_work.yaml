@@ -30,9 +30,9 @@ commands:
   doubts:
     list: [account, choices.answer, choices.because, choices.means, choices.safe, choices.safe_until, effect.attempt,
       effect.destination, effect.error.message, effect.error.traceback, effect.error.type, effect.evidence, effect.final,
-      effect.finished_at, effect.in_doubt, effect.key, effect.name, effect.operation_id, effect.requests, effect.resolved_by,
-      effect.result, effect.started_at, effect.state, first_request, how_to_ask, look_error, may_be_alive, next_look,
-      place, policy, repeat, run_id, source, state, task]
+      effect.finished_at, effect.followed_by, effect.in_doubt, effect.key, effect.name, effect.operation_id, effect.requests,
+      effect.resolved_by, effect.result, effect.started_at, effect.state, first_request, how_to_ask, look_error,
+      may_be_alive, next_look, place, policy, repeat, run_id, source, state, task]
     status: 0
   emit:
     list: [args.order, attempts, correlation_id, created_at, dead_letter, due_at, effects, error, finished_at, id,
@@ -88,13 +88,14 @@ commands:
     list: [args.order, attempts.ended_at, attempts.error.message, attempts.error.traceback, attempts.error.type,
       attempts.number, attempts.outcome, attempts.started_at, attempts.worker, correlation_id, created_at, dead_letter,
       due_at, effects.attempt, effects.destination, effects.error.message, effects.error.traceback, effects.error.type,
-      effects.evidence, effects.final, effects.finished_at, effects.in_doubt, effects.key, effects.name, effects.operation_id,
-      effects.requests, effects.resolved_by, effects.result, effects.started_at, effects.state, error.message, error.traceback,
-      error.type, finished_at, id, idempotency_key, marks.at, marks.by, marks.evidence, marks.key, marks.kind, marks.value,
-      parent_id, questions.answer, questions.answered_at, questions.asked_at, questions.by, questions.destination,
-      questions.effect, questions.effect_key, questions.expires_at, questions.id, questions.not_shown, questions.number,
-      questions.open, questions.parts, questions.place, questions.reason, questions.run_id, questions.text, result,
-      state, task, waiting.key, waiting.kind, waiting.run_ids, waiting.since, waiting.until]
+      effects.evidence, effects.final, effects.finished_at, effects.followed_by, effects.in_doubt, effects.key,
+      effects.name, effects.operation_id, effects.requests, effects.resolved_by, effects.result, effects.started_at,
+      effects.state, error.message, error.traceback, error.type, finished_at, id, idempotency_key, marks.at, marks.by,
+      marks.evidence, marks.key, marks.kind, marks.value, parent_id, questions.answer, questions.answered_at, questions.asked_at,
+      questions.by, questions.destination, questions.effect, questions.effect_key, questions.expires_at, questions.id,
+      questions.not_shown, questions.number, questions.open, questions.parts, questions.place, questions.reason,
+      questions.run_id, questions.text, result, state, task, waiting.key, waiting.kind, waiting.run_ids, waiting.since,
+      waiting.until]
     status: 0
   runs, no such option:
     status: 2
@@ -110,9 +111,10 @@ commands:
     object: [args.order, attempts.ended_at, attempts.error.message, attempts.error.traceback, attempts.error.type,
       attempts.number, attempts.outcome, attempts.started_at, attempts.worker, correlation_id, created_at, dead_letter,
       due_at, effects.attempt, effects.destination, effects.error.message, effects.error.traceback, effects.error.type,
-      effects.evidence, effects.final, effects.finished_at, effects.in_doubt, effects.key, effects.name, effects.operation_id,
-      effects.requests, effects.resolved_by, effects.result, effects.started_at, effects.state, error.message, error.traceback,
-      error.type, finished_at, id, idempotency_key, marks, parent_id, questions, result, state, task, waiting]
+      effects.evidence, effects.final, effects.finished_at, effects.followed_by, effects.in_doubt, effects.key,
+      effects.name, effects.operation_id, effects.requests, effects.resolved_by, effects.result, effects.started_at,
+      effects.state, error.message, error.traceback, error.type, finished_at, id, idempotency_key, marks, parent_id,
+      questions, result, state, task, waiting]
     status: 0
   show --tree:
     list: [correlation_id, created_at, dead_letter, due_at, error, finished_at, id, idempotency_key, parent_id,

@@ -125,8 +125,8 @@ effectlog.EffectLogWarning:
   made: (*args)
 effectlog.EffectRecord:
   is: [dataclass]
-  values: [attempt, destination, error, evidence, final, finished_at, in_doubt, key, name, operation_id, requests,
-    resolved_by, result, started_at, state]
+  values: [attempt, destination, error, evidence, final, finished_at, followed_by, in_doubt, key, name, operation_id,
+    requests, resolved_by, result, started_at, state]
 effectlog.EffectRejected:
   is: [EffectLogError, Exception]
   made: (message, /, **fields)

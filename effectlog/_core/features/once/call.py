@@ -16,6 +16,7 @@ from effectlog._core.attempt.calls import running_loop
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.task import options_of, spec_of
 from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.fail_over import note_step
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.sync_or_async import Join, Read, run_async, run_blocking
 from effectlog._core.features.children.wait import RunWait, refuse_ancestors
@@ -156,6 +157,7 @@ class OnceCall(_ExecutingWait):
         self.attempt.unawaited.pop(id(self), None)
         self.attempt.waits.note_caller()
         self.attempt.check_open()
+        note_step(self.attempt, f"a run of {self._spec.name}")
         (end,) = await self.ends()
         if not self._waited:
             note_replay(self._run, self._spec, acted_on=not self.attempt.waits.is_unrecorded(self._run.id))

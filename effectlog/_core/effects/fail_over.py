@@ -1,0 +1,303 @@
+"""Records a ``not_applied=`` error after which the task goes on, so that a fail-over pays only one provider.
+
+Each such refusal is stored in a mark, ahead of the task's next step, and later attempts get it in place of a
+request. If the task raises, ``fail_over_rule`` decides which effects are sent again. The marks have the kind
+``DOUBT``, which 0.2 neither reads nor shows.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import logging
+import threading
+from collections import defaultdict, deque
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal
+from weakref import WeakValueDictionary
+
+from effectlog._base.error_info import with_causes
+from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.attempt import post_mark
+from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.context import in_task_body
+from effectlog._core.effects.error_fields import as_raised, stored_fields
+from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
+from effectlog._core.effects.fallbacks import handled_error
+from effectlog._core.effects.loaded_rows import loaded
+from effectlog.errors import EffectLogError
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.effects.journal import CallState
+    from effectlog.store.rows import MarkRow, StoredRun
+
+logger = logging.getLogger("effectlog")
+
+# --- The marks ----------------------------------------------------------------------------------------------
+
+_PREFIX = "refusal/"
+"""A mark's key goes on with ``ATTEMPT.NUMBER/EFFECT_KEY``."""
+_Event = Literal["raised", "sent", "lifted"]
+"""A mark's ``by``. The effect has raised the error in ``value``, and the task went on to ``evidence``. Or an
+attempt sends it after replaying all of those errors. Or its earlier errors are no longer replayed."""
+_EFFECT = "effect "
+"""Begins the description of a step that is an effect."""
+
+
+def _place(mark: MarkRow) -> tuple[int, ...]:
+    return tuple(map(int, mark.key.split("/")[1].split(".")))
+
+
+def _turned_away(mark: MarkRow) -> bool:
+    """Whether the task went on to a run or a signal, of which the journal's effects say nothing."""
+    return not (mark.evidence or "").startswith(_EFFECT)
+
+
+def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
+    """Return the marks of the errors that the run's next attempt replays, in order, by effect key."""
+    marks = (mark for mark in run.marks if mark.kind is MarkKind.DOUBT and mark.key.startswith(_PREFIX))
+    found: dict[str, list[MarkRow]] = defaultdict(list)
+    last_attempt = {}
+    for mark in sorted(marks, key=_place):
+        key = mark.key.split("/", 2)[2]
+        last_attempt[key] = _place(mark)[0]
+        if mark.by == "raised":
+            found[key].append(mark)
+        elif mark.by == "lifted":
+            found.pop(key, None)
+    # If 0.2 or a person has had the effect applied since, a replay would lead to its replacement as well.
+    return {
+        effect.key: found[effect.key]
+        for effect in run.effects
+        if effect.key in found
+        and (
+            effect.state is EffectState.FAILED
+            or (effect.attempt <= last_attempt[effect.key] and (effect.unsettled or not effect.resolved_by))
+        )
+    }
+
+
+# --- What an attempt tells it -------------------------------------------------------------------------------
+
+_creating = threading.Lock()
+
+
+def load_refusals(attempt: Attempt) -> None:
+    """Prepare the attempt to replay what earlier attempts have recorded."""
+    if recorded := recorded_refusals(attempt.run):
+        attempt.refusals = Refusals(attempt, recorded)
+
+
+def note_error(call: CallState, error: Exception) -> object:
+    """Note an error that an effect call is about to raise.
+
+    The raising frame must keep the result in a variable. The error is then known as long as its traceback
+    exists, and no longer, so that a caught error doesn't keep the files or connections of its frames open.
+    """
+    attempt = call.attempt
+    if attempt.stop_reason is not None:
+        return None
+    with _creating:
+        attempt.refusals = refusals = attempt.refusals or Refusals(attempt, {})
+    return refusals.note_error(call, error, replayed=False)
+
+
+def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
+    """Submit the new refusals ahead of a run or a wait that may replace them. Return their marks."""
+    refusals: Refusals | None = attempt.refusals
+    return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
+
+
+@dataclass(slots=True, weakref_slot=True)
+class _Raised:
+    error: BaseException
+    failure: Failure
+
+
+class Refusals:
+    """One attempt's failures and steps. An attempt has it only after an error or with a recorded refusal."""
+
+    def __init__(self, attempt: Attempt, recorded: dict[str, list[MarkRow]]) -> None:
+        self._attempt = attempt
+        self._lock, self._numbers = threading.RLock(), itertools.count(1)
+        self._to_replay = {key: deque(marks) for key, marks in recorded.items()}
+        self._recorded = recorded
+        """The effects whose refusals the next attempt would replay, with earlier attempts' marks."""
+        self._new: dict[str, list[bytes | None]] = {}
+        """The encoded refusals that no step has followed yet."""
+        self._first: dict[str, Failure] = {}
+        self._steps: list[Step] = []
+        self._raised: WeakValueDictionary[int, _Raised] = WeakValueDictionary()
+        """By the error's id."""
+        self._latest: _Raised | None = None
+        """Keeps the entry that is most likely needed, even if the task drops the traceback."""
+        self._ending: list[Failure] = []
+        self._grouped = False
+
+    async def before_call(self, call: CallState) -> None:
+        """Record the refusals that this call follows. Raise the effect's next recorded one, if it has any."""
+        attempt, key, effect = self._attempt, call.call.key, call.effect
+        settled = effect is not None and effect.settled_for_good
+        if not (call.spec.after_doubt or (settled and key in attempt.called)):
+            self.note_step(f"{_EFFECT}{key!r}", key)
+        with self._lock:
+            if effect is None or (marks := self._to_replay.get(key)) is None:
+                return
+            if not marks:
+                del self._to_replay[key]
+                if not settled:
+                    self._mark(key, "sent")
+                return
+            mark = marks.popleft()
+        attempt.called.add(key)
+        attempt.observer.replayed(effect)
+        error = as_raised(mark.value, attempt.runtime.codec, effect.error)
+        vars(error)["__notes__"] = [
+            f"effectlog has replayed this error of effect {key!r}, because the task went on to {mark.evidence}."
+        ]
+        await loaded(attempt, vars(error))
+        _noted = self.note_error(call, error, replayed=True)
+        raise error
+
+    def note_error(self, call: CallState, error: BaseException, *, replayed: bool) -> _Raised:
+        key, runtime = call.call.key, self._attempt.runtime
+        if call.not_applied:  # Encoded now, because the task's handler may change it.
+            fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, with_cause=True)
+        with self._lock:
+            if call.not_applied:
+                self._new.setdefault(key, []).append(fields)
+            failure = Failure(next(self._numbers), key, self._attempt.waits.in_way_of_body, replayed)
+            self._first.setdefault(key, failure)
+            raised = self._latest = self._raised[id(error)] = _Raised(error, failure)
+        return raised
+
+    def note_step(self, what: str, key: str | None) -> list[c.Mark]:
+        attempt, marks = self._attempt, []
+        handled = handled_error(attempt)
+        with self._lock:
+            known = (self._raised.get(id(one)) for one in (() if handled is None else with_causes(handled)))
+            handles = [raised.failure.at for raised in known if raised is not None]
+            self._steps.append(Step(next(self._numbers), key, attempt.waits.in_way_of_body, handles))
+            self._latest = None
+            for refused in [other for other in self._new if other != key]:  # A repeat replaces nothing.
+                errors, effect = self._new.pop(refused), attempt.journal[refused]
+                if not effect.settled_for_good:
+                    marks += [self._mark(refused, "raised", fields, what) for fields in errors]
+                    self._recorded.setdefault(refused, [])
+                    if effect.unsettled and effect.error is not None:
+                        _warn_of_doubt(attempt, refused, what)
+        return marks
+
+    def _mark(self, key: str, event: _Event, value: bytes | None = None, step: str | None = None) -> c.Mark:
+        attempt = self._attempt
+        name = f"{_PREFIX}{attempt.fence.attempt}.{next(self._numbers)}/{key}"
+        mark = c.Mark(
+            attempt.run_id, MarkKind.DOUBT, name, value, by=event, evidence=step, fence=attempt.fence
+        )
+        # The step may write nothing that would wait for the mark, as in a replay or after an early signal.
+        attempt.waits.unconfirmed = receipt = Receipt(
+            "a step after a not_applied= error", attempt.task.function
+        )
+        post_mark(attempt, mark, receipt)
+        return mark
+
+    # --- the attempt's end ---------------------------------------------------------------------
+
+    def note_end(self, error: BaseException | None) -> None:
+        """Find the failures behind the body's error, while its unfinished calls are still under way."""
+        if error is not None:
+            self._ending = self._behind(error, set())
+            self._grouped = any(isinstance(one, BaseExceptionGroup) for one in with_causes(error))
+        self._latest = None
+
+    def _behind(self, error: BaseException | None, seen: set[int]) -> list[Failure]:
+        """Return the failures that the error is or wraps, but not the earlier ones in their contexts."""
+        if error is None or id(error) in seen:
+            return []
+        seen.add(id(error))
+        if (raised := self._raised.get(id(error))) is not None:
+            return [raised.failure]
+        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        if self._is_interruption(error):
+            return [Failure(next(self._numbers), "")]
+        found = [failure for member in members for failure in self._behind(member, seen)]
+        return found or self._behind(error.__cause__, seen) or self._behind(error.__context__, seen)
+
+    def _is_interruption(self, error: BaseException) -> bool:
+        """Whether the task didn't choose the error, although no effect has raised it."""
+        if isinstance(error, TimeoutError):
+            return bool(self._attempt.given_up or self._attempt.under_way)
+        if isinstance(error, AttributeError):  # The handler may have read what a replayed error lacks.
+            raised = self._raised.get(id(error.__context__))
+            return raised is not None and raised.failure.replayed
+        return isinstance(error, EffectLogError | asyncio.CancelledError | KeyboardInterrupt)
+
+    def lift(self) -> Decision:
+        """Submit the marks that let the next attempt send what the body's error asks for."""
+        attempt = self._attempt
+        applied = {key for key, effect in attempt.journal.items() if effect.state is not EffectState.FAILED}
+        # The latest attempt that has taken a step which this one didn't reach. A run or a signal counts too.
+        further = max(
+            [attempt.journal[key].attempt for key in applied - attempt.called]
+            + [_place(mark)[0] for marks in self._to_replay.values() for mark in marks if _turned_away(mark)],
+            default=0,
+        )
+        refusals = [
+            first._replace(
+                overtaken=any(_place(mark)[0] <= further or _turned_away(mark) for mark in earlier)
+            )
+            for key, earlier in self._recorded.items()
+            if (first := self._first.get(key)) is not None
+        ]
+        steps = [step for step in self._steps if step.key is None or step.key in applied]
+        decision = decide(refusals, steps, self._ending, grouped=self._grouped)
+        attempt.waits.failures.clear()  # A mark would record them, although the body has only let them pass.
+        for key in decision.resend:
+            del self._recorded[key]
+            self._mark(key, "lifted")
+        return decision
+
+    def report(self, decision: Decision, end: c.EndAttempt) -> None:
+        """Warn of a resend that may pay twice. If the run has failed, log what a retry would not send."""
+        attempt, failed = self._attempt, end.state is RunState.FAILED
+        risky = [key for key in decision.risky if not attempt.journal[key].settled_for_good]
+        if risky and not (failed and attempt.task.undoes):
+            _warn_of_resend(attempt, risky[0])
+        for key in self._recorded if failed else ():
+            if not attempt.journal[key].settled_for_good:
+                logger.warning(
+                    "effectlog: effect %r of run %s stays unsent, even in a retry: the task went on after its "
+                    "error, and a later step may have replaced it",
+                    *(key, attempt.run_id),
+                    extra=attempt.extra | {"effect_key": key},
+                )
+
+
+# --- Warnings -----------------------------------------------------------------------------------------------
+
+
+def _warn_of_resend(attempt: Attempt, key: str) -> None:
+    if attempt.runtime.is_first("fail-over", attempt.task.name):
+        warn(
+            f"run {attempt.run_id} of task {attempt.task.name} went on after effect {key!r} was not applied, "
+            "and then raised an error, so its next attempt sends that effect again. If a later step was a "
+            "fallback, both may happen: declare the effect's error in final=, which is never sent again. If "
+            "the later effects replace nothing, as an alert doesn't, declare them with after_doubt=True. A "
+            "loop that collects errors can raise them in an ExceptionGroup",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def _warn_of_doubt(attempt: Attempt, key: str, step: str) -> None:
+    if attempt.runtime.is_first("refused in doubt", attempt.journal[key].name):
+        warn(
+            f"run {attempt.run_id} goes on to {step} after effect {key!r} was refused, but another request of "
+            "that effect has no answer, and may have been applied. If this is a fallback, both may happen: "
+            "give the effect a look-up or in_doubt='hold', so that its doubt is settled first",
+            None if attempt.waits.in_body else attempt.task.function,
+            **attempt.extra,
+        )

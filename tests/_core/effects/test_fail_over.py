@@ -1,0 +1,641 @@
+"""Danger: a resumed run asks a provider that it had replaced, so that two pay, or never asks one again."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import sqlite3
+import warnings
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+import pytest
+from support.on_each_store import asked, log, reached, store
+from support.providers import Providers, alert, current, fail_over, providers, send, send_async, task
+
+from effectlog import (
+    Applied,
+    EffectLog,
+    EffectLogWarning,
+    Retry,
+    RunFailed,
+    blocking,
+    current_attempt,
+    current_log,
+    durable_task,
+    effect,
+    fact,
+    signal,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+__all__ = ["log", "providers", "store"]
+
+
+@pytest.fixture(autouse=True)
+def warned(providers: Providers) -> Iterator[list[warnings.WarningMessage]]:
+    """A test takes out the warnings that it expects."""
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always", EffectLogWarning)
+        yield caught
+    assert [str(one.message) for one in caught] == []
+
+
+def warns_of_resend(warned: list[Any]) -> bool:
+    return bool(warned) and "declare the effect's error in final=" in str(warned.pop().message)
+
+
+# --- One provider pays --------------------------------------------------------------------------------------
+
+
+def in_handler() -> str:
+    try:
+        return send("a")
+    except ConnectionRefusedError:
+        return send("b")
+
+
+def after_three_tries() -> str:
+    return fail_over("a", "a", "a", "b")
+
+
+def in_a_thread() -> str:
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(current_attempt().bind(in_handler)).result()
+
+
+@durable_task(key="{name}")
+def send_once(name: str) -> str:
+    return send(name)
+
+
+def by_another_run() -> str:
+    with suppress(ConnectionRefusedError):
+        return send("a")
+    return send_once("b")
+
+
+FORMS = {
+    lambda: fail_over("a", "b"): 1,
+    in_handler: 1,
+    after_three_tries: 3,
+    in_a_thread: 1,
+    by_another_run: 1,
+}
+"""Each with how often A is down."""
+
+
+def times_out() -> None:
+    current.errors.setdefault("receipt", [TimeoutError()])
+    send("receipt")
+
+
+def is_refused() -> None:
+    current.errors.setdefault("receipt", [ConnectionRefusedError()])
+    send("receipt")
+
+
+def is_wrapped() -> None:
+    try:
+        times_out()
+    except TimeoutError:
+        send("apology")
+        raise LookupError("no receipt") from None
+
+
+def is_retried_by_hand() -> None:
+    current.errors.setdefault("receipt", [ConnectionRefusedError(), ConnectionRefusedError()])
+    for _ in range(2):
+        try:
+            send("receipt")
+        except ConnectionRefusedError as error:
+            last = error
+        else:
+            return
+    raise LookupError("no receipt") from last
+
+
+def loses_its_traceback() -> None:
+    try:
+        times_out()
+    except TimeoutError as error:
+        error.with_traceback(None)
+        gc.collect()
+        raise
+
+
+def is_released() -> None:
+    current.interrupt()
+
+
+@pytest.mark.parametrize("then", [times_out, is_released])
+@pytest.mark.parametrize("form", FORMS)
+async def test_each_form_of_fail_over_pays_once(
+    log: EffectLog, providers: Providers, warned: list[Any], form: Callable[[], str], then: Callable[[], None]
+) -> None:
+    providers.down(*["a"] * FORMS[form])
+    assert await log.run(task(lambda: (form(), then())[0])) == "b"
+    assert [name for name in providers.applied if name != "receipt"] == ["b"]
+    assert providers.requests["a"] == FORMS[form]
+
+
+@pytest.mark.parametrize("then", [is_refused, is_wrapped, is_retried_by_hand, loses_its_traceback])
+async def test_a_later_effects_error_sends_only_that_effect_again(
+    log: EffectLog, providers: Providers, warned: list[Any], then: Callable[[], None]
+) -> None:
+    providers.down("a")
+    assert await log.run(task(lambda: (fail_over("a", "b"), then())[0])) == "b"
+    assert (providers.requests["a"], providers.applied[-1]) == (1, "receipt")
+    if then is is_wrapped:
+        assert "did not call effects" in str(warned.pop().message)
+
+
+async def test_the_lost_answer_of_the_fallback_is_not_taken_for_the_error_that_it_follows(
+    log: EffectLog, providers: Providers
+) -> None:
+    providers.down("a")
+    providers.errors["b"] = [TimeoutError()]
+    assert await log.run(task(in_handler)) == "b"
+    assert providers.requests == {"a": 1, "b": 2}
+
+
+@pytest.mark.parametrize("how", ["timeout", "wait_for"])
+async def test_a_timeout_around_the_receipt_is_not_the_tasks_own_error(
+    log: EffectLog, providers: Providers, how: str
+) -> None:
+    @effect(key="receipt", in_doubt="resend")
+    async def receipt() -> None:
+        if current_attempt().number == 1:
+            await asyncio.sleep(0.5)
+
+    async def pay() -> None:
+        with suppress(ConnectionRefusedError):
+            await send_async("a")
+        await send_async("b")
+        limit = 0.05 if current_attempt().number == 1 else None
+        if how == "wait_for":
+            await asyncio.wait_for(receipt(), limit)
+        else:
+            async with asyncio.timeout(limit):
+                await receipt()
+
+    providers.down("a")
+    with suppress(RunFailed):
+        await log.run(task(pay, Retry(max_attempts=2, delay=0)))
+    assert providers.applied == ["b"]
+
+
+@signal(key="paid")
+def paid_otherwise() -> str:
+    raise NotImplementedError
+
+
+@effect(key="wire", approval="Wire it?")
+def wire() -> str:
+    return current.request("wire")
+
+
+@pytest.mark.parametrize("step", ["signal", "approval", "sleep", "enqueue", "emit"])
+async def test_a_parked_run_stays_with_its_fallback(log: EffectLog, providers: Providers, step: str) -> None:
+    def pay() -> str:
+        with suppress(ConnectionRefusedError):
+            return send("a")
+        if step == "enqueue":
+            return blocking.join([current_log().sync.enqueue(send_once, "b")])[0]
+        if step == "emit":
+            current_log().sync.emit(event, "b", idempotency_key="b")
+            providers.interrupt()
+        elif step == "sleep":
+            send("b")
+            blocking.sleep("nap", 1.1)
+        return {"signal": paid_otherwise, "approval": wire}.get(step, lambda: "b")()
+
+    pays = task(pay)
+    event = pays.spec.name
+    subscriber = task(lambda name: name, on=event)
+    providers.down("a")
+    async with log.worker(tasks=[pays, send_once, subscriber]):
+        run = await log.enqueue(pays)
+        if step == "signal":
+            await reached(run, "waiting")
+            await run.send("paid", "by hand", by="Ada")
+        elif step == "approval":
+            await asked(run)
+            await log.approve(run.id, "wire", by="Ada")
+        assert await run.result() != "a"
+    assert providers.requests["a"] == 1
+
+
+async def test_a_child_in_the_callers_transaction_is_never_stored_without_the_refusal(
+    store: str, log: EffectLog, providers: Providers
+) -> None:
+    if store.startswith("postgres"):
+        import psycopg
+
+        connect, marks = lambda: psycopg.connect(store), "effectlog.marks"
+    else:
+        connect, marks = lambda: sqlite3.connect(store), "effectlog_marks"
+
+    def pay() -> int:
+        with suppress(ConnectionRefusedError):
+            send("a")
+        with closing(connect()) as db:
+            if isinstance(db, sqlite3.Connection):
+                db.execute("BEGIN IMMEDIATE")
+            current_log().sync.within(db).enqueue(send_once, "b")
+            (count,) = db.execute(f"SELECT count(*) FROM {marks}").fetchone()
+            db.commit()
+        return count
+
+    providers.down("a")
+    assert await log.run(task(pay)) == 1
+
+
+async def test_an_error_before_the_task_reaches_the_refusal_lifts_nothing(
+    log: EffectLog, providers: Providers
+) -> None:
+    def pay() -> str:
+        if current_attempt().number == 2:
+            raise LookupError("the database is away")
+        return (fail_over("a", "b"), providers.interrupt())[0]
+
+    providers.down("a")
+    assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
+
+
+async def test_a_siblings_error_lifts_nothing_before_the_replay_has_reached_the_fallback(
+    log: EffectLog, providers: Providers
+) -> None:
+    async def pay() -> None:
+        try:
+            await send_async("a")
+        except ConnectionRefusedError:
+            if current_attempt().number == 2:
+                await asyncio.Event().wait()
+            await send_async("b")
+            providers.interrupt()
+
+    async def both() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(pay())
+            if current_attempt().number > 1:
+                group.create_task(send_async("other"))
+
+    providers.down("a", "other")
+    await log.run(task(both))
+    assert sorted(providers.applied) == ["b", "other"]
+
+
+async def test_providers_in_turns_are_replayed_in_their_order(log: EffectLog, providers: Providers) -> None:
+    def pay() -> list[str]:
+        refused = []
+        for name in "abba":
+            try:
+                send(name)
+                break
+            except ConnectionRefusedError as error:
+                refused.append(error.strerror)
+        providers.interrupt()
+        return refused
+
+    providers.down(*"abb")
+    assert await log.run(task(pay)) == ["a is down", "b is down", "b is down"]
+    assert (providers.applied, providers.requests) == (["a"], {"a": 2, "b": 2})
+
+
+async def test_an_effect_that_succeeds_in_a_later_attempt_still_replays_its_refusal(
+    log: EffectLog, providers: Providers
+) -> None:
+    def pay() -> None:
+        try:
+            send("a")
+        except ConnectionRefusedError:
+            send("page")
+            providers.interrupt("paged")
+            send("a")
+            providers.interrupt("paid")
+            send("all clear")
+
+    providers.down("a")
+    await log.run(task(pay))
+    assert providers.applied == ["page", "a", "all clear"]
+
+
+async def test_a_skipped_item_stays_skipped_and_is_logged(
+    log: EffectLog, providers: Providers, caplog: pytest.LogCaptureFixture
+) -> None:
+    def mail_all() -> None:
+        for name in "abc":
+            with suppress(ConnectionRefusedError):
+                send(name)
+        providers.interrupt()
+
+    providers.down("a")
+    await log.run(task(mail_all))
+    assert providers.applied == ["b", "c"]
+    assert [one.effect_key for one in caplog.records if "stays unsent" in one.getMessage()] == ["send:a"]
+
+
+# --- The replayed error -------------------------------------------------------------------------------------
+
+
+@dataclass(frozen=True)
+class Unreachable(ConnectionRefusedError):
+    host: str
+    client: Any = None
+
+    def __str__(self) -> str:
+        return f"{self.host} by {type(self.client).__name__}"
+
+
+async def replayed(log: EffectLog, error: Exception, read: Callable[[Any], object]) -> list[object]:
+    """Return what the handler has read of the error in each attempt."""
+    seen = []
+
+    def pay() -> None:
+        try:
+            send("a")
+        except ConnectionRefusedError as caught:
+            seen.append(read(caught))
+            send("b")
+        current.interrupt()
+
+    current.errors["a"] = [error]
+    await log.run(task(pay))
+    return seen
+
+
+async def test_a_replayed_error_has_its_class_attributes_and_cause(log: EffectLog) -> None:
+    error = ConnectionRefusedError(111, "down")
+    error.__cause__, error.retry_after = KeyError("host"), 5
+    first, again = await replayed(
+        log, error, lambda e: (type(e), repr(e), str(e), e.errno, e.retry_after, repr(e.__cause__))
+    )
+    assert first == again
+
+
+async def test_an_error_keeps_its_text_without_the_attributes_that_made_it(log: EffectLog) -> None:
+    seen = await replayed(
+        log, Unreachable("bank", object()), lambda e: (isinstance(e, Unreachable), str(e), e.host)
+    )
+    assert seen == [(True, "bank by object", "bank")] * 2
+
+
+async def test_a_handler_that_reads_a_lost_attribute_fails_without_paying_again(
+    log: EffectLog, providers: Providers
+) -> None:
+    error = ConnectionRefusedError()
+    error.client = object()
+    with pytest.raises(RunFailed, match="has not kept client of this error"):
+        await replayed(log, error, lambda caught: caught.client)
+    assert providers.applied == ["b"]
+
+
+async def test_an_error_that_is_too_large_to_store_keeps_its_class(store: str) -> None:
+    async with EffectLog(store, max_value_bytes=64) as log:
+        assert await replayed(log, ConnectionRefusedError("down"), str) == ["down"] * 2
+
+
+async def test_a_caught_error_does_not_keep_what_its_frames_hold(
+    log: EffectLog, providers: Providers
+) -> None:
+    class Attachment: ...
+
+    attachments: weakref.WeakSet[Attachment] = weakref.WeakSet()
+
+    @effect(key="upload:{number}", not_applied=ConnectionRefusedError)
+    def upload(number: int) -> None:
+        attachments.add(attachment := Attachment())
+        raise ConnectionRefusedError(type(attachment).__name__)
+
+    def upload_all() -> int:
+        for number in range(5):
+            with suppress(ConnectionRefusedError):
+                upload(number)
+        send("done")
+        gc.collect()
+        return len(attachments)
+
+    assert await log.run(task(upload_all)) == 0
+
+
+# --- The effect is sent again -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+@pytest.mark.parametrize("wrapped", [False, True])
+async def test_an_alert_and_a_raise_send_the_effect_again(
+    log: EffectLog, providers: Providers, warned: list[Any], wrapped: bool, interrupted: bool
+) -> None:
+    def pay() -> str:
+        try:
+            return send("a")
+        except ConnectionRefusedError:
+            send("alert or fallback")
+            if interrupted:
+                providers.interrupt()
+            if wrapped:
+                raise LookupError("not paid") from None
+            raise
+
+    providers.down("a")
+    # A replayed error uses up no try, so that run needs only one.
+    assert await log.run(task(pay, Retry(max_attempts=2 - interrupted, delay=0))) == "a"
+    assert "did not call effects" in str(warned.pop().message)
+    assert warns_of_resend(warned)
+
+
+@pytest.mark.parametrize("step", [alert, lambda: fact("now", int), lambda: blocking.sleep("nap", 1.1)])
+async def test_what_replaces_nothing_records_nothing(
+    log: EffectLog, providers: Providers, warned: list[Any], step: Callable[[], object]
+) -> None:
+    def pay() -> str:
+        while True:
+            with suppress(ConnectionRefusedError):
+                return send("a")
+            step()
+            providers.interrupt()
+
+    providers.down("a")
+    run = await log.enqueue(pays := task(pay))
+    async with log.worker(tasks=[pays]):
+        assert await run.result() == "a"
+    assert not any(mark.key.startswith("refusal/") for mark in (await log.run_service.stored(run.id)).marks)
+    assert "an earlier attempt recorded" in str(warned.pop().message)
+
+
+ENDS = {
+    "own": lambda errors: LookupError(len(errors)),
+    "first": lambda errors: errors[0],
+    "last": lambda errors: errors[-1],
+    "group": lambda errors: ExceptionGroup("unsent", errors),
+}
+
+
+@pytest.mark.parametrize("names", ["abcd", "abc"])
+@pytest.mark.parametrize("end", ENDS)
+async def test_a_loop_that_collects_errors_sends_each_item_with_its_second_try(
+    log: EffectLog, providers: Providers, warned: list[Any], end: str, names: str
+) -> None:
+    def mail_all() -> None:
+        errors = []
+        for name in names:
+            try:
+                send(name)
+            except ConnectionRefusedError as error:
+                errors.append(error)
+        if errors:
+            raise ENDS[end](errors)
+
+    providers.down("a", "c")
+    await log.run(task(mail_all, Retry(max_attempts=2, delay=0)))
+    assert sorted(providers.applied) == [*names]
+    assert warns_of_resend(warned) == (end != "group")
+
+
+async def test_the_warning_comes_before_a_fail_over_with_an_error_of_its_own_pays_again(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    def pay() -> None:
+        fail_over("a", "b")
+        raise LookupError("a bug")
+
+    providers.down("a")
+    with pytest.raises(RunFailed):
+        await log.run(task(pay, Retry(max_attempts=1)))
+    assert (providers.applied, warned[0].lineno) == (["b"], pay.__code__.co_firstlineno)
+    assert warns_of_resend(warned)
+
+
+async def test_a_run_that_is_undone_has_no_resend_to_warn_of(log: EffectLog, providers: Providers) -> None:
+    providers.down("a")
+    with pytest.raises(RunFailed, match="ZeroDivisionError"):
+        await log.run(task(lambda: (fail_over("a", "b"), 1 / 0), Retry(max_attempts=1), on_failure="undo"))
+    assert providers.applied == ["b"]
+
+
+@pytest.mark.parametrize("retry", [Retry(max_attempts=1), "caller"])
+async def test_both_are_tried_again_if_both_were_down(
+    log: EffectLog, providers: Providers, warned: list[Any], retry: Any
+) -> None:
+    pays = task(lambda: fail_over("a", "b"), retry, key="order")
+    providers.down("a", "b")
+    with pytest.raises(RunFailed) as failed:
+        await log.run(pays)
+    if retry != "caller":
+        await (await log.get_run(failed.value.run_id)).retry()
+    assert (await log.run(pays), providers.applied) == ("a", ["a"])
+
+
+@pytest.mark.parametrize("retry", [Retry(max_attempts=1), "caller"])
+async def test_a_retry_of_the_run_does_not_send_the_replaced_effect(
+    log: EffectLog, providers: Providers, caplog: pytest.LogCaptureFixture, retry: Any
+) -> None:
+    pays = task(lambda: (fail_over("a", "b"), is_refused())[0], retry, key="order")
+    providers.down("a")
+    with pytest.raises(RunFailed) as failed:
+        await log.run(pays)
+    run = await log.get_run(failed.value.run_id)
+    assert [one.followed_by for one in (await run.record()).effects] == ["effect 'send:b'", None, None]
+    assert [one.effect_key for one in caplog.records if "even in a retry" in one.getMessage()] == ["send:a"]
+    if retry != "caller":
+        await run.retry()
+    assert (await log.run(pays), providers.applied) == ("b", ["b", "receipt"])
+
+
+@pytest.mark.parametrize("together", ["gather", "task group", "pool"])
+async def test_an_error_that_passes_concurrent_calls_is_sent_again_quietly(
+    log: EffectLog, providers: Providers, together: str
+) -> None:
+    one_by_one = asyncio.Lock()
+
+    async def mail(name: str) -> None:
+        async with one_by_one:
+            await send_async(name)
+
+    async def mail_all() -> None:
+        if together == "gather":
+            await asyncio.gather(*map(mail, "abc"))
+            return
+        async with asyncio.TaskGroup() as group:
+            for name in "abc":
+                group.create_task(mail(name))
+
+    def in_a_pool() -> None:
+        with ThreadPoolExecutor(1) as pool:
+            sent = [pool.submit(current_attempt().bind(send), name) for name in "abc"]
+        for one in sent:
+            one.result()
+
+    providers.down("a")
+    await log.run(task(in_a_pool if together == "pool" else mail_all, Retry(max_attempts=2, delay=0)))
+    assert sorted(providers.applied) == ["a", "b", "c"]
+
+
+async def test_an_effects_own_retries_are_one_refusal(log: EffectLog, providers: Providers) -> None:
+    @effect(key="a", not_applied=ConnectionRefusedError, retry=Retry(max_attempts=2, delay=0))
+    def insist() -> str:
+        return providers.request("a")
+
+    def pay() -> str:
+        with suppress(ConnectionRefusedError):
+            return insist()
+        send("page")
+        providers.interrupt()
+        return insist()
+
+    providers.down("a", "a", "a")
+    assert (await log.run(task(pay)), providers.requests["a"]) == ("a", 4)
+
+
+async def test_lifting_a_refusal_does_not_keep_the_failure_of_a_nested_call(
+    log: EffectLog, providers: Providers
+) -> None:
+    child = task(lambda: send("child"), Retry(max_attempts=1), key="child")
+
+    async def pay() -> None:
+        started = await current_log().enqueue(child)
+        with suppress(ConnectionRefusedError):
+            fail_over("a", "b")
+        await started.result()
+
+    providers.down(*"aaabbb", "child")
+    parent = task(pay, Retry(max_attempts=1))
+    async with log.worker(tasks=[parent, child]):
+        run = await log.enqueue(parent)
+        assert (await reached(run, "failed")).marks == ()
+
+
+# --- A refusal of an effect in doubt ------------------------------------------------------------------------
+
+
+async def test_a_refused_resend_warns_before_the_fallback_and_is_not_sent_again(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    providers.errors["a"] = [TimeoutError(), ConnectionRefusedError()]
+    assert await log.run(task(lambda: (fail_over("a", "b"), providers.interrupt())[0])) == "b"
+    assert providers.requests == {"a": 2, "b": 1}
+    assert "is in doubt after an error" in str(warned.pop().message)
+    assert "give the effect a look-up or in_doubt='hold'" in str(warned.pop().message)
+
+
+async def test_a_persons_answer_outranks_a_recorded_refusal(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    def pay() -> str:
+        with suppress(ConnectionRefusedError):
+            return send("a")
+        return wire()
+
+    providers.errors["a"] = [TimeoutError(), ConnectionRefusedError()]
+    async with log.worker(tasks=[pays := task(pay)]):
+        run = await log.enqueue(pays)
+        await asked(run)
+        await log.resolve(run.id, "send:a", Applied("found"), by="Ada")
+        assert (await run.result(), providers.applied) == ("found", [])
+    assert "may have been applied" in str(warned.pop().message)

@@ -1,0 +1,65 @@
+"""Danger: after a task's error, a replaced effect is sent again, or one that the task waits for is not."""
+
+from __future__ import annotations
+
+import pytest
+
+from effectlog._core.effects.fail_over_rule import Failure, Step, decide
+
+CASES = {
+    # What the attempt did, in order. "a!" is a refusal of a, "a?" another error, and "b" an applied step.
+    # "b<a" began in the handler of a's latest error. "~" is beside the body, "=" replayed, "+" overtaken.
+    # Then the errors that the task has raised, and the effects that are sent again. "*" is with a warning.
+    "the receipt times out": ("a! b receipt receipt?", "receipt", ""),
+    "the receipt is refused": ("a! b<a receipt!", "receipt", "receipt"),
+    "the fallback's answer is lost": ("a! b<a b?", "b", ""),
+    "three tries came first": ("a! a! a! b receipt?", "receipt", ""),
+    "an alert reports the receipt's error": ("a! b receipt? alert<receipt", "receipt", ""),
+    "the task repeats the receipt, and raises the last error": (
+        "a! b receipt! receipt!",
+        "receipt",
+        "receipt",
+    ),
+    "the fail-over is in the handler of the task's error": ("ship? a! b<a<ship", "ship", ""),
+    "a sibling goes on while the receipt's error passes": ("a! b ~receipt? ~other", "receipt", ""),
+    "the body goes on while a background task fails": ("a! b ~receipt? other", "receipt", ""),
+    "an earlier order has failed over": ("a! b c! d!", "d", "c d"),
+    "both are down": ("a! b!", "b", "a b"),
+    "both are down, and the task raises the first error": ("a! b!", "a", "a b"),
+    "both are down, and the task raises its own error": ("a! b!", "", "a b"),
+    "both are down, and an alert says so": ("a! b! alert<b", "b", "a* b*"),
+    "an alert can't be told from a payment": ("a! alert<a b!", "b", "b"),
+    "an alert or a fallback precedes the re-raise": ("a! b<a", "a", "a*"),
+    "a fallback on a thread precedes the re-raise": ("~a! ~b<a", "a", "a*"),
+    "a fallback precedes a later re-raise": ("a! b", "a", "a*"),
+    "the effect's own doubt replaces nothing": ("a! a a?", "a", "a"),
+    "a pool goes on while the error passes": ("~a! ~b", "a", "a"),
+    "a loop raises its own error": ("a! b c! d", "", "a* c*"),
+    "a loop raises its first error": ("a! b c! d", "a", "a* c*"),
+    "a loop raises a kept error that is no refusal": ("a? b c! d", "a", "c*"),
+    "a loop raises its last error, which looks like a receipt's": ("a! b c!", "c", "c"),
+    "a loop raises a group": ("a! b c! d", "[a c]", "a c"),
+    "a group leaves out a fail-over": ("a! b c! d", "[c]", "c"),
+    "a task group wraps a fallback's re-raise": ("~a! ~b<a", "[a]", "a*"),
+    "a sibling fails before the replay has reached the fallback": ("~=+a! ~other?", "other", ""),
+    "new code lets the replayed error pass": ("=+a!", "a", "a*"),
+    "a replay ends in the task's own error": ("=+a!", "", "a*"),
+    "a replayed refusal precedes a new one": ("=a! b!", "b", "a b"),
+}
+
+
+@pytest.mark.parametrize(("history", "raised", "expected"), CASES.values(), ids=CASES)
+def test_which_effects_are_sent_again(history: str, raised: str, expected: str) -> None:
+    refusals, latest, steps = {}, {}, []
+    for at, word in enumerate(history.split()):
+        key, *handlers = word.strip("~=+!?").split("<")
+        if word[-1] in "!?":
+            latest[key] = Failure(at, key, "~" not in word, "=" in word, "+" in word)
+            if word[-1] == "!":
+                refusals.setdefault(key, latest[key])
+        else:
+            steps.append(Step(at, key, "~" not in word, [latest[one].at for one in handlers]))
+    ending = [latest[key] for key in raised.strip("[]").split()]
+    decision = decide([*refusals.values()], steps, ending, grouped="[" in raised)
+    assert " ".join(key + "*" * (key in decision.risky) for key in decision.resend) == expected
+    assert decision.uses_try == (f"=+{raised}!" not in history or not raised)
