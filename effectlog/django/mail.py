@@ -26,6 +26,7 @@ from effectlog._core.child_processes import started_by
 from effectlog._core.context import in_task_body
 from effectlog._core.decorators.effect import effect
 from effectlog._core.decorators.watcher import current_watcher
+from effectlog._core.effects.fail_over import is_replayed_next
 from effectlog._core.effects.mail_keys import BODY, is_unsent, with_mail_key
 from effectlog._core.keys import operation_id
 from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
@@ -129,7 +130,7 @@ class _Mail:
         )
         spec = replace(call.spec, destination=contract, after_doubt=self.is_report)
         call = replace(call, spec=spec, noted_contract=stored)
-        if is_unsent(record) and not (record and record.final):
+        if is_unsent(record) and not (record and record.final) and not is_replayed_next(attempt, key):
             self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.
         watcher = current_watcher.get()
         count = attempt.call_effect(watcher.before_effect(call) if watcher else call)

@@ -5,6 +5,7 @@ As a script, this executes one attempt of ``statements`` with whichever build is
 
 import asyncio
 import json
+import logging
 import os
 import socket
 import sqlite3
@@ -33,6 +34,7 @@ from django.core.mail import EmailMessage, EmailMultiAlternatives, send_mail
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
+from django.utils.log import AdminEmailHandler
 
 from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task
 from effectlog.ui import asgi
@@ -152,6 +154,34 @@ def test_a_mail_finds_its_record(log, server, recwarn, attempts, sent, guesses):
     assert (server.sent, warned(recwarn), warned(recwarn, "used again")) == (sent.split(), guesses, 0)
     assert server.tries.count("big") <= 1
     assert server.greeted == len(server.tries)  # A replay doesn't connect.
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_a_skipped_mail_is_sent_later_only_if_the_loop_raises(log, server, recwarn, raises):
+    def each():
+        sent = [send_mail(body, body, "shop@example.com", ANN, fail_silently=True) for body in ("busy", "a")]
+        if raises and not all(sent):
+            raise ValueError(sent)
+        mail("busy last")
+
+    for _ in range(2 + raises):
+        ended = attempt(log, each)
+    assert "the end" in ended
+    assert server.sent == ["a", *["busy"] * raises, "busy last"]
+    assert server.greeted == len(server.tries)  # A replayed error doesn't connect.
+
+
+def test_an_error_report_is_no_fallback(log, server, recwarn):
+    def reported():
+        try:
+            mail("busy")
+        except SMTPDataError:
+            AdminEmailHandler().emit(logging.makeLogRecord({"msg": "not sent", "levelname": "ERROR"}))
+            raise
+
+    with override_settings(ADMINS=["ann@example.com"] if django.VERSION >= (6,) else [("Ann", *ANN)]):
+        attempt(log, reported)
+    assert (len(server.sent), warned(recwarn, "final=")) == (1, 0)
 
 
 def test_a_named_mail_gets_past_a_refusal_and_leaves_once(log, server, recwarn):

@@ -7,8 +7,11 @@ import json
 
 import pytest
 import shop_app
+from support.providers import fail_over, providers, send, task
 
 from effectlog import Retry, RunFailed, durable_task, effect
+
+__all__ = ["providers"]
 
 
 class DeclinedError(Exception):
@@ -91,3 +94,13 @@ async def test_nobody_is_told_to_retry_what_every_attempt_sees_again(terminal, c
                 await run.result(20)
     assert "effectlog retry" not in shown
     assert "every attempt sees that again;\nmake a new run, with another key" in shown
+
+
+async def test_show_says_why_a_retry_leaves_an_effect_unsent(terminal, providers):
+    providers.down("a", "receipt")
+    async with terminal.log() as log:
+        with pytest.raises(RunFailed) as failed:
+            await log.run(task(lambda: (fail_over("a", "b"), send("receipt")), Retry(max_attempts=1)))
+    shown = terminal.inside("show", failed.value.run_id).out
+    assert "send:a\n  Its error is replayed, because the task went on to effect 'send:b'" in shown
+    assert shown.count("A retry doesn't send it") == 1

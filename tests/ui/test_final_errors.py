@@ -39,6 +39,31 @@ async def test_a_retry_is_offered_only_if_it_could_help(log: EffectLog, desk: An
     assert ("A retry won't help 1 of" in " ".join(health.problems)) == final
 
 
+@effect(key="charge:{provider}", not_applied=ConnectionRefusedError, in_doubt="resend")
+def charge(provider: str) -> None:
+    if provider != "<b>":
+        raise ConnectionRefusedError
+
+
+@durable_task(retry=Retry(max_attempts=1))
+def fails_over() -> None:
+    with contextlib.suppress(ConnectionRefusedError):
+        charge("a")
+    charge("<b>")
+    charge("fee")
+
+
+async def test_the_page_says_why_a_retry_leaves_an_effect_unsent(log: EffectLog, desk: Any) -> None:
+    with pytest.raises(RunFailed) as failed:
+        await log.run(fails_over)
+    text = (await desk().get(f"/runs/{failed.value.run_id}")).text
+    (row,) = (
+        row for row in text.split("<tr>") if "Its error is replayed, because the task went on to" in row
+    )
+    assert "charge:a" in row
+    assert "charge:&lt;b&gt;" in row
+
+
 @effect(key="render", approval="Send {text}?", approval_if=lambda text: "ask" in text)
 def render(text: Any) -> Any:
     return [text] if "list" in text else text

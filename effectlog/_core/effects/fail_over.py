@@ -91,6 +91,11 @@ def load_refusals(attempt: Attempt) -> None:
         attempt.refusals = Refusals(attempt, recorded)
 
 
+def is_replayed_next(attempt: Attempt, key: str) -> bool:
+    """Whether the effect's next call gets a recorded refusal."""
+    return attempt.refusals is not None and bool(attempt.refusals.to_replay.get(key))
+
+
 def note_error(call: CallState, error: Exception) -> object:
     """Note an error that an effect call is about to raise.
 
@@ -123,7 +128,7 @@ class Refusals:
     def __init__(self, attempt: Attempt, recorded: dict[str, list[MarkRow]]) -> None:
         self._attempt = attempt
         self._lock, self._numbers = threading.RLock(), itertools.count(1)
-        self._to_replay = {key: deque(marks) for key, marks in recorded.items()}
+        self.to_replay = {key: deque(marks) for key, marks in recorded.items()}
         self._recorded = recorded
         """The effects whose refusals the next attempt would replay, with earlier attempts' marks."""
         self._new: dict[str, list[bytes | None]] = {}
@@ -144,10 +149,10 @@ class Refusals:
         if not (call.spec.after_doubt or (settled and key in attempt.called)):
             self.note_step(f"{_EFFECT}{key!r}", key)
         with self._lock:
-            if effect is None or (marks := self._to_replay.get(key)) is None:
+            if effect is None or (marks := self.to_replay.get(key)) is None:
                 return
             if not marks:
-                del self._to_replay[key]
+                del self.to_replay[key]
                 if not settled:
                     self._mark(key, "sent")
                 return
@@ -242,7 +247,7 @@ class Refusals:
         # The latest attempt that has taken a step which this one didn't reach. A run or a signal counts too.
         further = max(
             [attempt.journal[key].attempt for key in applied - attempt.called]
-            + [_place(mark)[0] for marks in self._to_replay.values() for mark in marks if _turned_away(mark)],
+            + [_place(mark)[0] for marks in self.to_replay.values() for mark in marks if _turned_away(mark)],
             default=0,
         )
         refusals = [

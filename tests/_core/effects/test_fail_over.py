@@ -30,6 +30,7 @@ from effectlog import (
     fact,
     signal,
 )
+from effectlog._core.context import attempt_or_none
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -609,6 +610,23 @@ async def test_lifting_a_refusal_does_not_keep_the_failure_of_a_nested_call(
     async with log.worker(tasks=[parent, child]):
         run = await log.enqueue(parent)
         assert (await reached(run, "failed")).marks == ()
+
+
+async def test_an_effect_that_an_earlier_build_has_applied_since_is_not_replaced(
+    log: EffectLog, providers: Providers
+) -> None:
+    def pay() -> str:
+        if current_attempt().number == 2:
+            attempt_or_none().refusals = None  # As in 0.2.
+        with suppress(ConnectionRefusedError):
+            return (send("a"), providers.interrupt("paid"))[0]
+        with suppress(ConnectionRefusedError):
+            return send("b")
+        providers.interrupt("both down")
+        raise AssertionError
+
+    providers.down("a", "b")
+    assert (await log.run(task(pay)), providers.applied) == ("a", ["a"])
 
 
 # --- A refusal of an effect in doubt ------------------------------------------------------------------------

@@ -13,7 +13,7 @@ import sys
 from typing import TYPE_CHECKING
 
 import pytest
-from support.released_builds import ROOT, SECOND, environment_of
+from support.released_builds import FOURTH, ROOT, SECOND, environment_of
 from support.released_stores import FOLDER, differences, expected
 
 from effectlog import EffectLog
@@ -47,10 +47,10 @@ def test_the_earlier_build_reads_the_same(not_yet_made: str, tmp_path: Path) -> 
     run("fill_store.py", not_yet_made, "expected.json.gz", environment=dict(os.environ), COMPAT_MAKING="1")
     found = json.loads(run("-c", READ, not_yet_made, environment=environment_of(SECOND)))
     written = expected(tmp_path)
-    # That build lacks the tags of these values, as docs/upgrading.md says.
+    # That build lacks the tags of these values, as docs/upgrading.md says, and the field ``followed_by``.
     (later,) = (run_id for run_id, run in written["runs"].items() if run["idempotency_key"] == "later-values")
     assert found["runs"][later]["state"] == written["runs"].pop(later)["state"]
-    assert differences(written, found) == {}
+    assert [path for path in differences(written, found) if not path.endswith("/followed_by")] == []
 
 
 # Danger: today's build takes a wrong answer back, and 6eef58e, after a deploy that was taken back, sends
@@ -113,3 +113,61 @@ async def test_the_earlier_build_holds_it_and_takes_the_right_answer(tmp_path: P
     command("resolve", failed.id, "pay", "--applied", '"ch_1"', "--by", "ann", earlier=True)
     assert run("shop.py", earlier=True) == "ch_1"
     assert (tmp_path / "sent").read_text() == "x"
+
+
+# Danger: 0.2 stumbles over the records of a fail-over, or makes today's build lose them.
+
+FAIL_OVER = """
+import os, sys
+from effectlog import EffectLog, durable_task, effect, fact, operation_id
+
+@effect(key="charge:{provider}", not_applied=ConnectionRefusedError)
+def charge(provider: str) -> str:
+    operation_id()
+    if f"{provider}-down" in sys.argv:
+        raise ConnectionRefusedError
+    print(provider, flush=True)
+    return provider
+
+@durable_task(name="order", key="one")
+def order() -> None:
+    try:
+        charge("a")
+    except ConnectionRefusedError:
+        charge("b")
+    fact("paid", bool)
+    if "die" in sys.argv:
+        os.kill(os.getpid(), 9)
+
+with EffectLog("shop.db"):
+    order()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("starts", "paid"),
+    [
+        (["today a-down die", "today"], ["b"]),
+        (["today a-down die", "0.2"], ["b", "a"]),  # As docs/upgrading.md says.
+        (["today a-down die", "0.2 a-down die", "today"], ["b"]),
+    ],
+)
+def test_the_earlier_build_ignores_a_recorded_refusal(
+    tmp_path: Path, starts: list[str], paid: list[str]
+) -> None:
+    (tmp_path / "shop.py").write_text(FAIL_OVER)
+    printed = ""
+    for build, *words in map(str.split, starts):
+        env = environment_of(FOURTH) if build == "0.2" else dict(os.environ)
+        done = subprocess.run(
+            [sys.executable, "shop.py", *words],
+            cwd=tmp_path,
+            env=env,
+            check=False,
+            capture_output=True,
+            text=True,
+        )
+        assert done.returncode == (-9 if "die" in words else 0), done.stderr
+        printed += done.stdout
+    assert printed.split() == paid

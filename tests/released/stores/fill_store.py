@@ -167,6 +167,7 @@ def enqueue_all(log: SyncLog) -> None:
         app.waits_for_a_child: ("parent", "bereaved"),
         app.trickles: ("trickle-1", "trickle-2", "trickle-3"),
         app.meets_a_pause: ("paused", "down-1", "down-2"),
+        app.fails_over: ("failed-over", "all-down"),
     }.items():
         for order in orders:
             runs.enqueue(log, task, order)
@@ -192,10 +193,10 @@ def help_the_worker(log: SyncLog) -> None:
     runs.reach("failed", "failed", "retried", "answered-wrongly", "bereaved", "timed-out", "mislaid")
     runs.reach("held", "asked-again", "held", "held-applied", "held-not", "held-anew")
     runs.reach("waiting", "answered-last", "unanswered", "asleep", "asked-bank", "parent")
-    runs.reach("failed", "undoable", "undone", "down-1", "down-2")
+    runs.reach("failed", "undoable", "undone", "down-1", "down-2", "all-down")
     until(lambda: log.list_runs(parent_id=runs["undone"].id, state="succeeded"))
     runs.reach("succeeded", "shared")
-    runs.reach("waiting", "sharing", "later-values", "paused")
+    runs.reach("waiting", "sharing", "later-values", "paused", "failed-over")
     until(lambda: (waiting := runs["acme"].record().waiting) and waiting.kind == "signal")
     until(lambda: len(log.list_runs(state="waiting", task=app.trickles)) == 2)
     until(lambda: runs["put-off"].record().error)

@@ -73,6 +73,8 @@ ENDS = {
             "Money Money(1999)",
         ]
     ),
+    "failed-over": "[111, 111, 'failed-over/b']",
+    "all-down": "['all-down/a']",
     "acme": "['code of acme', 'run of acme', 'acme']",
     "acme/step": "'served acme'",
 }
