@@ -140,7 +140,6 @@ class Refusals:
         self._latest: _Raised | None = None
         """Keeps the entry that is most likely needed, even if the task drops the traceback."""
         self._ending: list[Failure] = []
-        self._grouped = False
 
     async def before_call(self, call: CallState) -> None:
         """Record the refusals that this call follows. Raise the effect's next recorded one, if it has any."""
@@ -213,10 +212,7 @@ class Refusals:
 
     def note_end(self, error: BaseException | None) -> None:
         """Find the failures behind the body's error, while its unfinished calls are still under way."""
-        if error is not None:
-            self._ending = self._behind(error, set())
-            self._grouped = any(isinstance(one, BaseExceptionGroup) for one in with_causes(error))
-        self._latest = None
+        self._ending, self._latest = self._behind(error, set()), None
 
     def _behind(self, error: BaseException | None, seen: set[int]) -> list[Failure]:
         """Return the failures that the error is or wraps, but not the earlier ones in their contexts."""
@@ -225,10 +221,12 @@ class Refusals:
         seen.add(id(error))
         if (raised := self._raised.get(id(error))) is not None:
             return [raised.failure]
-        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
         if self._is_interruption(error):
             return [Failure(next(self._numbers), "")]
-        found = [failure for member in members for failure in self._behind(member, seen)]
+        members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
+        found = [
+            failure._replace(grouped=True) for member in members for failure in self._behind(member, seen)
+        ]
         return found or self._behind(error.__cause__, seen) or self._behind(error.__context__, seen)
 
     def _is_interruption(self, error: BaseException) -> bool:
@@ -258,7 +256,7 @@ class Refusals:
             if (first := self._first.get(key)) is not None
         ]
         steps = [step for step in self._steps if step.key is None or step.key in applied]
-        decision = decide(refusals, steps, self._ending, grouped=self._grouped)
+        decision = decide(refusals, steps, self._ending)
         attempt.waits.failures.clear()  # A mark would record them, although the body has only let them pass.
         for key in decision.resend:
             del self._recorded[key]

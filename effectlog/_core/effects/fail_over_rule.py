@@ -7,6 +7,7 @@ to get the effect sent, replaying the refusal would drop it. How the attempt end
 
 from __future__ import annotations
 
+from itertools import takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ class Failure(NamedTuple):
     replayed: bool = False
     overtaken: bool = False
     """Whether an earlier attempt may have applied a later step, which this one didn't reach."""
+    grouped: bool = False
+    """Whether the task has raised it in an exception group, which names all that the task wants sent."""
 
 
 class Step(NamedTuple):
@@ -45,50 +48,51 @@ class Decision(NamedTuple):
     uses_try: bool
 
 
-def decide(
-    refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[Failure], *, grouped: bool = False
-) -> Decision:
+def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[Failure]) -> Decision:
     """Decide about each effect that has a recorded refusal.
 
-    ``refusals`` has the first of each such effect in this attempt. ``ending`` has the failures that the task
-    has raised or wrapped, and is empty for an error of its own. ``grouped``: they are in an exception group.
+    ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
+    the task has raised or wrapped, and is empty for an error of its own.
     """
-
-    def since(failure: Failure) -> Iterator[Step]:
-        for step in reversed(steps):
-            if step.at < failure.at:
-                return
-            if step.key != failure.key:
-                yield step
-
-    # A loop that collects failures ends in one of these ways. A group names all that it wants sent again.
-    wants_all = not ending or any(
-        not grouped and last.in_body and step.in_body and last.at not in step.handles
-        for last in ending
-        for step in since(last)
-    )
-    ended_with = {last.at: last.key for last in ending}
-    named = set(ended_with.values())
-    answered = {
-        ended_with[at] for step in steps for at in step.handles if ended_with.get(at, step.key) != step.key
-    }
+    # A loop that collects failures ends in one of these two ways.
+    wants_all = not ending or any(_was_kept(last, steps) for last in ending)
+    named = {last.key: last for last in ending}
+    key_at = {last.at: last.key for last in ending}
+    reacted_to = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
     resend, risky = [], []
     for refusal in refusals:
+        later = _since(refusal, steps)
         if refusal.key in named:
-            # Concurrent calls go on while an error passes them, without being a reaction to it.
-            reactions = (step for step in since(refusal) if refusal.in_body or step.in_body)
-            followed = refusal.key in answered or (not grouped and any(reactions))
-        else:
-            # An alert about the later error that ends the attempt has replaced nothing.
-            others = (
-                step
-                for step in since(refusal)
-                if not any(at > refusal.at and at in ended_with for at in step.handles)
+            # Concurrent calls go on while an error passes them. They are no reaction to it.
+            in_sequence = (
+                () if named[refusal.key].grouped else (refusal.in_body or one.in_body for one in later)
             )
-            if not wants_all and (refusal.overtaken or any(others)):
-                continue
-            followed = any(since(refusal))
+            replaced = refusal.key in reacted_to or any(in_sequence)
+        elif wants_all or not _may_be_replaced(refusal, steps, key_at):
+            replaced = any(later)
+        else:
+            continue
         resend.append(refusal.key)
-        if followed or refusal.overtaken:
+        if replaced or refusal.overtaken:
             risky.append(refusal.key)
     return Decision(resend, risky, uses_try=not any(last.replayed for last in ending))
+
+
+def _since(failure: Failure, steps: Sequence[Step]) -> Iterator[Step]:
+    """Yield the steps after the failure, other than repeats of its own effect."""
+    later = takewhile(lambda step: step.at > failure.at, reversed(steps))
+    return (step for step in later if step.key != failure.key)
+
+
+def _was_kept(failure: Failure, steps: Sequence[Step]) -> bool:
+    """Whether the task has left the error's handler, taken a step, and only then raised the error."""
+    if failure.grouped or not failure.in_body:
+        return False
+    return any(step.in_body and failure.at not in step.handles for step in _since(failure, steps))
+
+
+def _may_be_replaced(refusal: Failure, steps: Sequence[Step], ending: Collection[int]) -> bool:
+    """Whether a step has followed. An alert about a later error that ends the attempt doesn't count."""
+    return refusal.overtaken or any(
+        not any(at > refusal.at and at in ending for at in step.handles) for step in _since(refusal, steps)
+    )

@@ -59,7 +59,7 @@ def test_which_effects_are_sent_again(history: str, raised: str, expected: str) 
                 refusals.setdefault(key, latest[key])
         else:
             steps.append(Step(at, key, "~" not in word, [latest[one].at for one in handlers]))
-    ending = [latest[key] for key in raised.strip("[]").split()]
-    decision = decide([*refusals.values()], steps, ending, grouped="[" in raised)
+    ending = [latest[key]._replace(grouped="[" in raised) for key in raised.strip("[]").split()]
+    decision = decide([*refusals.values()], steps, ending)
     assert " ".join(key + "*" * (key in decision.risky) for key in decision.resend) == expected
     assert decision.uses_try == (f"=+{raised}!" not in history or not raised)
