@@ -123,7 +123,7 @@ def why_replayed(effect: EffectRecord) -> str:
         return ""
     return (
         f"Its error is replayed, because the task went on to {effect.followed_by}, which may have replaced "
-        "it. A retry doesn't send it."
+        "it. A retry doesn't send it; only a new run would."
     )
 
 

@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import Any
 
 from asgiref.sync import SyncToAsync
+from django.conf import settings
 from django.core.mail.backends.base import BaseEmailBackend
 from django.utils.module_loading import import_string
 from msgspec.structs import replace
@@ -27,7 +28,7 @@ from effectlog._core.context import in_task_body
 from effectlog._core.decorators.effect import effect
 from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.effects.fail_over import is_replayed_next
-from effectlog._core.effects.mail_keys import BODY, is_unsent, with_mail_key
+from effectlog._core.effects.mail_keys import BODY, MAIL, is_unsent, with_mail_key
 from effectlog._core.keys import operation_id
 from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
 from effectlog.clients.smtp import _sender_domain, stamp
@@ -128,7 +129,7 @@ class _Mail:
         contract = dataclasses.replace(
             SMTP, classify=self._classify, pause_after=setting("EMAIL_PAUSE_AFTER")
         )
-        spec = replace(call.spec, destination=contract, after_doubt=self.is_report)
+        spec = replace(call.spec, destination=contract, after_doubt=self._is_alert())
         call = replace(call, spec=spec, noted_contract=stored)
         if is_unsent(record) and not (record and record.final) and not is_replayed_next(attempt, key):
             self._connect()  # Before the *started* record, so that a kill here leaves no doubt either.
@@ -138,6 +139,12 @@ class _Mail:
             addresses = [parseaddr(str(one))[1] for one in message.recipients()]
             message.anymail_status = _anymail.recorded_status(attempt, key, addresses)
         return 0 if count == 0 else 1
+
+    def _is_alert(self) -> bool:
+        """Whether this is an error report, or goes only to the people in ``ADMINS`` and ``MANAGERS``."""
+        staff = (*settings.ADMINS, *settings.MANAGERS)  # Before Django 6, each is a name and an address.
+        addresses = {one[1] if isinstance(one, tuple | list) else str(one) for one in staff}
+        return self.is_report or addresses.issuperset(map(str, self.message.recipients()))
 
     def _identify(self, key: str, record: Any) -> dict[str, Any]:
         """Choose the Message-ID. Return the fields of the stored contract that show it with a doubt."""
@@ -196,7 +203,7 @@ def _declared(in_doubt: str) -> Any:
         return send()  # None is for an operator, who may resolve a doubt without a count.
 
     options: Any = {"in_doubt": in_doubt, "not_applied": NOT_SENT_SMTP, "final": REFUSED_SMTP}
-    made: Any = effect("mail:{key}", name="effectlog.mail", destination=SMTP, ignore="send", **options)(mail)
+    made: Any = effect("mail:{key}", name=MAIL, destination=SMTP, ignore="send", **options)(mail)
     return made._self_caller  # noqa: SLF001 - wrapt's attribute prefix
 
 

@@ -30,13 +30,13 @@ from asgiref.sync import sync_to_async
 from asgiref.testing import ApplicationCommunicator
 from django.conf import settings
 from django.core.handlers.asgi import ASGIHandler
-from django.core.mail import EmailMessage, EmailMultiAlternatives, send_mail
+from django.core.mail import EmailMessage, EmailMultiAlternatives, mail_admins, send_mail
 from django.http import HttpResponse
 from django.test import Client, override_settings
 from django.urls import path
 from django.utils.log import AdminEmailHandler
 
-from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task
+from effectlog import Applied, EffectLog, Retry, RunFailed, RunHeld, current_attempt, durable_task, effect
 from effectlog.ui import asgi
 from effectlog.ui.embedded import answer
 
@@ -169,19 +169,31 @@ def test_a_skipped_mail_is_sent_later_only_if_the_loop_raises(log, server, recwa
     assert "the end" in ended
     assert server.sent == ["a", *["busy"] * raises, "busy last"]
     assert server.greeted == len(server.tries)  # A replayed error doesn't connect.
+    assert warned(recwarn, "final=") == 0
 
 
-def test_an_error_report_is_no_fallback(log, server, recwarn):
+@effect(key="charge", not_applied=ConnectionRefusedError)
+def charge():
+    raise ConnectionRefusedError
+
+
+@pytest.mark.parametrize("how", ["report", "mail_admins", "send_mail"])
+def test_a_mail_to_the_staff_is_no_fallback(log, server, recwarn, how):
     def reported():
         try:
-            mail("busy")
-        except SMTPDataError:
-            AdminEmailHandler().emit(logging.makeLogRecord({"msg": "not sent", "levelname": "ERROR"}))
+            charge()
+        except ConnectionRefusedError:
+            if how == "report":
+                AdminEmailHandler().emit(logging.makeLogRecord({"msg": "not paid", "levelname": "ERROR"}))
+            elif how == "mail_admins":
+                mail_admins("not paid", "a")
+            else:
+                send_mail("Please pay by transfer", "a", "shop@example.com", ["bob@example.com"])
             raise
 
     with override_settings(ADMINS=["ann@example.com"] if django.VERSION >= (6,) else [("Ann", *ANN)]):
         attempt(log, reported)
-    assert (len(server.sent), warned(recwarn, "final=")) == (1, 0)
+    assert (len(server.sent), warned(recwarn, "final=")) == (1, how == "send_mail")
 
 
 def test_a_named_mail_gets_past_a_refusal_and_leaves_once(log, server, recwarn):

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 _CHAIN: Final = 8
 _PERMANENT: Final = 500  # RFC 5321: reply codes of 500 and above are permanent failures
 _DATA_REFUSED: Final = 400
+GROUPS: Final = "_effectlog_groups"
+"""The attribute of a replayed error that names its groups. It lacks the traceback that some proofs read."""
 
 
 class _Group(type):
@@ -25,6 +27,8 @@ class _Group(type):
     def __instancecheck__(cls, instance: Any) -> bool:
         if not isinstance(instance, BaseException):
             return False
+        if matched := vars(instance).get(GROUPS):
+            return cls.__name__ in matched
         proofs = (cls.proofs.get(name_of(kind)) for kind in type(instance).__mro__)
         return any(proves(instance) for proves in proofs if proves is not None)
 
@@ -33,6 +37,11 @@ class _Group(type):
 
     def __call__(cls, *_: Any, **__: Any) -> NoReturn:
         raise TypeError(f"{cls.__name__} is a group for not_applied= and final=; it can't be raised")
+
+
+def groups_of(error: BaseException) -> list[str]:
+    """Return the names of the groups that match the error."""
+    return [name for name, one in globals().items() if isinstance(one, _Group) and isinstance(error, one)]
 
 
 def _group(name: str, doc: str, proofs: dict[str, Proof]) -> type[Exception]:

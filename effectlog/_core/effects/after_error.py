@@ -22,7 +22,7 @@ from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
 from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.codec_outage import patiently
 from effectlog._core.effects.doubt import park_for
-from effectlog._core.effects.error_fields import stored_fields
+from effectlog._core.effects.error_fields import CAUSE, stored_fields
 from effectlog._core.effects.sent_keys import has_unbound_write
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog._core.features.limits.outages import note_response
@@ -77,7 +77,13 @@ async def after_error(
     if final or (refusal == "declined" and alone and not declared):
         runtime, info = state.attempt.runtime, describe(error)
         wraps = not isinstance(error, by_class(state.spec.final))
-        encode = partial(stored_fields, error, runtime.codec, runtime.max_value_bytes, with_cause=wraps)
+        encode = partial(
+            stored_fields,
+            error,
+            runtime.codec,
+            runtime.max_value_bytes,
+            {CAUSE: error.__cause__} if wraps else {},
+        )
         fields = None
         try:
             fields = await patiently(state.attempt, state.call.key, encode)

@@ -71,9 +71,14 @@ class _Stored(Struct):
     """Each is the codec's bytes, an index into the list, ``[container, parts]``, or None if it isn't kept."""
 
 
-def stored_fields(error: BaseException, codec: Codec, most: int, *, with_cause: bool = False) -> bytes | None:
-    """Encode what can be kept of the error in ``most`` bytes. Raises only if the codec is unavailable."""
-    writer = _Writer(codec, most, with_cause=with_cause)
+def stored_fields(
+    error: BaseException, codec: Codec, most: int, more: Mapping[str, Any] | None = None
+) -> bytes | None:
+    """Encode what can be kept of the error, and of ``more`` attributes, in ``most`` bytes.
+
+    Raises only if the codec is unavailable.
+    """
+    writer = _Writer(codec, most, more or {})
     try:
         writer.part(error)
         return msgpack.encode(writer.errors)
@@ -84,10 +89,10 @@ def stored_fields(error: BaseException, codec: Codec, most: int, *, with_cause: 
 
 
 class _Writer:
-    def __init__(self, codec: Codec, most: int, *, with_cause: bool) -> None:
+    def __init__(self, codec: Codec, most: int, more: Mapping[str, Any]) -> None:
         self.errors: list[_Stored] = []
         self._seen: list[BaseException] = []
-        self._codec, self._room, self._with_cause = codec, most - 3 * _FRAMING, with_cause
+        self._codec, self._room, self._more = codec, most - 3 * _FRAMING, more
 
     def part(self, value: Any) -> Any:
         self._spend(_FRAMING)
@@ -107,8 +112,8 @@ class _Writer:
             all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed, EffectLogError)
         ]
         attributes = {_TEXT: text_of(error), **attributes_of(error)}
-        if self._with_cause and not self._seen:
-            attributes[CAUSE] = error.__cause__
+        if not self._seen:
+            attributes |= self._more
         if isinstance(error, AttributeError):  # Its ``obj`` is whatever was touched, such as the settings.
             attributes["obj"] = NotImplemented
         named = {id(value): name for name, value in attributes.items()}
@@ -157,10 +162,11 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
         "headers" in value if isinstance(value, Mapping) else hasattr(value, "headers")
     )
     # An earlier record has already lost what is NotImplemented.
-    if value is NotImplemented or has_headers or (value is not None and word in _CREDENTIALS):
+    named_so = value is not None and word in _CREDENTIALS
+    if value is NotImplemented or has_headers or named_so or _has_password(value):
         raise ValueError(name)
     if ("headers" in word or word == "hdrs") and hasattr(type(value), "items"):
-        kept = {key: text for key, text in value.items() if not is_credential(key)}
+        kept = {str(key): text for key, text in value.items() if not is_credential(key)}
         return kept if type(value) is dict else _Headers(kept)
     if depth and type(value) is dict:  # botocore has the headers deep in its ``response``.
         return {
@@ -170,6 +176,15 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
     if name == "args":
         return tuple(_without_credentials(named.get(id(part), ""), part, {}) for part in value)
     return value
+
+
+def _has_password(value: Any, depth: int = 2) -> bool:
+    """Whether a dataclass or named tuple has a password, as psycopg's connection and aiohttp's proxy may."""
+    names = getattr(type(value), "__dataclass_fields__", None) or getattr(type(value), "_fields", ())
+    parts = {name: getattr(value, name, None) for name in names}
+    return bool(parts.get("password")) or (
+        depth > 0 and any(_has_password(one, depth - 1) for one in parts.values())
+    )
 
 
 def read_fields(data: bytes | None, codec: Codec) -> Original | None:

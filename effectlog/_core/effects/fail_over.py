@@ -21,18 +21,21 @@ from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.clients.failures import GROUPS, groups_of
 from effectlog._core.context import in_task_body
-from effectlog._core.effects.error_fields import as_raised, stored_fields
+from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
 from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
 from effectlog._core.effects.fallbacks import handled_error
 from effectlog._core.effects.loaded_rows import loaded
+from effectlog._core.effects.mail_keys import MAIL
+from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.effects.journal import CallState
-    from effectlog.store.rows import MarkRow, StoredRun
+    from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 
 logger = logging.getLogger("effectlog")
 
@@ -83,6 +86,8 @@ def recorded_refusals(run: StoredRun) -> dict[str, list[MarkRow]]:
 # --- What an attempt tells it -------------------------------------------------------------------------------
 
 _creating = threading.Lock()
+_MARGIN, _LONGEST_WAIT = 0.1, 600.0
+"""Seconds added to the time that an earlier attempt's retry loop took, and the limit of that sum."""
 
 
 def load_refusals(attempt: Attempt) -> None:
@@ -107,7 +112,7 @@ def note_error(call: CallState, error: Exception) -> object:
         return None
     with _creating:
         attempt.refusals = refusals = attempt.refusals or Refusals(attempt, {})
-    return refusals.note_error(call, error, replayed=False)
+    return refusals.note_error(call, error, None)
 
 
 def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
@@ -120,6 +125,8 @@ def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
 class _Raised:
     error: BaseException
     failure: Failure
+    mark: MarkRow | None
+    """The record from which the error was rebuilt."""
 
 
 class Refusals:
@@ -131,6 +138,9 @@ class Refusals:
         self.to_replay = {key: deque(marks) for key, marks in recorded.items()}
         self._recorded = recorded
         """The effects whose refusals the next attempt would replay, with earlier attempts' marks."""
+        self._reached: set[str | None] = set()
+        """The descriptions of this attempt's steps."""
+        self._waited: set[str] = set()
         self._new: dict[str, list[bytes | None]] = {}
         """The encoded refusals that no step has followed yet."""
         self._first: dict[str, Failure] = {}
@@ -145,17 +155,11 @@ class Refusals:
         """Record the refusals that this call follows. Raise the effect's next recorded one, if it has any."""
         attempt, key, effect = self._attempt, call.call.key, call.effect
         settled = effect is not None and effect.settled_for_good
+        self._reached.add(what := f"{_EFFECT}{key!r}")
         if not (call.spec.after_doubt or (settled and key in attempt.called)):
-            self.note_step(f"{_EFFECT}{key!r}", key)
-        with self._lock:
-            if effect is None or (marks := self.to_replay.get(key)) is None:
-                return
-            if not marks:
-                del self.to_replay[key]
-                if not settled:
-                    self._mark(key, "sent")
-                return
-            mark = marks.popleft()
+            self.note_step(what, key)
+        if effect is None or key not in self.to_replay or (mark := await self._next_mark(effect)) is None:
+            return
         attempt.called.add(key)
         attempt.observer.replayed(effect)
         error = as_raised(mark.value, attempt.runtime.codec, effect.error)
@@ -163,19 +167,40 @@ class Refusals:
             f"effectlog has replayed this error of effect {key!r}, because the task went on to {mark.evidence}."
         ]
         await loaded(attempt, vars(error))
-        _noted = self.note_error(call, error, replayed=True)
+        _noted = self.note_error(call, error, mark)
         raise error
 
-    def note_error(self, call: CallState, error: BaseException, *, replayed: bool) -> _Raised:
+    async def _next_mark(self, effect: EffectRow) -> MarkRow | None:
+        """Return the refusal to replay now, or None once the effect's own record decides again."""
+        attempt, key, last = self._attempt, effect.key, self._recorded[effect.key][-1]
+        with self._lock:
+            if marks := self.to_replay.get(key):
+                return marks.popleft()
+        unsent = effect.state is EffectState.FAILED and not effect.final
+        if unsent and last.evidence not in self._reached:  # Last time, the task had given up by now.
+            if key not in self._waited:
+                # A loop with a deadline still has time, because replays are fast. So take as long as before.
+                self._waited.add(key)
+                began = [one.started_at for one in attempt.run.attempts if one.number == _place(last)[0]]
+                await Sleep(attempt, min(last.at - max([effect.started_at, *began]) + _MARGIN, _LONGEST_WAIT))
+                attempt.check_open()
+                return last
+            _warn_of_extra_call(attempt, key, last.evidence)
+        if self.to_replay.pop(key, None) is not None and not effect.settled_for_good:
+            self._mark(key, "sent")
+        return None
+
+    def note_error(self, call: CallState, error: BaseException, mark: MarkRow | None) -> _Raised:
         key, runtime = call.call.key, self._attempt.runtime
         if call.not_applied:  # Encoded now, because the task's handler may change it.
-            fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, with_cause=True)
+            more = {CAUSE: error.__cause__, GROUPS: groups_of(error)}
+            fields = stored_fields(error, runtime.codec, runtime.max_value_bytes, more)
         with self._lock:
             if call.not_applied:
                 self._new.setdefault(key, []).append(fields)
-            failure = Failure(next(self._numbers), key, self._attempt.waits.in_way_of_body, replayed)
+            failure = Failure(next(self._numbers), key, self._attempt.waits.in_way_of_body, mark is not None)
             self._first.setdefault(key, failure)
-            raised = self._latest = self._raised[id(error)] = _Raised(error, failure)
+            raised = self._latest = self._raised[id(error)] = _Raised(error, failure, mark)
         return raised
 
     def note_step(self, what: str, key: str | None) -> list[c.Mark]:
@@ -185,6 +210,7 @@ class Refusals:
             known = (self._raised.get(id(one)) for one in (() if handled is None else with_causes(handled)))
             handles = [raised.failure.at for raised in known if raised is not None]
             self._steps.append(Step(next(self._numbers), key, attempt.waits.in_way_of_body, handles))
+            self._reached.add(what)
             self._latest = None
             for refused in [other for other in self._new if other != key]:  # A repeat replaces nothing.
                 errors, effect = self._new.pop(refused), attempt.journal[refused]
@@ -220,7 +246,7 @@ class Refusals:
             return []
         seen.add(id(error))
         if (raised := self._raised.get(id(error))) is not None:
-            return [raised.failure]
+            return [raised.failure._replace(key="") if self._lacked_class(raised) else raised.failure]
         if self._is_interruption(error):
             return [Failure(next(self._numbers), "")]
         members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
@@ -228,6 +254,13 @@ class Refusals:
             failure._replace(grouped=True) for member in members for failure in self._behind(member, seen)
         ]
         return found or self._behind(error.__cause__, seen) or self._behind(error.__context__, seen)
+
+    def _lacked_class(self, raised: _Raised) -> bool:
+        """Whether a replayed error's class has appeared too late, as botocore's does in the except clause."""
+        if raised.mark is None:
+            return False
+        again = as_raised(raised.mark.value, self._attempt.runtime.codec, None)
+        return raised.mark.value is not None and type(again).__name__ != type(raised.error).__name__
 
     def _is_interruption(self, error: BaseException) -> bool:
         """Whether the task didn't choose the error, although no effect has raised it."""
@@ -267,7 +300,10 @@ class Refusals:
         """Warn of a resend that may pay twice. If the run has failed, log what a retry would not send."""
         attempt, failed = self._attempt, end.state is RunState.FAILED
         risky = [key for key in decision.risky if not attempt.journal[key].settled_for_good]
-        if risky and not (failed and attempt.task.undoes):
+        keys = [*risky, *(step.key for step in self._steps)]
+        # Django's mail can declare none of the cures, and one mail seldom replaces another.
+        only_mails = all(key in attempt.journal and attempt.journal[key].name == MAIL for key in keys)
+        if risky and not only_mails and not (failed and attempt.task.undoes):
             _warn_of_resend(attempt, risky[0])
         for key in self._recorded if failed else ():
             if not attempt.journal[key].settled_for_good:
@@ -301,6 +337,17 @@ def _warn_of_doubt(attempt: Attempt, key: str, step: str) -> None:
             f"run {attempt.run_id} goes on to {step} after effect {key!r} was refused, but another request of "
             "that effect has no answer, and may have been applied. If this is a fallback, both may happen: "
             "give the effect a look-up or in_doubt='hold', so that its doubt is settled first",
+            None if attempt.waits.in_body else attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def _warn_of_extra_call(attempt: Attempt, key: str, step: str | None) -> None:
+    if attempt.runtime.is_first("extra call", attempt.task.name):
+        warn(
+            f"run {attempt.run_id} sends effect {key!r} again, although an earlier attempt had given it up and "
+            f"gone on to {step}. If that was a fallback, both may happen: let the same number of errors end "
+            "the loop in every attempt, or declare the error in final=",
             None if attempt.waits.in_body else attempt.task.function,
             **attempt.extra,
         )

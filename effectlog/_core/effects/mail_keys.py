@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
     from effectlog.store.rows import EffectRow
 
+MAIL = "effectlog.mail"
+"""The stored name of the effect that sends a mail."""
 BODY = "mail_body"
 """The field of the stored contract, and the prefix of the mark."""
 
@@ -55,7 +57,7 @@ class _Mails:
         self.series: dict[str, _Series] = defaultdict(_Series)
         marks = (mark.key.split("/", 2) for mark in attempt.run.marks if mark.kind is MarkKind.DOUBT)
         bodies: dict[str, str | None] = {parts[1]: parts[2] for parts in marks if parts[0] == BODY}
-        bodies |= {row.key: _body_of(row) for row in attempt.run.effects if row.name == "effectlog.mail"}
+        bodies |= {row.key: _body_of(row) for row in attempt.run.effects if row.name == MAIL}
         self.seals = {body.partition("/")[0] for body in bodies.values() if body}
         for key in sorted(bodies, key=lambda key: (len(key), key)):
             prefix, _, number = key.rpartition(":")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import gc
 import sqlite3
+import time
+import uuid
 import warnings
 import weakref
 from concurrent.futures import ThreadPoolExecutor
@@ -327,6 +329,41 @@ async def test_an_effect_that_succeeds_in_a_later_attempt_still_replays_its_refu
     assert providers.applied == ["page", "a", "all clear"]
 
 
+async def test_a_loop_with_a_deadline_gives_up_again(log: EffectLog, providers: Providers) -> None:
+    @effect(key="slow", not_applied=ConnectionRefusedError)
+    def slow() -> str:
+        time.sleep(0.5)
+        return providers.request("a")
+
+    def pay() -> str:
+        deadline = time.monotonic() + 0.5
+        while True:
+            with suppress(ConnectionRefusedError):
+                return slow()
+            if time.monotonic() >= deadline:
+                return (send("b"), providers.interrupt())[0]
+
+    providers.down("a")
+    assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
+
+
+async def test_a_loop_that_never_comes_to_its_recorded_step_warns_and_sends(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    def pay() -> str:
+        while True:
+            with suppress(ConnectionRefusedError):
+                return send("a")
+            if "page" not in providers.applied:
+                send("page")
+                providers.interrupt()
+
+    providers.down("a")
+    assert await log.run(task(pay)) == "a"
+    assert "did not call effects" in str(warned.pop().message)
+    assert "had given it up and gone on to effect 'send:page'" in str(warned.pop().message)
+
+
 async def test_a_skipped_item_stays_skipped_and_is_logged(
     log: EffectLog, providers: Providers, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -395,6 +432,29 @@ async def test_a_handler_that_reads_a_lost_attribute_fails_without_paying_again(
     with pytest.raises(RunFailed, match="has not kept client of this error"):
         await replayed(log, error, lambda caught: caught.client)
     assert providers.applied == ["b"]
+
+
+async def test_a_class_that_only_the_except_clause_loads_is_found_by_the_next_attempt(
+    log: EffectLog, providers: Providers
+) -> None:
+    name, classes = f"Throttled{uuid.uuid4().hex}", []
+
+    def throttled() -> type[Exception]:
+        classes[:] = classes or [type(name, (ConnectionRefusedError,), {})]
+        return classes[0]
+
+    def pay() -> str:
+        try:
+            return send("a")
+        except throttled():
+            paid = send("b")
+        if current_attempt().number == 1:
+            classes.pop().__name__ = "of another process"
+        providers.interrupt()
+        return paid
+
+    providers.errors["a"] = [throttled()()]
+    assert (await log.run(task(pay, Retry(max_attempts=1))), providers.applied) == ("b", ["b"])
 
 
 async def test_an_error_that_is_too_large_to_store_keeps_its_class(store: str) -> None:
