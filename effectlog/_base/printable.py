@@ -122,8 +122,8 @@ def why_replayed(effect: EffectRecord) -> str:
     if effect.followed_by is None:
         return ""
     return (
-        f"Its error is replayed, because the task went on to {effect.followed_by}, which may have replaced "
-        "it. A retry doesn't send it; only a new run would."
+        f"Its error is replayed, because the task went on to {effect.followed_by}, and a later step may "
+        "have replaced it. A retry doesn't send it; only a new run would."
     )
 
 

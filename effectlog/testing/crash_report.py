@@ -182,7 +182,7 @@ def judge(fault: str, runs: Runs, calls: Calls, expected: Runs) -> CrashResult:
         if name in expected and not is_undo(record):  # An undo's keys follow from those of its run.
             problems += _sent_after_fallback(name, record, expected[name], calls)
             if not took_another_way(record, expected[name]):
-                problems += _changed_keys(name, record, expected[name])
+                problems += _changed_keys(name, record, expected[name], calls)
     problems += _sent_outside_effects(calls)
     for name, record in runs.items():
         if not is_undo(record):  # Nobody needs the result of an undo.
@@ -362,10 +362,11 @@ def _sent_after_fallback(run: str, record: RunRecord, without_fault: RunRecord, 
     return problems
 
 
-def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord) -> list[str]:
+def _changed_keys(run: str, record: RunRecord, without_fault: RunRecord, calls: Calls) -> list[str]:
     expected = {effect.key: label(run, effect.name) for effect in without_fault.effects}
     found = {effect.key: label(run, effect.name) for effect in record.effects}
-    new = {key: name for key, name in found.items() if key not in expected}
+    alerts = {effect for effect, spec in calls.specs.items() if spec.after_doubt and calls.injected}
+    new = {key: name for key, name in found.items() if key not in expected and label(run, key) not in alerts}
     problems = []
     for name in new.values():
         if name in expected.values():

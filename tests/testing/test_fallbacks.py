@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 import pytest
-from support.providers import Providers, current, fail_over, providers, send
+from support.providers import Providers, alert, current, fail_over, providers, send
 
 from effectlog import Retry, current_attempt, current_log, durable_task
 from effectlog._core.worker import execute_attempt
@@ -68,6 +68,21 @@ def matrix(task: Any, down: int = 0, **options: Any) -> CrashReport:
 def test_a_fail_over_passes(providers: Providers, task: Any, down: int) -> None:
     report = matrix(task, down)
     assert report.ok, report
+
+
+@durable_task(retry=QUICK)
+def alerts() -> None:
+    try:
+        send("a")
+    except ConnectionRefusedError:
+        alert()
+        raise
+
+
+def test_an_alert_about_an_injected_fault_is_no_other_branch(providers: Providers) -> None:
+    report = matrix(alerts)
+    assert report.ok, report
+    assert providers.requests["alert"] == 1
 
 
 def test_the_fallback_gets_faults_of_its_own(providers: Providers) -> None:

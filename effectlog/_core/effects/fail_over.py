@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 from weakref import WeakValueDictionary
 
-from effectlog._base.error_info import with_causes
+from effectlog._base.error_info import text_of, with_causes
+from effectlog._base.internals.handlers import in_except_block
 from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.attempt import post_mark
@@ -149,6 +150,9 @@ class Refusals:
         """By the error's id."""
         self._latest: _Raised | None = None
         """Keeps the entry that is most likely needed, even if the task drops the traceback."""
+        self._timeouts: dict[str, Failure] = {}
+        """By their texts, because asyncio passes on only a copy of a thread's TimeoutError."""
+        self._last_at = 0
         self._ending: list[Failure] = []
 
     async def before_call(self, call: CallState) -> None:
@@ -185,7 +189,7 @@ class Refusals:
                 await Sleep(attempt, min(last.at - max([effect.started_at, *began]) + _MARGIN, _LONGEST_WAIT))
                 attempt.check_open()
                 return last
-            _warn_of_extra_call(attempt, key, last.evidence)
+            _warn(attempt, _EXTRA_CALL, key, last.evidence)
         if self.to_replay.pop(key, None) is not None and not effect.settled_for_good:
             self._mark(key, "sent")
         return None
@@ -200,16 +204,33 @@ class Refusals:
                 self._new.setdefault(key, []).append(fields)
             failure = Failure(next(self._numbers), key, self._attempt.waits.in_way_of_body, mark is not None)
             self._first.setdefault(key, failure)
+            self._last_at = failure.at
+            if type(error) is TimeoutError and not failure.in_body:
+                self._timeouts[text_of(error)] = failure
             raised = self._latest = self._raised[id(error)] = _Raised(error, failure, mark)
         return raised
+
+    def _failure_of(self, error: BaseException | None) -> Failure | None:
+        if (raised := self._raised.get(id(error))) is not None:
+            return raised.failure
+        return self._timeouts.get(text_of(error)) if type(error) is TimeoutError else None
 
     def note_step(self, what: str, key: str | None) -> list[c.Mark]:
         attempt, marks = self._attempt, []
         handled = handled_error(attempt)
         with self._lock:
-            known = (self._raised.get(id(one)) for one in (() if handled is None else with_causes(handled)))
-            handles = [raised.failure.at for raised in known if raised is not None]
-            self._steps.append(Step(next(self._numbers), key, attempt.waits.in_way_of_body, handles))
+            known = map(self._failure_of, () if handled is None else with_causes(handled))
+            handles = [failure.at for failure in known if failure is not None]
+            passes = handled is not None and self._last_at in handles and not in_except_block(handled)
+            self._steps.append(
+                Step(
+                    next(self._numbers),
+                    key,
+                    attempt.waits.in_way_of_body,
+                    handles,
+                    self._last_at if passes else None,
+                )
+            )
             self._reached.add(what)
             self._latest = None
             for refused in [other for other in self._new if other != key]:  # A repeat replaces nothing.
@@ -218,7 +239,7 @@ class Refusals:
                     marks += [self._mark(refused, "raised", fields, what) for fields in errors]
                     self._recorded.setdefault(refused, [])
                     if effect.unsettled and effect.error is not None:
-                        _warn_of_doubt(attempt, refused, what)
+                        _warn(attempt, _IN_DOUBT, refused, what)
         return marks
 
     def _mark(self, key: str, event: _Event, value: bytes | None = None, step: str | None = None) -> c.Mark:
@@ -245,8 +266,10 @@ class Refusals:
         if error is None or id(error) in seen:
             return []
         seen.add(id(error))
-        if (raised := self._raised.get(id(error))) is not None:
-            return [raised.failure._replace(key="") if self._lacked_class(raised) else raised.failure]
+        if (raised := self._raised.get(id(error))) is not None and self._lacked_class(raised):
+            return [raised.failure._replace(key="")]  # The task would have caught the right class.
+        if (failure := self._failure_of(error)) is not None:
+            return [failure]
         if self._is_interruption(error):
             return [Failure(next(self._numbers), "")]
         members = error.exceptions if isinstance(error, BaseExceptionGroup) else ()
@@ -267,8 +290,8 @@ class Refusals:
         if isinstance(error, TimeoutError):
             return bool(self._attempt.given_up or self._attempt.under_way)
         if isinstance(error, AttributeError):  # The handler may have read what a replayed error lacks.
-            raised = self._raised.get(id(error.__context__))
-            return raised is not None and raised.failure.replayed
+            handled = self._failure_of(error.__context__)
+            return handled is not None and handled.replayed
         return isinstance(error, EffectLogError | asyncio.CancelledError | KeyboardInterrupt)
 
     def lift(self) -> Decision:
@@ -288,7 +311,12 @@ class Refusals:
             for key, earlier in self._recorded.items()
             if (first := self._first.get(key)) is not None
         ]
-        steps = [step for step in self._steps if step.key is None or step.key in applied]
+        doubts = {key for key in applied if attempt.journal[key].unsettled}
+        steps = [
+            step._replace(in_doubt=step.key in doubts)
+            for step in self._steps
+            if step.key is None or step.key in applied
+        ]
         decision = decide(refusals, steps, self._ending)
         attempt.waits.failures.clear()  # A mark would record them, although the body has only let them pass.
         for key in decision.resend:
@@ -304,7 +332,7 @@ class Refusals:
         # Django's mail can declare none of the cures, and one mail seldom replaces another.
         only_mails = all(key in attempt.journal and attempt.journal[key].name == MAIL for key in keys)
         if risky and not only_mails and not (failed and attempt.task.undoes):
-            _warn_of_resend(attempt, risky[0])
+            _warn(attempt, _RESEND, risky[0])
         for key in self._recorded if failed else ():
             if not attempt.journal[key].settled_for_good:
                 logger.warning(
@@ -317,37 +345,30 @@ class Refusals:
 
 # --- Warnings -----------------------------------------------------------------------------------------------
 
-
-def _warn_of_resend(attempt: Attempt, key: str) -> None:
-    if attempt.runtime.is_first("fail-over", attempt.task.name):
-        warn(
-            f"run {attempt.run_id} of task {attempt.task.name} went on after effect {key!r} was not applied, "
-            "and then raised an error, so its next attempt sends that effect again. If a later step was a "
-            "fallback, both may happen: declare the effect's error in final=, which is never sent again. If "
-            "the later effects replace nothing, as an alert doesn't, declare them with after_doubt=True. A "
-            "loop that collects errors can raise them in an ExceptionGroup",
-            attempt.task.function,
-            **attempt.extra,
-        )
-
-
-def _warn_of_doubt(attempt: Attempt, key: str, step: str) -> None:
-    if attempt.runtime.is_first("refused in doubt", attempt.journal[key].name):
-        warn(
-            f"run {attempt.run_id} goes on to {step} after effect {key!r} was refused, but another request of "
-            "that effect has no answer, and may have been applied. If this is a fallback, both may happen: "
-            "give the effect a look-up or in_doubt='hold', so that its doubt is settled first",
-            None if attempt.waits.in_body else attempt.task.function,
-            **attempt.extra,
-        )
+_RESEND = (
+    "run {run} of task {task} went on after effect {key!r} was not applied, and then raised an error, so its "
+    "next attempt sends that effect again. If a later step was a fallback, both may happen: declare the "
+    "effect's error in final=, which is never sent again. If the later effects replace nothing, as an alert "
+    "doesn't, declare them with after_doubt=True. A loop that collects errors can raise them in an "
+    "ExceptionGroup"
+)
+_IN_DOUBT = (
+    "run {run} of task {task} goes on to {step} after effect {key!r} was refused, but another request of that "
+    "effect has no answer, and may have been applied. If this is a fallback, both may happen: give the "
+    "effect a look-up or in_doubt='hold', so that its doubt is settled first"
+)
+_EXTRA_CALL = (
+    "run {run} of task {task} sends effect {key!r} again, although an earlier attempt had given it up and "
+    "gone on to {step}. If that was a fallback, both may happen: let the same number of errors end the loop "
+    "in every attempt, or declare the error in final="
+)
 
 
-def _warn_of_extra_call(attempt: Attempt, key: str, step: str | None) -> None:
-    if attempt.runtime.is_first("extra call", attempt.task.name):
-        warn(
-            f"run {attempt.run_id} sends effect {key!r} again, although an earlier attempt had given it up and "
-            f"gone on to {step}. If that was a fallback, both may happen: let the same number of errors end "
-            "the loop in every attempt, or declare the error in final=",
-            None if attempt.waits.in_body else attempt.task.function,
-            **attempt.extra,
-        )
+def _warn(attempt: Attempt, template: str, key: str, step: str | None = None) -> None:
+    """Warn at the user's line the first time. Log later cases, because those runs may pay twice too."""
+    message = template.format(run=attempt.run_id, task=attempt.task.name, key=key, step=step)
+    extra = attempt.extra | {"effect_key": key}
+    if attempt.runtime.is_first(template, attempt.task.name):
+        warn(message, None if attempt.waits.in_body else attempt.task.function, **extra)
+    else:
+        logger.warning("effectlog: %s", message, extra=extra)

@@ -38,6 +38,9 @@ class Step(NamedTuple):
     in_body: bool = True
     handles: Collection[int] = ()
     """The failures in whose handlers the step began."""
+    cleans_up: int | None = None
+    """The latest failure, if that was only passing through a ``finally`` or ``with`` block."""
+    in_doubt: bool = False
 
 
 class Decision(NamedTuple):
@@ -54,12 +57,14 @@ def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[
     ``refusals`` has the first failure of each such effect in this attempt. ``ending`` has the failures that
     the task has raised or wrapped, and is empty for an error of its own.
     """
-    # A loop that collects failures ends in one of these two ways.
-    wants_all = not ending or any(_was_kept(last, steps) for last in ending)
     named = {last.key: last for last in ending}
     key_at = {last.at: last.key for last in ending}
+    steps = [step for step in steps if step.cleans_up not in key_at]
+    doubts = [step for step in steps if step.in_doubt]
+    # A loop that collects failures ends in one of these two ways.
+    wants_all = not ending or any(_was_kept(last, steps) for last in ending)
     reacted_to = {key_at[at] for step in steps for at in step.handles if key_at.get(at, step.key) != step.key}
-    resend, risky = [], []
+    resend, risky, left_new = [], [], False
     for refusal in refusals:
         later = _since(refusal, steps)
         if refusal.key in named:
@@ -67,15 +72,17 @@ def decide(refusals: Sequence[Failure], steps: Sequence[Step], ending: Sequence[
             in_sequence = (
                 () if named[refusal.key].grouped else (refusal.in_body or one.in_body for one in later)
             )
-            replaced = refusal.key in reacted_to or any(in_sequence)
+            replaced = refusal.key in reacted_to or any(in_sequence) or any(_since(refusal, doubts))
         elif wants_all or not _may_be_replaced(refusal, steps, key_at):
             replaced = any(later)
         else:
+            left_new |= not refusal.replayed
             continue
         resend.append(refusal.key)
         if replaced or refusal.overtaken:
             risky.append(refusal.key)
-    return Decision(resend, risky, uses_try=not any(last.replayed for last in ending))
+    # Without a try for a new refusal, two effects could take turns at being replayed for ever.
+    return Decision(resend, risky, uses_try=left_new or not any(last.replayed for last in ending))
 
 
 def _since(failure: Failure, steps: Sequence[Step]) -> Iterator[Step]:

@@ -189,7 +189,7 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     if attempt.refusals is None or body.error is None:
         return _end_by_error(attempt, error)
     decision = attempt.refusals.lift()
-    if decision.uses_try:
+    if decision.uses_try or _gives_up(attempt, error):
         end = _end_by_error(attempt, error)
     else:  # The error is an old one, and its destination may be back.
         end = _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error))
@@ -209,10 +209,7 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
         # A retry would read the same unusable signal, but an operator can send a new value.
         info = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
-    pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
-    give_up = any(
-        isinstance(leaf, pointless) or _is_unfit_argument(leaf) for leaf in (error, *_leaves(error))
-    )
+    give_up = _gives_up(attempt, error)
     end = _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
@@ -220,6 +217,11 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
         fields = stored_fields(error, attempt.runtime.codec, attempt.runtime.max_value_bytes)
         return structs.replace(end, error_fields=fields)
     return end
+
+
+def _gives_up(attempt: Attempt, error: BaseException) -> bool:
+    pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
+    return any(isinstance(leaf, pointless) or _is_unfit_argument(leaf) for leaf in (error, *_leaves(error)))
 
 
 def _waits_for_a_person(attempt: Attempt) -> bool:

@@ -193,6 +193,18 @@ async def test_a_timeout_around_the_receipt_is_not_the_tasks_own_error(
     assert providers.applied == ["b"]
 
 
+async def test_a_timeout_that_asyncio_has_copied_from_a_thread_is_not_the_tasks_own_error(
+    log: EffectLog, providers: Providers
+) -> None:
+    async def pay() -> None:
+        await asyncio.to_thread(fail_over, "a", "b")
+        await asyncio.to_thread(times_out)
+
+    providers.down("a")
+    await log.run(task(pay))
+    assert providers.applied == ["b", "receipt"]
+
+
 @signal(key="paid")
 def paid_otherwise() -> str:
     raise NotImplementedError
@@ -571,6 +583,68 @@ async def test_the_warning_comes_before_a_fail_over_with_an_error_of_its_own_pay
         await log.run(task(pay, Retry(max_attempts=1)))
     assert (providers.applied, warned[0].lineno) == (["b"], pay.__code__.co_firstlineno)
     assert warns_of_resend(warned)
+
+
+async def test_every_later_run_that_may_pay_twice_is_logged(
+    log: EffectLog, providers: Providers, warned: list[Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    pays = task(lambda: (fail_over("a", "b"), 1 / 0), Retry(max_attempts=1))
+    for _ in range(2):
+        providers.down("a")
+        with pytest.raises(RunFailed) as failed:
+            await log.run(pays)
+    assert warns_of_resend(warned)
+    assert [one.run_id for one in caplog.records if "both may happen" in one.getMessage()] == [
+        failed.value.run_id
+    ]
+
+
+async def test_a_step_that_cleans_up_is_no_fallback(log: EffectLog, providers: Providers) -> None:
+    def pay() -> str:
+        try:
+            return send("a")
+        finally:
+            send("unlock")
+
+    providers.down("a")
+    assert await log.run(task(pay)) == "a"
+
+
+async def test_a_task_that_gives_up_on_a_replayed_error_is_not_restarted(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    def pay() -> None:
+        try:
+            send("a")
+        except ConnectionRefusedError as error:
+            send("apology")
+            providers.interrupt()
+            raise LookupError("the order is cancelled") from error
+
+    providers.down("a")
+    with pytest.raises(RunFailed, match="the order is cancelled"):
+        await log.run(task(pay, Retry(give_up_on=LookupError)))
+    assert (providers.applied, warns_of_resend(warned)) == (["apology"], True)
+
+
+async def test_replayed_errors_buy_no_endless_tries(log: EffectLog, providers: Providers) -> None:
+    async def mail_all() -> None:
+        errors = []
+
+        async def mail(name: str) -> None:
+            try:
+                await send_async(name)
+            except ConnectionRefusedError as error:
+                errors.append(error)
+
+        await asyncio.gather(*map(mail, "ab"))
+        await asyncio.create_task(send_async("report"))
+        raise errors[0]
+
+    providers.down(*"ab" * 20)
+    with pytest.raises(RunFailed):
+        await log.run(task(mail_all, Retry(max_attempts=3, delay=0)))
+    assert max(providers.requests.values()) <= 3
 
 
 async def test_a_run_that_is_undone_has_no_resend_to_warn_of(log: EffectLog, providers: Providers) -> None:

@@ -8,7 +8,8 @@ from effectlog._core.effects.fail_over_rule import Failure, Step, decide
 
 CASES = {
     # What the attempt did, in order. "a!" is a refusal of a, "a?" another error, and "b" an applied step.
-    # "b<a" began in the handler of a's latest error. "~" is beside the body, "=" replayed, "+" overtaken.
+    # "b<a" began in the handler of a's latest error, and "b<a." in a ``finally`` that this error passed.
+    # "~" is beside the body, "=" replayed, and "+" overtaken. A step with a "?" later on is in doubt.
     # Then the errors that the task has raised, and the effects that are sent again. "*" is with a warning.
     "the receipt times out": ("a! b receipt receipt?", "receipt", ""),
     "the receipt is refused": ("a! b<a receipt!", "receipt", "receipt"),
@@ -40,26 +41,38 @@ CASES = {
     "a loop raises its last error, which looks like a receipt's": ("a! b c!", "c", "c"),
     "a loop raises a group": ("a! b c! d", "[a c]", "a c"),
     "a group leaves out a fail-over": ("a! b c! d", "[c]", "c"),
+    "a group has the fallback's lost answer too": ("a! b b?", "[a b]", "a*"),
+    "a lock is released while the error passes": ("a! b! unlock<b.", "b", "a b"),
+    "a context manager falls back": ("a! b<a. receipt!", "receipt", "receipt"),
     "a task group wraps a fallback's re-raise": ("~a! ~b<a", "[a]", "a*"),
     "a sibling fails before the replay has reached the fallback": ("~=+a! ~other?", "other", ""),
     "new code lets the replayed error pass": ("=+a!", "a", "a*"),
     "a replay ends in the task's own error": ("=+a!", "", "a*"),
     "a replayed refusal precedes a new one": ("=a! b!", "b", "a b"),
+    "a replayed error precedes a new refusal that is lifted": ("~=a! ~b!", "a", "a b"),
+    "a replayed error precedes a new refusal that stays": ("~=a! ~b! ~c", "a", "a"),
+}
+WITHOUT_A_TRY = {
+    "new code lets the replayed error pass",
+    "a replayed error precedes a new refusal that is lifted",
 }
 
 
-@pytest.mark.parametrize(("history", "raised", "expected"), CASES.values(), ids=CASES)
-def test_which_effects_are_sent_again(history: str, raised: str, expected: str) -> None:
+@pytest.mark.parametrize("name", CASES)
+def test_which_effects_are_sent_again(name: str) -> None:
+    history, raised, expected = CASES[name]
     refusals, latest, steps = {}, {}, []
     for at, word in enumerate(history.split()):
-        key, *handlers = word.strip("~=+!?").split("<")
+        key, *handlers = word.strip("~=+!?.").split("<")
         if word[-1] in "!?":
             latest[key] = Failure(at, key, "~" not in word, "=" in word, "+" in word)
             if word[-1] == "!":
                 refusals.setdefault(key, latest[key])
         else:
-            steps.append(Step(at, key, "~" not in word, [latest[one].at for one in handlers]))
+            handles = [latest[one].at for one in handlers]
+            cleans_up = handles[0] if word[-1] == "." else None
+            steps.append(Step(at, key, "~" not in word, handles, cleans_up, f"{key}?" in history.split()))
     ending = [latest[key]._replace(grouped="[" in raised) for key in raised.strip("[]").split()]
     decision = decide([*refusals.values()], steps, ending)
     assert " ".join(key + "*" * (key in decision.risky) for key in decision.resend) == expected
-    assert decision.uses_try == (f"=+{raised}!" not in history or not raised)
+    assert decision.uses_try == (name not in WITHOUT_A_TRY)
