@@ -376,3 +376,18 @@ async def test_no_fault_at_any_record_repeats_a_call(kind):
     report.raise_if_unsafe()
     assert {result.state for result in report.results} == {"succeeded", "held"}
     assert any("ship" in result.fault for result in report.results)
+
+
+async def test_a_tool_that_fails_over_warns_before_its_first_effect_is_sent_again(kind, log):
+    def notify(order: str) -> str:
+        try:
+            return mail(order)
+        except ConnectionRefusedError:
+            return mail(f"{order} by post")
+
+    LOSE.append(ConnectionRefusedError())
+    scripted(kind, [("notify", {"order": "A"})]).build([notify], {"notify": "unrecorded"})
+    with pytest.warns(EffectLogWarning) as warned:
+        await log.run(talk, "help")
+    assert "'mail:A' was not applied" in str(warned[0].message)
+    assert "final=" in str(warned[0].message)

@@ -142,6 +142,7 @@ class Refusals:
         self._reached: set[str | None] = set()
         """The descriptions of this attempt's steps."""
         self._waited: set[str] = set()
+        """The effects that have had their one extra replay."""
         self._new: dict[str, list[bytes | None]] = {}
         """The encoded refusals that no step has followed yet."""
         self._first: dict[str, Failure] = {}

@@ -188,8 +188,7 @@ async def test_a_timeout_around_the_receipt_is_not_the_tasks_own_error(
                 await receipt()
 
     providers.down("a")
-    with suppress(RunFailed):
-        await log.run(task(pay, Retry(max_attempts=2, delay=0)))
+    await log.run(task(pay, Retry(max_attempts=2, delay=0)))
     assert providers.applied == ["b"]
 
 
@@ -269,6 +268,22 @@ async def test_a_child_in_the_callers_transaction_is_never_stored_without_the_re
 
     providers.down("a")
     assert await log.run(task(pay)) == 1
+
+
+async def test_the_caught_error_of_a_transactional_effect_is_a_refusal(
+    log: EffectLog, providers: Providers
+) -> None:
+    @effect(key="voucher", transactional=True)
+    def redeem() -> str:
+        return providers.request("voucher")
+
+    def pay() -> str:
+        with suppress(LookupError):
+            return redeem()
+        return (send("b"), providers.interrupt())[0]
+
+    providers.errors["voucher"] = [LookupError()]
+    assert (await log.run(task(pay)), providers.applied) == ("b", ["b"])
 
 
 async def test_an_error_before_the_task_reaches_the_refusal_lifts_nothing(

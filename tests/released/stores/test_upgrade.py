@@ -170,7 +170,9 @@ def test_a_pause_and_the_kept_keys_still_hold(store: str, app: Any) -> None:
 def test_a_command_fails_on_what_is_stored(sample: Path, store: str, tmp_path: Path) -> None:
     terminal, runs = Terminal(tmp_path, store), expected(sample)["runs"]
     first = (
-        "was up to date" if sample.parent.name in ("b95408f", "ac49cf5") else "is brought up to date by 00"
+        "was up to date"
+        if sample.parent.name in ("b95408f", "ac49cf5", "9de017a")
+        else "is brought up to date by 00"
     )
     assert f"the schema {first}" in terminal.inside("migrate").out
     listed = terminal.inside("runs", "--limit", "1000", "--json").json
