@@ -40,8 +40,8 @@ ERRORS = {
     "effectlog.runs.patience.RunUnderWay",
 }
 """The errors of private modules that a journal or a user can get."""
-CAUGHT = {"CallerLeft", "NeedsDecision", "OversizedError", "_HidesError"}
-"""Those that effectlog always catches itself."""
+CAUGHT = {"CallerLeft", "NeedsDecision", "OversizedError", "_HidesError", "_ReplayedError"}
+"""Those that effectlog always catches itself, or raises only under the name of the user's class."""
 
 
 def test_no_error_that_can_be_stored_has_a_private_name() -> None:

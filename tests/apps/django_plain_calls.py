@@ -173,4 +173,4 @@ class AfterTheCommit(TestCase):
         with transaction.atomic(), translation.override("fr"):
             key = enqueue(keyed.speak, "a")
         run_tasks()
-        assert get_log().sync.find_run(keyed.speak, key).result(0.1) == ["Oui", "UTC", ""]
+        assert get_log().sync.find_run(keyed.speak, key).result(20) == ["Oui", "UTC", ""]

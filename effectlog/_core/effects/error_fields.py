@@ -108,9 +108,8 @@ class _Writer:
 
     def _error(self, error: BaseException) -> int:
         kinds = [kind for kind in type(error).__mro__ if issubclass(kind, Exception) and not is_joined(kind)]
-        names = [
-            all_names(kind)[0] for kind in kinds if kind not in (RunFailed, EffectFailed, EffectLogError)
-        ]
+        ours = (RunFailed, EffectFailed, EffectLogError, _ReplayedError)
+        names = [all_names(kind)[0] for kind in kinds if kind not in ours]
         attributes = {_TEXT: text_of(error), **attributes_of(error)}
         if not self._seen:
             attributes |= self._more
@@ -161,9 +160,9 @@ def _without_credentials(name: str, value: Any, named: dict[int, str], depth: in
     has_headers = "request" in word and (
         "headers" in value if isinstance(value, Mapping) else hasattr(value, "headers")
     )
+    is_secret = value is not None and word in _CREDENTIALS
     # An earlier record has already lost what is NotImplemented.
-    named_so = value is not None and word in _CREDENTIALS
-    if value is NotImplemented or has_headers or named_so or _has_password(value):
+    if value is NotImplemented or has_headers or is_secret or _has_password(value):
         raise ValueError(name)
     if ("headers" in word or word == "hdrs") and hasattr(type(value), "items"):
         kept = {str(key): text for key, text in value.items() if not is_credential(key)}

@@ -451,6 +451,26 @@ async def test_an_error_keeps_its_text_without_the_attributes_that_made_it(log: 
     assert seen == [(True, "bank by object", "bank")] * 2
 
 
+async def test_a_plain_call_that_gives_up_on_such_an_error_raises_its_class_again(
+    log: EffectLog, providers: Providers, warned: list[Any]
+) -> None:
+    def pay() -> None:
+        try:
+            send("a")
+        except ConnectionRefusedError:
+            send("apology")
+            providers.interrupt()
+            raise
+
+    providers.errors["a"] = [error := ConnectionRefusedError()]
+    error.client = object()
+    pays = task(pay, Retry(give_up_on=ConnectionRefusedError), key="order")
+    for _ in range(2):
+        with pytest.raises(ConnectionRefusedError):
+            await asyncio.to_thread(pays)
+    assert (providers.requests["a"], warns_of_resend(warned)) == (1, True)
+
+
 async def test_a_handler_that_reads_a_lost_attribute_fails_without_paying_again(
     log: EffectLog, providers: Providers
 ) -> None:
