@@ -118,9 +118,7 @@ def effect_state(effect: EffectRecord) -> str:
 
 
 def why_replayed(effect: EffectRecord) -> str:
-    """Explain why no attempt sends an effect that was not applied. Return "" if one may."""
-    if effect.followed_by is None:
-        return ""
+    """Explain why no attempt sends an effect that has ``followed_by``."""
     return (
         f"Its error is replayed, because the task went on to {effect.followed_by}, and a later step may "
         "have replaced it. A retry doesn't send it; only a new run would."

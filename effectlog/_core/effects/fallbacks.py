@@ -32,12 +32,10 @@ def caller() -> object:
 
 def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
     """Check a call on the stack of its caller ``me``, where Python knows which exception is being handled."""
-    handled, of_body = sys.exception(), me == attempt.waits.body
-    if handled is None and not of_body:
-        handled, of_body = _handled_by_body(attempt), True  # A handler may use a thread or another task.
-    if handled is None:
+    if (handled := handled_error(attempt)) is None:
         _move_on(attempt, me)
         return
+    of_body = me == attempt.waits.body or sys.exception() is None
     if (own := attempt.journal.get(call.key)) is not None and own.settled_for_good:
         return
     errors = with_causes(handled)
@@ -87,7 +85,7 @@ def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> No
 
 
 def handled_error(attempt: Attempt) -> BaseException | None:
-    """Return the exception that the calling code is handling, or else the one that the task's body is."""
+    """Return the exception that the caller is handling, or else the body's: a handler may use a thread."""
     handled = sys.exception()
     return _handled_by_body(attempt) if handled is None and caller() != attempt.waits.body else handled
 
