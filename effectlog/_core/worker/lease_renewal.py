@@ -35,6 +35,8 @@ logger = logging.getLogger("effectlog")
 
 SHORTEST_LEASE = 0.05
 """The minimum lease in seconds. It only excludes unworkable values; practical leases are far longer."""
+_REMEMBERED = 1_000
+"""How many expired leases an owner can explain. It never learns of another process's takeover."""
 
 
 def checked_lease(lease: Duration, heartbeat: Duration | None) -> tuple[float, float]:
@@ -65,14 +67,9 @@ def attempts_at(run_id: str) -> list[Attempt]:
     return [attempt for attempt in found if attempt is not None]
 
 
-def why_lapsed(owner_id: str) -> str:
-    """Return a clause that explains why this process let the owner's lease expire, or "" if unknown."""
-    for owner in [owner for owner in list(_owners) if owner.id == owner_id]:
-        if owner.paused_for:
-            return f" while its process was suspended for {owner.paused_for:.1f} s"
-        if trouble := owner.store_trouble():
-            return f" because the store did not renew it ({trouble})"
-    return ""
+def why_lapsed(owner_id: str, fence: c.Fence) -> str:
+    """Return a clause that explains why this process let the attempt's lease expire, or "" if unknown."""
+    return next((owner.why_lapsed(fence) for owner in list(_owners) if owner.id == owner_id), "")
 
 
 class Owner:
@@ -100,6 +97,8 @@ class Owner:
         """When the renewal that is still in flight was sent."""
         self._refused, self._refused_until = "", 0.0
         """The store's error for a renewal, and the monotonic time until which it can explain a lost lease."""
+        self._lapsed: dict[c.Fence, str] = {}
+        """Why leases expired. A takeover may come long after the cause has passed."""
         _owners.add(self)
 
     async def start(self) -> None:
@@ -132,6 +131,8 @@ class Owner:
         self._attempts[attempt.run_id] = attempt
 
     def remove(self, attempt: Attempt) -> None:
+        if attempt.lease_until <= time.monotonic():  # The attempt may notice this before the heartbeat does.
+            self._note_lapse(attempt.fence)
         if self._attempts.get(attempt.run_id) is attempt:
             del self._attempts[attempt.run_id]
 
@@ -144,10 +145,20 @@ class Owner:
             with contextlib.suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._beat_now.set)
 
-    @property
-    def paused_for(self) -> float:
-        """The length in seconds of the last process suspension, or 0 if none ended within a lease period."""
-        return self._suspension if time.monotonic() < self._suspension_until else 0.0
+    def why_lapsed(self, fence: c.Fence) -> str:
+        """Return a clause that explains why the attempt's lease expired, or "" if unknown."""
+        if noted := self._lapsed.get(fence):
+            return noted
+        if time.monotonic() < self._suspension_until:
+            return f" while its process was suspended for {self._suspension:.1f} s"
+        trouble = self.store_trouble()
+        return trouble and f" because the store did not renew it ({trouble})"
+
+    def _note_lapse(self, fence: c.Fence) -> None:
+        why = self.why_lapsed(fence)
+        if len(self._lapsed) >= _REMEMBERED:
+            self._lapsed.clear()
+        self._lapsed[fence] = why
 
     def store_trouble(self) -> str:
         """Return why the store isn't renewing leases, or "" if it is or if this process caused the delay."""
@@ -167,8 +178,7 @@ class Owner:
     def _blame_store(self, otherwise: str = "") -> None:
         """Keep the reason why the store refuses writes, to explain a lease that is lost."""
         if why := self._engine.outage.causes.get("write", otherwise):
-            # Two lease periods: a renewal that commits too late for the owner still extends the stored lease.
-            self._refused, self._refused_until = why, time.monotonic() + 2 * self.lease
+            self._refused, self._refused_until = why, time.monotonic() + self.lease
 
     def _look(self) -> float:
         """Return the monotonic time. If the heartbeat itself ran late, stop blaming the store for delays."""
@@ -224,6 +234,7 @@ class Owner:
         """Stop attempts whose lease expired. Inside ``_keep``, the loop variable would leak an attempt."""
         for attempt in list(self._attempts.values()):
             if attempt.lease_until <= now:
+                self._note_lapse(attempt.fence)
                 attempt.end(StopReason.LOST)
 
     async def _renew(self) -> None:

@@ -224,7 +224,7 @@ async def expire(
     """Build the takeover of an abandoned run: a retry, or a dead letter after too many crashes."""
     fence = c.Fence(run.id, run.attempt)
     how = "its process died" if run.owner in dead else "its lease ran out"
-    how += why_lapsed(run.owner or "")
+    how += why_lapsed(run.owner or "", fence)
     if run.releasing:  # Not a crash: the worker was shutting down and couldn't interrupt the task's code.
         message = (
             f"attempt {run.attempt} was given back by its worker, which stopped before the task did ({how})"

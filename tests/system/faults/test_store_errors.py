@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from effectlog import EffectLog, JsonCodec, RunState, durable_task, effect
+from effectlog._core.worker.lease_renewal import attempts_at
 from effectlog.errors import StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
@@ -103,7 +104,7 @@ def test_what_the_system_refuses_is_the_stores_trouble(code: int) -> None:
 @pytest.mark.paced
 @pytest.mark.parametrize("behind_a_record", [False, True])
 async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, behind_a_record: bool
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, behind_a_record: bool
 ) -> None:
     """Behind a record that is being retried, the renewal itself has not failed when the lease runs out."""
     began, locked = asyncio.Event(), asyncio.Event()
@@ -128,6 +129,12 @@ async def test_a_lease_that_the_store_did_not_renew_is_not_blamed_on_the_process
     async with EffectLog(store, lease=1.2, check_store=False) as log, log.worker():
         run = await log.enqueue(outlasts_its_lease)
         await asyncio.wait_for(began.wait(), 10)
+        owner, lapsed = attempts_at(run.id)[0].owner, store.lapsed
+
+        async def lapsed_once_the_trouble_is_forgotten(dead: frozenset[str]) -> Any:
+            return [] if owner.store_trouble() else await lapsed(dead)
+
+        monkeypatch.setattr(store, "lapsed", lapsed_once_the_trouble_is_forgotten)
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("BEGIN IMMEDIATE")
             locked.set()
