@@ -27,6 +27,7 @@ from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
 from effectlog._core.effects.journal import release_if_unknown
 from effectlog._core.effects.loaded_rows import Loaded
+from effectlog._core.effects.mail_keys import MAIL
 from effectlog._core.features.children.tree import aftermath_of, cancel_tree
 from effectlog._core.features.undo.request import (
     begin_undo,
@@ -362,9 +363,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
             f"effect {', '.join(doubts)} is in doubt and waits for a decision; see {show}, then "
             f"'{effect_command('resolve', run_id, doubts[0], options)}'"
         )
-        mails = (
-            contract_of(one) for one in run.effects if one.key in doubts and one.name == "effectlog.mail"
-        )
+        mails = (contract_of(one) for one in run.effects if one.key in doubts and one.name == MAIL)
         why += [one_line(mail.look_up) for mail in mails if mail and mail.look_up]  # Its key is only a hash.
     if asked:
         why.append(
