@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any, NotRequired
 
 from effectlog._core.decorators.functions import is_async
 from effectlog.agents.agent_run import AgentRun, Refusal, agents_of, task_attempt, warn_if_in_tool
-from effectlog.agents.mcp import refuse_if_not_executed, rpc_error, servers_in
+from effectlog.agents.mcp import reported_failure, rpc_error, servers_in
 from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
 from effectlog.errors import ConfigurationError
 
@@ -145,9 +145,7 @@ class EffectlogMiddleware(AgentMiddleware[Any, Any]):
         mcp = McpCall(schema(), arguments) if risky else None
         if is_task(function) or rule != "unrecorded":
             tool = tool.model_copy()
-            changed = (
-                by_once(function) if is_task(function) else _with_doubts_raised(function, tool.name, mcp)
-            )
+            changed = by_once(function) if is_task(function) else _with_doubts_raised(function, tool, mcp)
             object.__setattr__(tool, field, changed)  # The tool's class refuses to set a method.
             request = request.override(tool=tool)
         if rule == "unrecorded":
@@ -184,7 +182,7 @@ def _schema(tool: Any) -> Any:
     return schema if isinstance(schema, dict) else schema.model_json_schema()
 
 
-def _with_doubts_raised(function: Callable[..., Any], name: str, mcp: McpCall | None) -> Callable[..., Any]:
+def _with_doubts_raised(function: Callable[..., Any], tool: Any, mcp: McpCall | None) -> Callable[..., Any]:
     """Hide from LangChain the errors that it would hand to the model though the tool may have acted."""
 
     @contextmanager
@@ -194,11 +192,13 @@ def _with_doubts_raised(function: Callable[..., Any], name: str, mcp: McpCall | 
         try:
             yield
         except Exception as error:
-            if _of_adapter(function):  # Any other function may have acted before it called the server.
-                refuse_if_not_executed(error)
+            # Any other function may have acted before it called the server, and its repeat would not be held.
+            if _of_adapter(function) and (text := reported_failure(error)):
+                tool.handle_tool_error = True  # On this call's copy. An adapter handles only its own class.
+                raise ToolException(text) from error
             no_answer = rpc_error(error) or (error.__cause__ and (mcp or _of_adapter(error)))
             if isinstance(error, ValidationError) or (isinstance(error, ToolException) and no_answer):
-                raise RuntimeError(f"tool {name!r} has no result: {error}") from error
+                raise RuntimeError(f"tool {tool.name!r} has no result: {error}") from error
             raise
 
     @wraps(function)

@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from effectlog.agents.agent_run import Refusal
-
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 SERVER = "mcp_server:"
 """Begins the name of a provider's server in ``tools={…}``, as it does pydantic-ai's ``unique_id``."""
-_NOT_EXECUTED = (-32601, -32602)
-"""JSON-RPC's "method not found" and "invalid params"."""
+_LIKE_IS_ERROR = (-32601, -32602)
+"""JSON-RPC's "method not found" and "invalid params". Servers send them also after a tool has acted."""
 
 
 def rpc_error(error: BaseException | None) -> Any:
@@ -24,10 +22,10 @@ def rpc_error(error: BaseException | None) -> Any:
     return rpc_error(error.__cause__)
 
 
-def refuse_if_not_executed(error: Exception) -> None:
-    """Raise Refusal if the server rejected the call."""
-    if getattr(rpc_error(error), "code", None) in _NOT_EXECUTED:
-        raise Refusal(f"The call was not made: {error}") from error
+def reported_failure(error: Exception) -> str | None:
+    """Return the text of a protocol error that counts as a result with ``isError``, or None."""
+    reported = rpc_error(error)
+    return f"The call failed: {reported.message}" if getattr(reported, "code", 0) in _LIKE_IS_ERROR else None
 
 
 def servers_in(value: object) -> Iterator[str]:

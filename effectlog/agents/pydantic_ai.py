@@ -20,7 +20,7 @@ from effectlog.agents.agent_run import (
     task_attempt,
     warn_if_in_tool,
 )
-from effectlog.agents.mcp import SERVER, refuse_if_not_executed, servers_in
+from effectlog.agents.mcp import SERVER, reported_failure, servers_in
 from effectlog.agents.recording import McpCall, Tools, as_text, by_once, is_task, record, record_tool
 
 try:
@@ -175,8 +175,9 @@ async def _call_server(own: Any, ctx: RunContext[Any], call: Any, name: str, arg
     try:
         return await (call(name, arguments) if own is None else own(ctx, call, name, arguments))
     except Exception as error:
-        if _is_mcp.get():  # Any other tool may have acted before it called the server.
-            refuse_if_not_executed(error)
+        # Any other tool may have acted before it called the server, and its repeat would not be held.
+        if _is_mcp.get() and (text := reported_failure(error)):
+            raise ToolFailed(text) from error
         raise
 
 

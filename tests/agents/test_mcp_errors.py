@@ -1,4 +1,4 @@
-"""Danger: an MCP tool acts and then reports an error, or a call that executed nothing holds the run."""
+"""Danger: an MCP tool acts and then reports an error, and the model calls it again."""
 
 import warnings
 
@@ -95,12 +95,14 @@ async def test_a_harmless_tool_may_be_repeated(kind, log):
 
 
 @pytest.mark.parametrize("rule", ["hold", effect(key=tool_call_key, in_doubt="hold")])
-async def test_the_model_hears_of_a_call_that_executed_nothing(kind, log, rule):
-    errors = [MCPError(-32601, "no such method"), MCPError(-32602, "invalid")]
-    agent, calls = await bank(kind, errors, PAY, PAY, PAY, rules={"pay": rule})
-    await log.run(twice, "help")
-    heard = [(status, text.partition(":")[0]) for status, text in agent.results]
-    assert (len(calls), heard) == (3, [*[("failed", "The call was not made")] * 2, ("ok", "paid")])
+@pytest.mark.parametrize("code", [-32601, -32602])
+async def test_a_protocol_error_does_not_prove_that_nothing_was_executed(kind, log, rule, code):
+    other = [("pay", {"order": "B"})]
+    agent, calls = await bank(kind, [MCPError(code, "no JSON")], PAY, other, PAY, rules={"pay": rule})
+    agent.fails_at = {2}  # The error is replayed before its repeat.
+    doubt = await held(log)
+    assert (calls, agent.results) == (["A", "B"], [("failed", "The call failed: no JSON"), ("ok", "paid")])
+    assert doubt[1].endswith("/3.1/pay")
 
 
 async def test_any_other_protocol_error_is_a_doubt_though_the_tool_has_no_metadata(kind, log):
