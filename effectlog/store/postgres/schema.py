@@ -200,6 +200,7 @@ async def migrate(connection: Connection, sql: Mapping[str, str], schema: str, n
     unnamed = _Unnamed(connection)
     await connection.execute(sql["begin_plain"])
     try:
+        await connection.execute(sql["take_any_time"])
         # For an array, asyncpg would look up its type by a named statement, which stays behind a pooler.
         await unnamed.fetch(sql["advisory_lock"], lock_key(schema, "migrate"))
         await connection.execute(sql["wait_briefly"])

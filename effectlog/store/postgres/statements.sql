@@ -159,6 +159,11 @@ SELECT pg_catalog.pg_advisory_xact_lock($1::bigint);
 SELECT pg_catalog.pg_advisory_xact_lock(wanted.key)
 FROM (SELECT key FROM pg_catalog.unnest($1::bigint[]) AS asked(key) ORDER BY key) AS wanted;
 
+-- name: take_any_time
+-- Building an index may outlast the role's limits, and each try that they end has locked all workers out.
+SELECT pg_catalog.set_config(name, '0', true) FROM pg_catalog.pg_settings
+WHERE name IN ('statement_timeout', 'transaction_timeout');
+
 -- name: wait_briefly
 -- Time out early: while a migration waits for a long query's table lock, all workers queue behind it.
 SET LOCAL lock_timeout TO '3s';

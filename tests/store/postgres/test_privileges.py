@@ -205,3 +205,27 @@ async def test_keys_are_kept_without_the_right_to_update_them(
         assert (await log.erase([runs[0].id])).erased
         assert await log.purge(0, keep_keys=3600) == 1
         assert await log.enqueue_many(writes, [(), ()], ["a", "b"]) == runs
+
+
+async def test_a_migration_may_outlast_the_roles_time_limits(worker_url: str, postgres_database: str) -> None:
+    role, database = urlsplit(worker_url).username, urlsplit(worker_url).path[1:]
+    async with psql(postgres_database) as connection:
+        await connection.execute(f'GRANT CREATE ON DATABASE "{database}" TO {role}')
+        for (name,) in await connection.fetch(
+            "SELECT name FROM pg_settings WHERE name ~ '^(statement|transaction)_timeout'"
+        ):
+            await connection.execute(f"ALTER ROLE {role} SET {name} = '1s'")
+        # The first index takes as long as that of a large table.
+        await connection.execute("""
+            CREATE FUNCTION public.slowly() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+                IF current_setting('shop.was_slow', true) IS NULL THEN
+                    PERFORM set_config('shop.was_slow', 'yes', true), pg_sleep(1.2);
+                END IF;
+            END $$;
+            CREATE EVENT TRIGGER slowly ON ddl_command_start WHEN TAG IN ('CREATE INDEX') EXECUTE FUNCTION public.slowly()
+        """)
+        try:
+            await PostgresStore(worker_url).migrate()
+        finally:
+            await connection.execute("DROP FUNCTION public.slowly CASCADE")
+        assert await connection.fetch("SELECT * FROM effectlog.migrations")
