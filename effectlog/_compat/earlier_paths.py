@@ -29,7 +29,7 @@ TODAY = {
     "effectlog.features": "effectlog._core.features",
     "effectlog.features.limits": "effectlog._core.features.limits",
     "effectlog.features.limits.rules": "effectlog.store.rules.rate_limits",
-    "effectlog.keys": "effectlog._core.keys",
+    "effectlog.keys": "effectlog._core.features.approvals.declared effectlog._core.keys",
     "effectlog.keys.seals": "effectlog._core.keys.identity",
     "effectlog.model": "effectlog._base.model",
     "effectlog.retry": "effectlog._base.retry",
@@ -62,6 +62,13 @@ TODAY = {
 """Maps each old import path to the modules that now define its names, separated by spaces."""
 _ALL = {"effectlog.effects": ["effect"], "effectlog.worker": ["Worker"]}
 """What ``import *`` took from two old packages. Their modules of today have names such as ``logger`` too."""
+_HOOKS = (
+    "SILENT Counts Observer committed current_ids deciding leave_out_statements lost observe producing scrape "
+    "serves taken_over trace_id_of traces unwatch watch"
+)
+_NAMES = {f"effectlog.telemetry.{name}": f"effectlog._core.telemetry:{name}" for name in _HOOKS.split()}
+_NAMES["effectlog.telemetry.resolving"] = "effectlog._core.telemetry:deciding"
+"""Maps each name that has left the ``__all__`` of a module of today to its place."""
 
 
 def loaded(path: str) -> ModuleType | None:
@@ -70,9 +77,12 @@ def loaded(path: str) -> ModuleType | None:
 
 
 def keep_as_attributes(package: str) -> None:
-    """Keep ``package.module`` working for a moved module, in programs that import only the package."""
+    """Keep ``package.module`` working for a moved module or name, if a program imports only the package."""
 
-    def find(name: str) -> ModuleType:
+    def find(name: str) -> Any:
+        if place := _NAMES.get(f"{package}.{name}"):
+            module, _, today = place.partition(":")
+            return getattr(import_module(module), today)
         if f"{package}.{name}" not in TODAY:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         return import_module(f"{package}.{name}")

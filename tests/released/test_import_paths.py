@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ast
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +15,7 @@ import yaml
 from hatchling.builders.wheel import WheelBuilder
 from released.face.__main__ import all_paths
 from released.face.offered import FOR_PROGRAMS, FOR_STORES, offered
+from support.released_builds import FIRST, FOURTH, SECOND, THIRD, laid_out
 
 import effectlog
 
@@ -110,3 +113,18 @@ def test_star_imports_bring_no_new_name_that_shadows_a_users_own() -> None:
         "sleep",
         "sleep_until",
     }
+
+
+@pytest.mark.parametrize("build", [FIRST, SECOND, THIRD, FOURTH])
+def test_every_name_in_a_public_modules_all_is_still_there(build: str) -> None:
+    root = laid_out(build, "effectlog")
+    names = []
+    for file in (root / "effectlog").rglob("*.py"):
+        path = ".".join(file.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+        listed = re.search(
+            r"^__all__ = (\[.*?\])", file.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL
+        )
+        if listed and "._" not in path:
+            names += [(path, name) for name in ast.literal_eval(listed[1])]
+    assert ("effectlog.telemetry", "configure") in names
+    assert [one for one in names if not hasattr(import_module(one[0]), one[1])] == []
