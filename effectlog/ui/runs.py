@@ -141,10 +141,13 @@ async def erase_run(request: Request) -> Response:
         await visitor.require(Action.ERASE, task)
     seen = digest(*(f"{run_id} {plan.runs[run_id]}" for run_id in preview.erased))
     kept = [*preview.skipped, *preview.left][: 2 * _PAGE]
+    # As on a run's page, a child's task and state are shown. Its keys are not.
+    visible = await visitor.may_each(Action.LOOK, (one.task for one in plan.runs.values()))
     show = partial(
         page,
         request,
         "erase.html",
+        hidden={run_id for run_id, one in plan.runs.items() if not visible[one.task]} - {stored.row.id},
         run=stored.row,
         key=stored.idempotency_key,
         found=plan.runs,

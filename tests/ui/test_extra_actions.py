@@ -8,6 +8,7 @@ from html import unescape
 
 import httpx
 import pytest
+from support.on_each_store import reached
 from support.page_shop import greet
 from support.paused_bank import BANK, NAME, goes_down, parked, pays
 from support.terminal import Terminal
@@ -167,3 +168,32 @@ async def test_the_command_offers_both_unless_it_is_read_only(log, store, tmp_pa
                 assert (await submit(client, link)).status_code == status
         finally:
             process.terminate()
+
+
+@effect(key="mail:ann@example.com")
+async def mails(fails: bool) -> None:
+    if fails:
+        raise TimeoutError
+
+
+@durable_task(name="erased.hidden", retry=Retry(max_attempts=1))
+async def hidden_child(fails: bool) -> None:
+    await mails(fails)
+
+
+@durable_task(name="erased.parent")
+async def with_hidden_child(fails: bool) -> None:
+    await current_log().enqueue(hidden_child.with_options(idempotency_key=f"ann@example.com {fails}"), fails)
+
+
+@pytest.mark.parametrize("fails", [False, True], ids=["erased", "skipped"])
+async def test_the_form_quotes_no_key_of_a_child_that_the_visitor_may_not_see(log, desk, fails):
+    async with log.worker(tasks=[with_hidden_child, hidden_child]):
+        await (parent := await log.enqueue(with_hidden_child, fails)).result(30)
+        (child,) = await log.list_runs(parent_id=parent.id)
+        await reached(await log.get_run(child.id), "succeeded", "failed")
+    link, refused = f"/runs/{parent.id}/erase", [("look", "erased.hidden"), ("look", "")]
+    limited = desk(lambda _, *asked: None if asked in refused else "ann", extra_actions=BOTH)
+    assert "mail:ann@example.com" in await text_at(desk(extra_actions=BOTH), link)
+    form = (await limited.get(link)).text
+    assert (child.id in form, "example.com" in form) == (True, False)
