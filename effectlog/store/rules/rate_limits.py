@@ -192,7 +192,7 @@ def pause(working_set: WorkingSet, command: c.PauseLimit) -> c.Outcome:
     """Stop the destination for an operator, or resume it. Either replaces an outage's pause."""
     row = _current(working_set, c.Limit(command.name))
     row.paused_by, row.down_since = command.by, None
-    _stop_until(row, 0.0 if command.by is None else working_set.lease_now + LONGEST_PAUSE)
+    _stop_until(row, working_set.lease_now + (0.0 if command.by is None else LONGEST_PAUSE))
     return _used(working_set, row)
 
 
