@@ -704,6 +704,8 @@ class Purged(Struct, frozen=True):
     """The number of kept keys deleted because their time was over. The limit applies to it too."""
     freed: int = 0
     """The number of callers' keys that were deleted with their runs."""
+    failed: int = 0
+    """The number of deleted runs that were dead letters."""
 
 
 Outcome: TypeAlias = (

@@ -103,6 +103,12 @@ async def purge(
         took = max(time.monotonic() - began, 0.001)  # Windows' clock may not have ticked.
         purged = outcome if isinstance(outcome, c.Purged) else c.Purged(0)
         freed += purged.freed
+        if purged.failed and states != (RunState.FAILED,):
+            logger.warning(
+                "effectlog: a purge has deleted %s, whose completed effects stay done and whose other steps "
+                "will never run. Retry or undo dead letters within the retention; 'effectlog doctor' counts them",
+                counted(purged.failed, "dead letter"),
+            )
         yield purged.count
         if max(purged.count, purged.expired) < limit:
             break

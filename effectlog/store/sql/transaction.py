@@ -212,7 +212,7 @@ class SqlBatch(ABC):
         if loaded:
             self.working_set.keys.clear()
             await self._load_keys(loaded)
-        return c.Purged(len(runs), len(expired), freed)
+        return c.Purged(len(runs), len(expired), freed, sum(run.state == "failed" for run in runs))
 
     async def _replace_keys(
         self, command: c.Purge, runs: list[kept_keys.Deleted], keys: set[IdempotencyKey]

@@ -14,7 +14,16 @@ import pytest
 from support.worker_processes import completed
 from worker_app import quick, two
 
-from effectlog import ConfigurationError, EffectLog, NotApplied, RunHeld, RunState, durable_task, effect
+from effectlog import (
+    ConfigurationError,
+    EffectLog,
+    NotApplied,
+    Retry,
+    RunHeld,
+    RunState,
+    durable_task,
+    effect,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -261,3 +270,18 @@ async def test_bulk_mistakes_are_told_before_anything_is_stored(log: EffectLog) 
     with pytest.raises(ConfigurationError, match="one tuple of positional arguments"):
         await log.enqueue_many(quick, ["ab"])  # type: ignore[list-item]
     assert await log.list_runs() == []
+
+
+@durable_task(retry=Retry(max_attempts=1))
+async def charges_only(fails: bool) -> None:
+    assert not fails
+
+
+async def test_a_retention_logs_the_dead_letters_that_it_deletes(log: EffectLog, caplog) -> None:
+    runs = await log.enqueue_many(charges_only, [(True,), (False,), (True,)])
+    async with log.worker(tasks=[charges_only]):
+        await asyncio.gather(*(run.result(30) for run in runs), return_exceptions=True)
+    async with log.worker(tasks=[charges_only], retention=1e-6), asyncio.timeout(30):
+        while "a purge has deleted" not in caplog.text:
+            await asyncio.sleep(0.01)
+    assert ("has deleted 2 dead letters" in caplog.text, await log.list_runs()) == (True, [])
