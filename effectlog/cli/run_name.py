@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from dataclasses import dataclass
 from functools import wraps
 from typing import TYPE_CHECKING, Any
@@ -18,18 +19,59 @@ if TYPE_CHECKING:
     from effectlog._core.runs.service import RunService
 
 _LISTED = 20
+_SELECTORS = frozenset(
+    [
+        "--key",
+        "--task",
+        "--correlation",
+        "--parent",
+        "--state",
+        "--error",
+        "--message",
+        "--since",
+        "--until",
+        "--before",
+        "--older-than",
+        "--destination",
+        "--effect",
+        "--question",
+        "--if-requests",
+        "--complete-from",
+        "--complete-until",
+        "--apply",
+    ]
+)
+_READ_ONLY = ("runs", "show", "doubts", "doctor")
 
 
 class KeyedCommand(click.Command):
-    """A command whose first argument, RUN, is left out if ``--key`` names the run."""
+    """A command whose first argument, RUN, is left out if ``--key`` names the run.
+
+    If it changes the store, it refuses two values of a selector, of which Click would take the last.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if self.name not in _READ_ONLY and not ctx.resilient_parsing:
+            self._refuse_two_values(ctx, args)
         given, extra, _ = self.make_parser(ctx).parse_args(["", *args])
         if "run_key" in given and "run_id" in given:
             if extra and not ctx.resilient_parsing:
                 ctx.fail("too many arguments: --key takes the place of RUN, so give only one of them")
             args = ["", *args]
         return super().parse_args(ctx, args)
+
+    def _refuse_two_values(self, ctx: click.Context, args: list[str]) -> None:
+        params = [copy(one) for one in self.params]
+        selectors = [one for one in params if one.opts[0] in _SELECTORS and not one.multiple]
+        for one in selectors:
+            one.multiple = True
+        given, _, _ = click.Command(self.name, params=params).make_parser(ctx).parse_args(["", *args])
+        for one in selectors:
+            if len(values := dict.fromkeys(given.get(one.name or "", ()))) > 1:
+                ctx.fail(
+                    f"{one.opts[0]} takes one value, and got {' and '.join(map(shown, values))}. Nothing was "
+                    "done; run the command once for each"
+                )
 
 
 @dataclass(slots=True)

@@ -23,7 +23,14 @@ from effectlog._core.features.undo.request import (
     handled_before,
     until_cancelled,
 )
-from effectlog._core.runs.find import check_key, listed_runs, run_filter, run_id_of, unknown_task
+from effectlog._core.runs.find import (
+    check_correlation,
+    check_key,
+    listed_runs,
+    run_filter,
+    run_id_of,
+    unknown_task,
+)
 from effectlog._core.runs.records import dumps, dumps_each, run_summary
 from effectlog._core.runs.run import queue_wait, served_tasks
 from effectlog._tools.doctor.run_notes import Notes, notes_about
@@ -360,6 +367,7 @@ async def _typed_filter(
     before = None if before is None else await run_id_of(log, before)
     chosen = run_filter(verb, filters, before=before, limit=limit)
     await check_key(log, chosen.idempotency_key)
+    await check_correlation(log, chosen.correlation_id)
     return chosen
 
 

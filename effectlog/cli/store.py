@@ -178,7 +178,8 @@ def erase(
         done.skipped and f"{counted(len(done.skipped), 'run')} skipped",
         done.missing
         and f"no run {one_line(', '.join(done.missing))} is stored here; it may be erased already",
-        done.residue,
+        # The key names no run any more, so the same command would stop before it cleans the files.
+        done.residue and done.residue + (f" by the run's id, {run.typed}" if run.key else ""),
         not yes and done.erased and "nothing was erased; add --yes",
     )
     if any(problems):

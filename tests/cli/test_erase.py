@@ -2,6 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
+from effectlog import ConfigurationError, durable_task
+
+
+@durable_task
+def signs_up() -> None: ...
+
 
 def cancelled(terminal, key):
     run_id = terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", key).out.strip()
@@ -37,3 +45,52 @@ def test_purge_keeps_keys_or_says_that_it_frees_them(terminal):
     repeat = terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a b", "--json").json
     assert (repeat["id"], repeat["state"], repeat["purged"]) == (run_id, "cancelled", True)
     assert "only looks like" in terminal.inside("enqueue", "shop_app:fails", "[1]", "--key", "a\xa0b").err
+
+
+def test_a_correlation_id_with_stray_whitespace_is_refused_unless_a_run_has_it(terminal):
+    with terminal.log() as log:
+        for correlation in ("customer:7", "odd "):
+            log.sync.enqueue(signs_up.with_options(correlation_id=correlation)).cancel(by="ann")
+        with pytest.raises(ConfigurationError, match="ends in a blank"):
+            log.sync.erase(correlation_id="customer:7 ")
+    for words in (("erase", "--yes"), ("cancel",), ("retry",), ("undo", "--by", "ann")):
+        for typed in ("customer:7\r", "customer:7 ", "\ufeffcustomer:7"):
+            done = terminal.inside(*words, "--correlation", typed)
+            assert (done.code, "Nothing was done; write customer:7" in done.err) == (1, True), done.err
+    for typed, erased in (("odd ", 1), ("nobody", 0), ("customer:7", 1)):
+        done = terminal.inside("erase", "--correlation", typed, "--yes", "--json")
+        assert (done.code, len(done.json["erased"])) == (0, erased)
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "erase --yes --correlation ann --correlation=bob",
+        "erase --key ann --yes --key bob",
+        "cancel --task ann --task bob",
+        "retry --state failed --state cancelled",
+        "undo --by me --parent ann --parent bob",
+        "purge --older-than 30d --older-than 0s",
+        "pause --by me --destination ann --destination bob",
+        "resume --destination ann --destination bob",
+        "ask --effect ann --effect bob",
+        "approve --key ann --key bob charge",
+        "enqueue shop_app:fails [1] --key ann --key bob",
+    ],
+)
+def test_a_command_that_changes_the_store_refuses_two_values_of_a_selector(terminal, words):
+    cancelled(terminal, "bob")
+    before = terminal.inside("runs", "--json").json
+    done = terminal.inside(*words.split())
+    assert (done.code, "takes one value" in done.err) == (2, True)
+    assert terminal.inside("runs", "--json").json == before
+
+
+def test_a_selector_may_repeat_its_value_and_a_listing_takes_the_last(terminal):
+    run_id = cancelled(terminal, "bob")
+    assert [one["id"] for one in terminal.inside("runs", "--key", "a", "--key", "bob", "--json").json] == [
+        run_id
+    ]
+    assert terminal.inside("erase", "--key", "bob", "--key", "bob", "--yes", "--json").json["erased"] == [
+        run_id
+    ]

@@ -46,3 +46,14 @@ def test_only_a_stored_or_declared_name_is_paused(shell: Terminal) -> None:
 def test_an_ambiguous_command_is_a_usage_error(shell: Terminal, words: str) -> None:
     done = shell.inside(*words.split())
     assert (done.code, "--destination" in done.err) == (2, True)
+
+
+@pytest.mark.parametrize("verb", ["pause", "resume"])
+def test_a_task_without_a_schedule_gets_advice_that_fits_it(terminal, verb):
+    terminal.inside("migrate")
+    done = terminal.inside(verb, "shop_app.fails")
+    assert (done.code, f"'effectlog {verb} --destination NAME'" in done.err, "queue=" in done.err) == (
+        1,
+        True,
+        True,
+    )

@@ -11,6 +11,7 @@ from effectlog._base.model import EffectState, RunState
 from effectlog._base.validation import CENTURY, MOST, is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
+from effectlog._core.runs.find import check_correlation
 from effectlog._core.runs.patience import REQUEST_MARK
 from effectlog._core.worker.maintenance import ENDED
 from effectlog.errors import StoreError
@@ -90,12 +91,13 @@ class Plan:
 async def plan_erasure(
     log: RunService, run_ids: Sequence[str], correlation_id: str | None = None, keep_keys: float = math.inf
 ) -> Plan:
-    """Find what ``erase`` would do. Raises ConfigurationError if the store can't keep keys."""
+    """Find what ``erase`` would do. Raises ConfigurationError for a mistyped id, or an unfit store."""
     keeper, plan, named = key_keeper(log.engine.store, "erase"), Plan(keep_keys), dict.fromkeys(run_ids)
 
     async def get(run_id: str | None) -> StoredRun | None:
         return await log.engine.read(log.engine.store.get(run_id)) if run_id and is_storable(run_id) else None
 
+    await check_correlation(log, correlation_id)
     query = RunFilter(correlation_id=correlation_id, limit=MOST)
     matches = {run.row.id: run.parent_id for run in await log.find(query)} if correlation_id else {}
     todo = [*named, *(run_id for run_id, parent_id in matches.items() if parent_id not in matches)][::-1]
@@ -172,5 +174,5 @@ async def erase(log: RunService, plan: Plan) -> Erasure:
     try:
         await engine.read(key_keeper(engine.store, "erase").wipe())
     except StoreError as error:  # The caller must still learn which runs have gone.
-        return plan.outcome(f"the store's files may still hold the erased data, so erase again: {error}")
+        return plan.outcome(f"the store's files may still hold the erased data: {error}. Then erase again")
     return plan.outcome()

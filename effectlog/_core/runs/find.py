@@ -106,6 +106,12 @@ async def check_key(log: RunService, typed: str | None, scopes: Sequence[str] = 
     _refuse_stray(typed, "no run has that exact key")
 
 
+async def check_correlation(log: RunService, typed: str | None) -> None:
+    """Refuse a correlation id with stray whitespace, unless a run has exactly that id."""
+    if typed and stray_character(typed) and not await log.find(RunFilter(correlation_id=typed, limit=1)):
+        _refuse_stray(typed, "no run has that exact id", "correlation id")
+
+
 async def check_signal_key(log: RunService, run_id: str, typed: str) -> None:
     """Like ``check_key``, for a signal key: a run would never receive a signal sent to a look-alike key."""
     run = await log.stored(run_id)
@@ -150,10 +156,12 @@ def _look_alike(typed: str, stored: str, owner: str) -> ConfigurationError:
     )
 
 
-def _refuse_stray(typed: str, fact: str) -> None:
+def _refuse_stray(typed: str, fact: str, noun: str = "key") -> None:
     if stray := stray_character(typed):
-        advice = f"write {shell_word(visible(typed))}" if visible(typed) else "give a key that isn't blank"
-        raise ConfigurationError(f"the key {shown(typed)} {stray}, and {fact}. Nothing was done; {advice}")
+        advice = (
+            f"write {shell_word(visible(typed))}" if visible(typed) else f"give a {noun} that isn't blank"
+        )
+        raise ConfigurationError(f"the {noun} {shown(typed)} {stray}, and {fact}. Nothing was done; {advice}")
 
 
 async def run_id_by_key(log: RunService, tasks: Sequence[str], key: str) -> str:

@@ -379,7 +379,11 @@ class SqliteStore(SqlReads):
             deadline = time.monotonic() + self._busy_timeout
             while (await self._call(self._writer, fetch_rows, "PRAGMA wal_checkpoint(TRUNCATE)"))[0][0]:
                 if time.monotonic() > deadline:
-                    raise StoreError(f"first end the open transaction on {self.name}", transient=True)
+                    raise StoreError(
+                        f"first end the open transaction on {self.name}. A replicator such as Litestream keeps "
+                        "one open until you stop it, and its replica holds the data too",
+                        transient=True,
+                    )
                 await asyncio.sleep(0.02)  # Other writes go on meanwhile.
         warn(
             f"{self.name}: erased rows are overwritten, but unused parts of the file may hold older copies. "

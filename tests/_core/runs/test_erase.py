@@ -110,7 +110,7 @@ async def test_pages_freed_earlier_are_cleared_once_no_reader_holds_them(tmp_pat
             assert in_files(path)
             earlier_build.commit()
             earlier_build.execute("BEGIN IMMEDIATE")
-            assert "so erase again" in (await log.erase([ids["a"]])).residue
+            assert "Litestream keeps one open until you stop it" in (await log.erase([ids["a"]])).residue
         again = await log.erase([ids["a"]])
         assert (again.missing, again.residue, in_files(path)) == ((ids["a"],), None, set())
         assert await node("b") == "b"

@@ -141,9 +141,11 @@ async def set_paused(engine: Engine, task: Any, *, paused: bool) -> None:
     (outcome,) = await engine.commit(c.PauseSchedule(name, paused))
     if isinstance(outcome, c.Refused):
         known = ", ".join(row.task for row in rows) or "none"
+        verb = "pause" if paused else "resume"
         raise ConfigurationError(
-            f"task {name} has no schedule on this store; scheduled tasks: {known}. To store the schedule, "
-            "start a worker that declares the task with every="
+            f"task {name} has no schedule on this store; scheduled tasks: {known}. To {verb} a destination's "
+            f"requests, use 'effectlog {verb} --destination NAME'. To hold back a task's runs, give it a queue= "
+            "that no worker serves. If the task has every=, a worker must first store its schedule"
         )
 
 
