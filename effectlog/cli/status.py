@@ -13,10 +13,11 @@ from effectlog._base.model import RunState
 from effectlog._base.printable import ago, counted, moment, one_line, pace, size
 from effectlog._core.runs.records import dumps
 from effectlog._tools.doctor.examination import examine
-from effectlog._tools.doctor.new_code import compare
+from effectlog._tools.doctor.new_code import compare, missing_keys
 from effectlog.cli.command import Invocation, command, load
 from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
+from effectlog.codec import JsonCodec
 
 if TYPE_CHECKING:
     from effectlog._base.model import LimitRecord
@@ -65,6 +66,8 @@ def doctor(cli: Invocation, since: str, modules: tuple[str, ...], retired: tuple
     with usage_of("--since"):
         recent = max(now - read_moment(since, now)[0], timedelta(0))
     found = cli.read(lambda log: examine(log.run_service, recent))
+    if type(cli.codec) is not JsonCodec:
+        found.problems.extend(cli.read_as_it_is(lambda store: missing_keys(store, cli.codec)))
     if not cli.as_json:  # Add --store to the suggested commands so that they can be pasted.
         named = cli.pasteable_store()
         found.problems[:] = [_COMMAND.sub(lambda one: f"'{one[1]}{named}'", text) for text in found.problems]

@@ -14,11 +14,14 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 import shop_app
+from support.on_each_store import reached
 
-from effectlog import EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog import CodecUnavailable, EffectLog, Retry, RunHeld, durable_task, effect
+from effectlog import signal as awaits
 from effectlog._base.model import UNREADABLE_HERE
 from effectlog._core.effects import journal
 from effectlog._core.worker import outcome as stop_reason
+from effectlog.codec import JsonCodec
 from effectlog.store.commands import EndAttempt
 
 if TYPE_CHECKING:
@@ -193,3 +196,47 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
         async with log.worker(tasks=[ships]):
             assert await run.result(20) == "A-1"
     assert stored.inside("doctor").code == 0
+
+
+class Keyed:
+    """Stores values under the first of its keys."""
+
+    def __init__(self, *keys: bytes) -> None:
+        self.keys = keys
+
+    def encode(self, value: object) -> bytes:
+        return self.keys[0] + JsonCodec().encode(value)
+
+    def decode(self, data: bytes, annotation: Any = None) -> Any:
+        if data[:3] not in self.keys:
+            raise CodecUnavailable("no key decrypts this value")
+        return JsonCodec().decode(data[3:], annotation)
+
+
+@awaits(key="delivered")
+async def delivered() -> None: ...
+
+
+@durable_task
+async def waits_for_delivery() -> None:
+    await delivered()
+
+
+@pytest.mark.parametrize("part", ["arguments", "signal"])
+async def test_a_waiting_run_that_only_a_removed_key_can_read(terminal, monkeypatch, part):
+    monkeypatch.setitem(sys.modules, "vault", vault := ModuleType("vault"))
+    vault.both, vault.old, vault.new = Keyed(b"new", b"old"), Keyed(b"old"), Keyed(b"new")
+    first = vault.old if part == "arguments" else vault.new
+    async with EffectLog(terminal.store, codec=first) as log, log.worker(tasks=[waits_for_delivery]):
+        await reached(run := await log.enqueue(waits_for_delivery), "waiting")
+
+    async def command(*words: str) -> Any:
+        return await asyncio.to_thread(terminal.inside, *words)
+
+    if part == "signal":
+        await command("send", run.id, "paid", "1", "--by", "ann", "--codec", "vault:old")
+    assert (await command("doctor", "--codec", "vault:both")).code == 0
+    found = await command("doctor", "--codec", "vault:new")
+    assert (found.code, f"such as {run.id}: the codec can't read it: no key" in found.out) == (1, True)
+    await command("cancel", run.id)
+    assert (await command("doctor", "--codec", "vault:new")).code == 0

@@ -1,4 +1,4 @@
-"""Compares the declared tasks and effects with a store, before a deploy. Executes and writes nothing."""
+"""Compares the declared tasks and effects, or a codec, with a store. Executes and writes nothing."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING
 
-from effectlog._base.model import RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog._base.printable import counted, shell_word
 from effectlog._core.decorators.registry import effects_named, registered
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects.journal import as_answered
 from effectlog._core.keys import differing, shown
 from effectlog._core.runs.moved_tasks import may_have_moved
-from effectlog.codec import Codec, declared, misfit
+from effectlog.codec import Codec, declared, decode_to_show, misfit
 from effectlog.errors import CodecUnavailable, DecodingError
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rules.late_outcomes import is_late_outcome
@@ -67,6 +67,26 @@ async def compare(store: SqlReads, retired: Collection[str], codec: Codec) -> Co
             if lost := [tie for tie, exists in ties.items() if exists]:
                 found.problems.append(_undeclared(name, lost, [*tasks.values()]))
     return found
+
+
+async def missing_keys(store: SqlReads, codec: Codec) -> list[str]:
+    """Describe the oldest unfinished runs that the codec can't read. A worker finds out only as they wake."""
+    found = Comparison()
+
+    def unreadable(run: StoredRun) -> Iterator[str]:
+        values = [run.args, *(effect.result for effect in run.effects)]
+        values += [mark.value for mark in run.marks if mark.kind in (MarkKind.FACT, MarkKind.SIGNAL)]
+        for value in () if run.row.state.ended else filter(None, values):
+            try:
+                decode_to_show(codec, value)
+            except CodecUnavailable as error:
+                yield f"the codec can't read it: {error}; give the codec its key again, or cancel the run"
+            except DecodingError:
+                continue  # This process may only lack a class.
+
+    for task in await store.task_names():
+        await _compare_runs(store, task, unreadable, found)
+    return found.problems
 
 
 def _undeclared(name: str, lost: list[str], tasks: list[TaskSpec]) -> str:
