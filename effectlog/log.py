@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import os
 import socket
@@ -33,6 +34,7 @@ from effectlog._core.features.limits.upkeep import list_limits, pause_destinatio
 from effectlog._core.features.once.call import OnceCall
 from effectlog._core.features.schedules.ticker import list_schedules, set_paused
 from effectlog._core.keys import seals_of
+from effectlog._core.keys.identity import as_earlier
 from effectlog._core.runs.doubts import compared, doubt_filter, doubt_record, doubts
 from effectlog._core.runs.enqueue import Enqueuer, subscriptions_of
 from effectlog._core.runs.erase import Erasure, erase, plan_erasure
@@ -64,7 +66,7 @@ from effectlog.errors import ConfigurationError, NotInAttempt, StoreClosed
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import without_waiting
 from effectlog.store.from_url import resolve_store
-from effectlog.store.protocol import BacksUp
+from effectlog.store.protocol import BacksUp, RunFilter
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -273,8 +275,12 @@ class EffectLog:
             if owner is not None:
                 await owner.stop()
         finally:
-            closing = asyncio.get_running_loop().run_in_executor(None, self._close_engine)
-            await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
+            try:
+                closing = asyncio.get_running_loop().run_in_executor(None, self._close_engine)
+            except RuntimeError:  # Python's pools take no work in an ``atexit`` handler.
+                self._close_engine()
+            else:
+                await asyncio.shield(closing)  # Cancelling the caller must not cancel the queued close.
         let_go(self._engine)
 
     def _close_engine(self) -> None:
@@ -636,7 +642,8 @@ class EffectLog:
         A run that a purge would keep is skipped with its ancestors. A run that a task made with ``once`` is
         deleted only if its own id is given. The call warns of both. If it is interrupted, make it again.
 
-        Raises ConfigurationError unless exactly one of ``run_ids`` and ``correlation_id`` is given.
+        Raises ConfigurationError unless exactly one of ``run_ids`` and ``correlation_id`` is given, and for a
+        correlation id with stray whitespace that no run has.
         """
         ids = [] if run_ids is None else list(run_ids)
         are_ids = not isinstance(run_ids, str) and all(isinstance(one, str) for one in ids)
@@ -881,7 +888,10 @@ class SyncLog:
             self._call(self._async.close(), "log.close()")
         except StoreClosed:  # The background loop's thread has ended, but the engine's is still running.
             self._portal.close()
-            self._call(self._async.close(), "log.close()")
+            with contextlib.suppress(
+                StoreClosed
+            ):  # Without any thread, the engine's own exit handler closes it.
+                self._call(self._async.close(), "log.close()")
         finally:
             self._portal.close()
 
@@ -1061,8 +1071,12 @@ class PreparedCall:
         spec, attempt = spec_of(task), attempt_or_none()
         key = options_of(with_key(task, args, kwargs)).idempotency_key
         if key is None and attempt is not None:
-            call = [spec.name, argument_fingerprints(spec, bound(spec, args, kwargs))]
-            key = f"{attempt.run_id}:{(derived := derived_key(call))}"
+            prints = argument_fingerprints(spec, bound(spec, args, kwargs))
+            if earlier := as_earlier(prints):  # An attempt of version 0.2 may have made the run.
+                old = f"{attempt.run_id}:{derived_key([spec.name, prints | earlier], scope='0.2')}"
+                found = log._engine.store.find(RunFilter(task=spec.name, idempotency_key=old))  # noqa: SLF001
+                prints |= earlier if log._engine.call(found).result() else {}  # noqa: SLF001 - ours
+            key = f"{attempt.run_id}:{(derived := derived_key([spec.name, prints]))}"
 
             def committed() -> None:
                 rolled_back.detach()

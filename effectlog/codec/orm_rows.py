@@ -14,7 +14,8 @@ import json
 import sys
 from collections import Counter, defaultdict, deque
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
+from contextvars import ContextVar, copy_context
 from decimal import Decimal
 from functools import partial
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -34,6 +35,9 @@ _HOOKS = ("refresh_from_db", "save", "delete", "__getstate__")
 _BATCH = 200
 _MOST_ENCODED = 1_000_000
 """Ends the search if an ``encode=`` returns new instances of its own class for ever."""
+_READS_ASKED = 200
+"""How often a router is asked where it reads, because it may choose among its replicas at random."""
+_unrouted = ContextVar("effectlog_unrouted", default=False)
 
 
 def django_form(cls: type) -> Form | None:
@@ -65,15 +69,22 @@ def _refuse(reason: str, value: object) -> NoReturn:
 
 
 def _sqlalchemy_identity(row: Any) -> Any:
-    from sqlalchemy import inspect
-    from sqlalchemy.orm.exc import DetachedInstanceError, ObjectDeletedError
+    from sqlalchemy import event, inspect
+    from sqlalchemy.exc import SQLAlchemyError
 
+    def refuse_query(_: object) -> NoReturn:
+        raise SQLAlchemyError
+
+    state = inspect(row)
     if dataclasses.is_dataclass(row):
         # Existing records have the fingerprint of its fields, wherever those can be fingerprinted.
-        with suppress(DetachedInstanceError, ObjectDeletedError):
+        with suppress(SQLAlchemyError), ExitStack() as stack:
+            # Outside its greenlet, an AsyncSession's query fails halfway, and leaves a coroutine unawaited.
+            if state.async_session is not None and sys.modules["greenlet"].getcurrent().parent is None:
+                event.listen(*(listener := (state.session, "do_orm_execute", refuse_query)))
+                stack.callback(event.remove, *listener)
             if not any(part is row for part in _parts(state_of(row).fields)):
                 return NotImplemented
-    state = inspect(row)
     if state.identity is None:
         _refuse("it has no identity yet: add it to a session, and call `session.flush()` first", row)
     return {"row": type(row).__qualname__, "identity": state.identity, "shard": state.identity_token}
@@ -102,11 +113,33 @@ def _pk(model: Any, key: Any) -> Any:
 
 
 def _database(row: Any) -> str:
-    """Return the row's alias. A declared replica counts as its primary, to which ``save()`` moves the row."""
-    from django.db import connections
+    """Return the row's alias. A replica counts as its primary, to which ``save()`` moves the row."""
+    from django.db import connections, router
 
     alias: str = row._state.db or "default"
-    return connections.settings.get(alias, {}).get("TEST", {}).get("MIRROR") or alias
+    if mirrored := connections.settings.get(alias, {}).get("TEST", {}).get("MIRROR"):
+        return str(mirrored)
+    if router.routers and not _unrouted.get():
+        hint: Any = object.__new__(type(row))
+        vars(hint).update(vars(row), refresh_from_db=None)  # Loading a field would ask the router again.
+        with suppress(Exception):
+            # An alias that the router doesn't read from, such as an archive, is a database of its own.
+            reads = (router.db_for_read(type(row), instance=hint) for _ in range(_READS_ASKED))
+            written = router.db_for_write(type(row), instance=hint)
+            if written != alias and written in connections and alias in reads:
+                return written
+    return alias
+
+
+def as_read(function: Callable[..., T], value: object, **options: Any) -> T | None:
+    """Call the function with the value's rows named by their replicas. Return None if no row has one."""
+    settings = sys.modules["django.conf"].settings
+    routed = type(value) not in _ATOMS and settings.configured and settings.DATABASE_ROUTERS
+    if not routed or all(_database(row) == row._state.db for row in rows_in(value)):
+        return None
+    context = copy_context()
+    context.run(_unrouted.set, True)
+    return context.run(function, value, **options)
 
 
 def _reference(row: Any) -> dict[str, Any]:
@@ -317,7 +350,29 @@ def _named(row: Any) -> str:
     return f"{row._meta.label} {_pk(row, _key(row))}"
 
 
-# --- Unsaved changes ----------------------------------------------------------------------------------------
+# --- What a task would see otherwise than its caller --------------------------------------------------------
+
+
+def check_schema(what: str, arguments: object, is_first: Callable[..., bool]) -> None:
+    """Refuse a tenant's row, and warn of any other run, if django-tenants has selected a tenant's schema."""
+    if "django_tenants.postgresql_backend.base" not in sys.modules:
+        return
+    from django.db import connections, router
+
+    tenants = sys.modules["django_tenants.utils"]
+    alias, public = tenants.get_tenant_database_alias(), tenants.get_public_schema_name()
+    if (schema := getattr(connections[alias], "schema_name", public)) == public:
+        return
+    problem = (
+        f"{what} would execute in the schema {public!r}, and not in its caller's {schema!r}. Store the schema "
+        "with effectlog.carry(...), and enter it in EffectLog(around=...), as docs/django.md#tenants shows"
+    )
+    for row in rows_in(arguments):
+        if _database(row) == alias and router.allow_migrate_model(alias, row._meta.concrete_model):
+            message = f"no run was made, because {_named(row)} belongs to a tenant: {problem}"
+            raise EncodingError(message, path="args", type_name=type_name(type(row)))
+    if is_first("schema", what):
+        warn(problem)
 
 
 def check_saved(task_name: str, arguments: Mapping[str, Any]) -> None:
@@ -340,10 +395,12 @@ def _problem(row: Any, fresh: Any, *, given: bool) -> str:
     if fresh is None:
         return "is not there any more. Pass the values that the task needs instead" if given else ""
     if changed := [field.name for field in _differing(row, fresh)]:
+        from django.db import router
+
+        using = f"using={fresh._state.db!r}" if router.routers else ""  # A replica may lag.
         return (
-            f"differs from it in {', '.join(changed)}. Call save() to keep the instance's values, or "
-            "refresh_from_db() to take the database's, as when other code has changed the row. After "
-            "saving an F() expression, call both"
+            f"differs from it in {', '.join(changed)}. If the instance is stale, as after update() or a saved "
+            f"F() expression, call refresh_from_db({using}). If it has changes to keep, call save()"
         )
     lost = _lost_attributes(row, fresh) if given else []
     # Libraries keep their books in private attributes, also from signals that every model sends.

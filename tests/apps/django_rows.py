@@ -318,7 +318,9 @@ class Unsaved(unittest.TestCase):
             for cure in (Order.save, Order.refresh_from_db):
                 order = Order.objects.create()
                 setattr(order, name, value)
-                self.refused(order, rf"Order {order.pk} differs from it in {name}\. Call save")
+                self.refused(
+                    order, rf"Order {order.pk} differs from it in {name}\. [^.]*refresh_from_db\(\)\. .*save"
+                )
                 cure(order)
                 check_saved("pay", {"order": order})
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from sqlalchemy import ForeignKey, create_engine, event
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column, relationship
 from sqlmodel import Field, SQLModel
 
@@ -179,3 +180,28 @@ def test_looking_for_rows_imports_no_framework() -> None:
         assert not {"django", "asgiref", "sqlalchemy"} & sys.modules.keys()
     """
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+class Basket(MappedAsDataclass, Base):
+    __tablename__ = "basket"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    fee_id: Mapped[int] = mapped_column(ForeignKey("fee.id"))
+    fee: Mapped[Fee] = relationship(init=False)
+
+
+async def test_a_dataclass_row_that_an_async_session_cannot_load_counts_by_its_identity(
+    session: Session,
+) -> None:
+    session.add_all([Basket(id=1, fee_id=1), Basket(id=2, fee_id=1)])
+    session.commit()
+    engine = create_async_engine(session.get_bind().url.set(drivername="sqlite+aiosqlite"))
+    async with AsyncSession(engine) as opened:
+        first, second = await opened.get(Basket, 1), await opened.get(Basket, 2)
+        unloaded = fingerprint(first)
+        assert unloaded == fingerprint(first) != fingerprint(second)
+        await opened.refresh(first, ["fee"])  # The session still works.
+        assert fingerprint(first) == fingerprint(session.get(Basket, 1))  # Its fields, as in stored records.
+    await engine.dispose()
+    session.expire(detached := session.get(Basket, 1))
+    session.close()
+    assert fingerprint(detached) == unloaded

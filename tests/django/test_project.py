@@ -9,7 +9,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from django_project import PAGE
+from django_project import PAGE, read_until
 from support.snippets import code_blocks
 
 from effectlog import EffectLog
@@ -131,6 +131,17 @@ def test_a_rollback_without_atomic_enqueues_nothing(project: Project, database: 
 def test_the_worker_refuses_a_bad_option_in_the_words_of_the_command_line(project: Project) -> None:
     output = project.run("manage.py", "effectlog_worker", "--retention", "3 months", status=2)
     assert "Invalid value for --retention" in output
+
+
+def test_the_worker_says_to_name_the_module_of_a_task_outside_tasks_py(project: Project) -> None:
+    (project.folder / "shop" / "tasks.py").write_text("fulfil = None")
+    (project.folder / "shop" / "services.py").write_text(
+        "import effectlog\n@effectlog.durable_task\ndef ship(): ..."
+    )
+    output = project.run("manage.py", "effectlog_worker", status=1)
+    assert ("effectlog_worker shop.services'" in output, "django.project" in output) == (True, False)
+    with project.started("manage.py", "effectlog_worker", "shop.services") as worker:
+        read_until(worker, "shop.services.ship")
 
 
 def test_without_django_the_import_names_the_extra() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import os
+import sys
 import time
 from functools import partial
 from hashlib import blake2b, sha1
@@ -11,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from effectlog.codec import fingerprint
+from effectlog.codec.orm_rows import as_read
 from effectlog.errors import ConfigurationError, EncodingError
 
 if TYPE_CHECKING:
@@ -104,6 +106,13 @@ _namespace_hash = sha1(_NAMESPACE, usedforsecurity=False)
 _VARIANT = {digit: "89ab"[int(digit, 16) & 3] for digit in "0123456789abcdef"}
 
 
+class _TwoPrints(str):
+    """The fingerprint of a value with a row from a replica. Version 0.2 stored the ``earlier`` one."""
+
+    __slots__ = ("earlier",)
+    earlier: str
+
+
 def fingerprints(
     arguments: Mapping[str, Any],
     ignore: frozenset[str],
@@ -124,6 +133,9 @@ def fingerprints(
             continue
         try:
             prints[name] = fingerprint(value, root=name, whole=whole)
+            if "django.db" in sys.modules and (earlier := as_read(fingerprint, value, whole=whole)):
+                prints[name] = both = _TwoPrints(prints[name])
+                both.earlier = earlier
         except EncodingError as error:
             advice = (
                 f". If it doesn't belong to the operation, declare ignore=({name!r},)" if can_ignore else ""
@@ -133,6 +145,11 @@ def fingerprints(
                 **(vars(error) | {"function": owner, "parameter": name}),
             ) from None
     return prints
+
+
+def as_earlier(prints: Mapping[str, str]) -> dict[str, str]:
+    """Return those of the fingerprints that version 0.2 computed otherwise, in its form."""
+    return {name: one.earlier for name, one in prints.items() if isinstance(one, _TwoPrints)}
 
 
 def differing(stored: Mapping[str, str], given: Mapping[str, str], defaults: Mapping[str, str]) -> list[str]:
@@ -212,7 +229,7 @@ class Seals:
         name = stored.get(SEALED_BY)
         if name is None:
             return dict(prints)
-        return self._sealed(name, prints, run_id)
+        return self._matching(stored, name, prints, run_id)
 
     def whole(
         self, stored: Mapping[str, str] | None, prints: Mapping[str, str], run_id: str
@@ -222,7 +239,23 @@ class Seals:
         Raises OtherSecretError if the secret that sealed ``stored`` is missing.
         """
         name = self._name if stored is None else stored.get(SEALED_BY, _RUN)
-        return self._sealed(name, prints, run_id, whole=True)
+        return self._matching(stored or {}, name, prints, run_id, whole=True)
+
+    def _matching(
+        self,
+        stored: Mapping[str, str],
+        name: str,
+        prints: Mapping[str, str],
+        run_id: str,
+        *,
+        whole: bool = False,
+    ) -> dict[str, str]:
+        sealed = self._sealed(name, prints, run_id, whole=whole)
+        if sealed != stored:
+            sealed.update(
+                self._sealed(name, as_earlier(prints), run_id, whole=whole).items() & stored.items()
+            )
+        return sealed
 
     def _sealed(
         self, name: str, prints: Mapping[str, str], run_id: str, *, whole: bool = False

@@ -231,9 +231,10 @@ class Enqueuer:
         """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
         spec, options = spec_of(task), options_of(with_key(task, args, kwargs))
         _check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
-        return self._task_command(
-            spec, bound(spec, args, dict(kwargs)), options, attempt, trace, carried.current()
-        )
+        arguments = bound(spec, args, dict(kwargs))
+        if self._runtime.around is None:
+            orm_rows.check_schema(f"task {spec.name}", arguments, self._runtime.is_first)
+        return self._task_command(spec, arguments, options, attempt, trace, carried.current())
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
         """Build the command that creates a scheduled run, with the tick's time as its run key."""
@@ -308,6 +309,8 @@ class Enqueuer:
         key: str | None,
         attempt: RunningAttempt | None,
     ) -> c.CreateRuns:
+        if self._runtime.around is None:
+            orm_rows.check_schema(f"the tasks of event {event!r}", payload, self._runtime.is_first)
         values, prints = carried.current(), {}
         stored = self._stored(values)
         if key is not None:
@@ -499,7 +502,8 @@ def _inherit(run: NewRun, attempt: RunningAttempt | None, values: bytes | None) 
         raise ConfigurationError(
             f"no run of {run.task} was made: run {attempt.run_id} is at the end of a chain of {MAX_DEPTH} runs, "
             "each created by the previous run; this depth limit stops endless recursion. A next round with "
-            "delay= or at= doesn't count"
+            "delay= or at= doesn't count",
+            limit="chain",
         )
     return run
 

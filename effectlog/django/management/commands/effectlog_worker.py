@@ -2,10 +2,11 @@
 
 from typing import Any
 
-from django.core.management import BaseCommand
+from django.core.management import BaseCommand, CommandError
 from django.db import connections
 
 from effectlog._base.user_warnings import warn
+from effectlog._core.decorators.registry import registered
 from effectlog.cli.embedded import add_worker_options, run_worker
 
 
@@ -17,6 +18,11 @@ class Command(BaseCommand):
         add_worker_options(parser, concurrency=min([20, *(max(size // 2, 1) for size in _pools().values())]))
 
     def handle(self, *_: Any, **options: Any) -> None:
+        if not options["modules"] and not registered():
+            raise CommandError(
+                "no app's tasks.py declares a task for effectlog. If your tasks are elsewhere, name their module, "
+                "as in 'manage.py effectlog_worker shop.services'. Django's @task needs effectlog's backend in TASKS"
+            )
         for alias, size in _pools().items():
             connections[alias].close()  # A check or an import may have taken a connection.
             if (given := str(options["concurrency"])).isdecimal() and int(given) > size:
