@@ -245,15 +245,20 @@ class Portal:
             if self._loop is None:
                 refuse_green_threads()
                 # Use an empty context, or the loop would keep the caller's, which may refer to an attempt.
-                self._loop = Context().run(asyncio.new_event_loop)
+                loop = Context().run(asyncio.new_event_loop)
                 self._closing, self._pending = threading.Event(), PendingFutures()
                 self._thread = threading.Thread(
                     target=_serve,
-                    args=(self._loop, self._closing, self._pending),
+                    args=(loop, self._closing, self._pending),
                     name="effectlog-sync",
                     daemon=True,
                 )
-                self._thread.start()
+                try:
+                    self._thread.start()
+                except RuntimeError as error:  # Python 3.12 starts no thread in an ``atexit`` handler.
+                    loop.close()
+                    raise StoreClosed(f"log.sync can't start its thread: {error}") from error
+                self._loop = loop
                 self._finalizer = weakref.finalize(self, _stop, self._loop, self._closing)
                 self._finalizer.atexit = False  # A daemon thread needs no cleanup at exit.
             return self._loop

@@ -78,6 +78,15 @@ class LocalWorker(Protocol):
         ...
 
 
+_at_exit: dict[Callable[[], None], None] = {}
+
+
+@atexit.register  # At import, so that it follows a program's handler that closes its log, or still uses it.
+def _close_engines() -> None:
+    while _at_exit:
+        _at_exit.popitem()[0]()
+
+
 class Engine:
     """Owns the store on a dedicated thread, which runs from ``start`` until ``close``."""
 
@@ -173,12 +182,12 @@ class Engine:
             ) from error
         self._thread = thread
         self._started = True
-        atexit.register(self._close_at_exit)
+        _at_exit[self._close_at_exit] = None
         return opened
 
     def close(self) -> None:
         """Commit the queued commands, close the store and end the thread. Safe to call twice."""
-        atexit.unregister(self._close_at_exit)
+        _at_exit.pop(self._close_at_exit, None)
         thread = self._thread
         if thread is None or self.inherited:
             return
@@ -194,7 +203,7 @@ class Engine:
 
     def forget(self) -> None:
         """Close the engine without waiting, because the log is unreachable. May be called from any thread."""
-        atexit.unregister(self._close_at_exit)
+        _at_exit.pop(self._close_at_exit, None)
         if self._thread is not None and not self.inherited:
             # Use a new thread: garbage collection may have interrupted code that holds the queue lock.
             threading.Thread(target=self._close_soon, name="effectlog-forgotten", daemon=True).start()
