@@ -45,7 +45,8 @@ def seconds(given: Any, what: str, *, positive: bool = False, more: str = "") ->
             return float(number)
     least = "greater than 0" if positive else "from 0 onwards"
     raise ConfigurationError(
-        f"{what}={given!r}): give seconds {least}, as a number or a timedelta, and at most a century{more}"
+        f"{what}={given!r}): give seconds {least}, as a number or a timedelta, and at most a century{more}",
+        limit="duration" if isinstance(number, int | float) and number > CENTURY else None,
     )
 
 

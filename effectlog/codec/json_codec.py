@@ -209,11 +209,12 @@ def _encoding_error(error: Exception, value: object, root: str) -> EncodingError
     refused = error if isinstance(error, RefusalError) else RefusalError(str(error), type_name(type(value)))
     if isinstance(error, RecursionError):
         refused.reason = "the call stack is too deep to encode it here"
+    too_deep = refused.reason == _TOO_DEEP or isinstance(error, RecursionError)
     return EncodingError(
         f"{root}{refused.path} of type {refused.type_name} can't be stored; {refused.reason}",
         path=refused.path,
         type_name=refused.type_name,
-        limit="depth" if refused.reason == _TOO_DEEP or isinstance(error, RecursionError) else None,
+        limit="depth" if too_deep else "size" if isinstance(error, OverflowError) else None,
     )
 
 

@@ -239,6 +239,8 @@ class Waits:
     """The error for a signal of the wrong type, kept until the body's next write."""
     slowed = False
     """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
+    failed_probes: tuple[BaseException, ...] = ()
+    """The errors of probes that were not applied. Failing on one uses up no attempt either."""
     side_by_side = False
     """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
     bound_calls = 0

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, ParamSpec, TypeVar, ove
 
 from msgspec.structs import replace
 
+from effectlog._base.inputs import stray_character
 from effectlog._base.printable import shown
 from effectlog._base.retry import Retry
 from effectlog._base.user_warnings import warn
@@ -292,6 +293,8 @@ def _check_order(task: str, priority: int, queue: str | None) -> None:
         )
     if queue is not None:
         check_name(f"task {task}: a queue", queue)
+        if stray := stray_character(queue):
+            warn(f"task {task}: its queue {queue!r} {stray}, which --queue would have to repeat; remove it")
 
 
 def _check_keys(task: str, concurrency_key: object, per_key: int | None, fair_key: object) -> None:
@@ -758,6 +761,7 @@ def encoded(task: TaskSpec, arguments: Mapping[str, Any], codec: Codec, most: in
                     "(an id, a URL) and build the object inside the task",
                     path=f"{name}{getattr(error, 'path', '')}",
                     type_name=type(value).__qualname__,
+                    limit=getattr(error, "limit", None),
                 ) from error
         raise
 

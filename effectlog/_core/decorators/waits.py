@@ -93,7 +93,8 @@ def _checked_key(name: str, key: Any) -> str:
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
         raise ConfigurationError(
             f"{what[:80]}: its key must be a string of 1 to {MAX_KEY_LENGTH} characters that is unique "
-            "among the waits and facts of its run"
+            "among the waits and facts of its run",
+            limit="wait key",
         )
     return what
 

@@ -26,7 +26,7 @@ from effectlog._core.effects.error_fields import CAUSE, stored_fields
 from effectlog._core.effects.sent_keys import has_unbound_write
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog._core.features.limits.outages import note_response
-from effectlog._core.features.limits.slots import note_slow_down
+from effectlog._core.features.limits.slots import is_honoured, note_slow_down
 from effectlog._core.keys import shown
 from effectlog.codec import convert
 from effectlog.errors import DecodingError, EffectHeld, EffectLogControl
@@ -55,8 +55,7 @@ async def after_error(
 ) -> tuple[bool, Any]:
     """Record the error. Return (True, value) on success, (False, None) to recheck the journal, or raise."""
     final = _is_final(state.spec, error)
-    if request is not None:
-        note_response(state, request, None if final else error)
+    probed = request is not None and note_response(state, request, None if final else error)
     if request is not None and request.refused is not None and isinstance(error, _AFTER_REFUSAL):
         # An earlier request may have been applied, and a client refused the next. A retry would end alike.
         state.finish(c.RequestOutcome.UNKNOWN, request.refused, hold=True)
@@ -95,10 +94,12 @@ async def after_error(
     if (declared or refusal) and not after_write:
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
+        if probed and is_honoured(state):
+            state.attempt.waits.failed_probes += (error,)
     else:
         hold = _may_have_lost_its_key(state, error, request)
         state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error, after_write=after_write), hold=hold)
-    slowed = note_slow_down(state, error)
+    slowed = note_slow_down(state, error) or any(error is one for one in state.attempt.waits.failed_probes)
     if state.attempt.is_left_behind(state.call.key):
         raise error
     await _before_next_try(state, error, slowed=slowed)
@@ -257,7 +258,7 @@ def _may_have_lost_its_key(state: CallState, error: BaseException, request: Requ
 async def _before_next_try(state: CallState, error: BaseException, *, slowed: bool) -> None:
     """Sleep until the effect's next retry, or raise the error if the effect is not retried.
 
-    If the destination ``slowed`` all callers, the retry isn't counted and the rate limit sets the delay.
+    If the destination ``slowed`` or paused all callers, the retry isn't counted, and its limit sets the wait.
     """
     retry = state.spec.retry
     if retry is None or not isinstance(error, Exception) or isinstance(error, EffectLogControl):

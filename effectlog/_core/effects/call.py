@@ -347,8 +347,7 @@ class Call(CallState):
             raise EncodingError(
                 f"effect {self.call.key!r} of run {self.attempt.run_id} was not sent, because the arguments "
                 f"for its undo {undo.name} can't be stored: {error}",
-                path=error.path,
-                type_name=error.type_name,
+                **vars(error),
             ) from error
         return c.Undoable(undo.name, len(self.attempt.journal), data)
 

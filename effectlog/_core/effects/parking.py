@@ -37,7 +37,8 @@ def refuse_beside(attempt: Attempt, what: str, length: float | None) -> None:
         raise ConfigurationError(
             f"{what} in task {attempt.task.name} would wait beside the body (in a gather, a task group, "
             "wait_for or a thread), so the run would keep occupying the worker. Wait in the body itself: "
-            "early signals are kept, so waiting in sequence is just as fast"
+            "early signals are kept, so waiting in sequence is just as fast",
+            limit="wait",
         )
 
 

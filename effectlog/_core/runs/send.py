@@ -23,7 +23,9 @@ def signal_command(
     if not isinstance(run_id, str):
         raise ConfigurationError(f"a run's id is a text, not {run_id!r}")
     if not isinstance(key, str) or not key or len(key) > MAX_KEY_LENGTH or not is_storable(key):
-        raise ConfigurationError(f"send needs the signal's key, a text of 1 to {MAX_KEY_LENGTH} characters")
+        raise ConfigurationError(
+            f"send needs the signal's key, a text of 1 to {MAX_KEY_LENGTH} characters", limit="wait key"
+        )
     if not is_name(by):
         raise ConfigurationError("send needs by=: the sender's name is stored with the value")
     if evidence is not None and (not isinstance(evidence, str) or not is_storable(evidence)):

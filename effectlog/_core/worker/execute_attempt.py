@@ -23,7 +23,6 @@ from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import call, sent_keys
 from effectlog._core.effects.fail_over import load_refusals
-from effectlog._core.effects.journal import released
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
 from effectlog._core.features.undo.task import is_undo_task, limit_names
@@ -35,6 +34,7 @@ from effectlog._core.worker.outcome import (
     damaged,
     end_of,
     failed_after_all,
+    for_another_worker,
     has_crashed_too_often,
     is_control,
     report_caught_doubts,
@@ -147,10 +147,10 @@ class AttemptExecutor:
             return broken(attempt, error)
         except (DecodingError, TypeError) as error:
             if getattr(error, "unknown_tag", False):
-                return _for_another_worker(attempt, f"{error}, so only another process can execute the run")
+                return for_another_worker(attempt, f"{error}, so only another process can execute the run")
             return unreadable_arguments(attempt, error)
         if missing := carried.undeclared(values):
-            return _for_another_worker(
+            return for_another_worker(
                 attempt,
                 f"the run carries the context variable {missing[0]!r}, which this process doesn't declare; "
                 "have the worker import the module that calls effectlog.carry(...) for it",
@@ -400,10 +400,6 @@ def _arguments(attempt: Attempt) -> tuple[tuple[Any, ...], dict[str, Any]]:
 
 def _carried(attempt: Attempt) -> Carried:
     return {} if attempt.run.carried is None else attempt.runtime.codec.decode(attempt.run.carried, Any)
-
-
-def _for_another_worker(attempt: Attempt, reason: str) -> c.EndAttempt | None:
-    return end_of(attempt, BodyResult(error=released(attempt, reason), disturbed=True))
 
 
 def _set_done(future: asyncio.Future[None]) -> None:

@@ -9,6 +9,7 @@ import contextlib
 import gc
 import inspect
 import logging
+import math
 import time
 import traceback
 from dataclasses import replace
@@ -39,6 +40,8 @@ from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
+from effectlog._core.effects.journal import released
+from effectlog._core.effects.waits import store_now
 from effectlog._core.engine.stand_back import StandBack
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.keys import new_run_id
@@ -48,6 +51,7 @@ from effectlog.errors import (
     ConfigurationError,
     DecodingError,
     EffectLogControl,
+    EffectLogError,
     EncodingError,
     StoreError,
     StoreTrouble,
@@ -80,6 +84,9 @@ _MOST_NAMED = 5
 """The maximum number of effects named in one warning."""
 GIVE_BACK_DELAY = 5.0
 """Seconds until a run that this process couldn't continue becomes due again."""
+LONGEST_DEPLOY = 3600.0
+"""Seconds for which a run whose arguments don't fit waits for a worker of another release."""
+_DEPLOY = "the run waits up to an hour for a worker of another release"
 LOSSES_OF_THE_STORE = 3
 """How many consecutive attempts may lose an effect's database connection before it counts as a task error."""
 
@@ -210,6 +217,8 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
         info = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
     give_up = _gives_up(attempt, error)
+    if not give_up and _only_probed(attempt, error):  # The next attempt waits for the pause to end.
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error))
     end = _after_error(
         attempt, describe(error), AttemptOutcome.ERROR, give_up=give_up, not_within=retry_delay_of(error)
     )
@@ -221,7 +230,14 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
 
 def _gives_up(attempt: Attempt, error: BaseException) -> bool:
     pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
-    return any(isinstance(leaf, pointless) or _is_unfit_argument(leaf) for leaf in (error, *_leaves(error)))
+    return any(isinstance(leaf, pointless) or _would_recur(leaf) for leaf in (error, *_leaves(error)))
+
+
+def _only_probed(attempt: Attempt, error: BaseException) -> bool:
+    """Whether the error comes from a probe that was not applied, and no caller or person needs it."""
+    if not attempt.waits.failed_probes or attempt.task.by_caller or _waits_for_a_person(attempt):
+        return False
+    return any(cause is probe for cause in with_causes(error) for probe in attempt.waits.failed_probes)
 
 
 def _waits_for_a_person(attempt: Attempt) -> bool:
@@ -242,9 +258,10 @@ def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt
     return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=info, delay=GIVE_BACK_DELAY)
 
 
-def _is_unfit_argument(error: BaseException) -> bool:
-    """Whether an argument can't be fingerprinted, so that another attempt would fail the same way."""
-    return isinstance(error, EncodingError) and hasattr(error, "parameter")
+def _would_recur(error: BaseException) -> bool:
+    """Whether the task exceeds one of effectlog's limits, or an argument can't be fingerprinted."""
+    over_limit = isinstance(error, EffectLogError) and vars(error).get("limit") is not None
+    return over_limit or (isinstance(error, EncodingError) and hasattr(error, "parameter"))
 
 
 def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
@@ -323,9 +340,18 @@ def _end(attempt: Attempt, outcome: AttemptOutcome, state: RunState, **more: Any
     return c.EndAttempt(attempt.fence, outcome, state, **more)
 
 
-def unreadable_arguments(attempt: Attempt, error: DecodingError | TypeError) -> c.EndAttempt:
-    """Make the run a dead letter because this process can't use its stored arguments."""
-    return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+def unreadable_arguments(attempt: Attempt, error: DecodingError | TypeError) -> c.EndAttempt | None:
+    """Release a run whose arguments may fit a worker of another release. After an hour, fail it."""
+    earlier = [one for one in attempt.run.attempts if one.number < attempt.fence.attempt]
+    releases = earlier[len(earlier) - attempt.run.ended_in_a_row(UNREADABLE_HERE) :]
+    since = next((one.started_at for one in releases if one.error and _DEPLOY in one.error.message), math.inf)
+    if getattr(error, "damaged", False) or store_now(attempt) - since >= LONGEST_DEPLOY:
+        return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
+    return for_another_worker(attempt, f"{_DEPLOY}, because {error}")
+
+
+def for_another_worker(attempt: Attempt, reason: str) -> c.EndAttempt | None:
+    return end_of(attempt, BodyResult(error=released(attempt, reason), disturbed=True))
 
 
 def damaged(attempt: Attempt, damage: str) -> c.EndAttempt:

@@ -252,8 +252,10 @@ async def _read_pending(
     log: RunService, row: dict[str, Any], slots: SlotUsage, now: float, *, known: bool
 ) -> PendingFacts:
     waits = slots.awaited() if slots.queue or (known and row["due_at"] <= now) else ""
-    if not waits and known and slots.running:
-        newest = await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
+    newest = [] if waits else await log.find(RunFilter(RunState.PENDING, row["task"], limit=1))
+    if newest and (error := newest[0].row.error) and error.type == UNREADABLE_HERE:
+        waits = f"given back: {error.message}"
+    elif not waits and known and slots.running:
         waits = slots.awaited(key_busy=any(map(slots.key_is_full, newest)))
     facts = PendingFacts(row["task"], row["count"], utc(row["due_at"]), known, slots.running > 0, waits)
     return replace(facts, behind=slots.behind, workers_full=known and not slots.free)

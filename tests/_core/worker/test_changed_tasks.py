@@ -4,12 +4,16 @@ one."""
 from __future__ import annotations
 
 import asyncio
+import enum
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
+from effectlog._tools.doctor.examination import examine
+from effectlog._tools.doctor.run_notes import notes_about
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 
@@ -98,20 +102,71 @@ async def test_a_default_is_that_of_the_code_that_executes(log: EffectLog, deplo
         assert await run.result(10) == "a=1 b=6"
 
 
+@pytest.fixture
+async def timed_log(tmp_path: Path, movable_clock: Any) -> Any:
+    async with EffectLog(SqliteStore(tmp_path / "timed.db", clock=movable_clock), lease=1e6) as log:
+        yield log
+
+
+async def released(run: Run[Any], times: int) -> None:
+    async with asyncio.timeout(30):
+        while [one.outcome for one in (await run.record()).attempts] != ["released"] * times:
+            await asyncio.sleep(0.01)
+
+
+class Speed(enum.Enum):
+    SLOW, EXPRESS = 1, 2
+
+
+async def _at_speed(a: int, speed: Speed) -> str:
+    return speed.name
+
+
+@pytest.mark.parametrize("new", ["parameter", "default", "member"])
+async def test_an_old_worker_leaves_a_run_of_the_next_release_to_a_new_one(
+    timed_log: EffectLog, movable_clock: Any, deploy: Any, monkeypatch: pytest.MonkeyPatch, new: str
+) -> None:
+    old, changed, args, result = {
+        "parameter": (_one, _with_default, (1, 7), "a=1 b=7"),
+        "default": (_without_default, _with_default, (1,), "a=1 b=5"),
+        "member": (_at_speed, _at_speed, (1, Speed.EXPRESS), "EXPRESS"),
+    }[new]
+    service, once = timed_log.run_service, Retry(max_attempts=1)
+    run = await timed_log.enqueue(deploy(changed, retry=once), *args)
+    with monkeypatch.context() as earlier:
+        earlier.setitem(globals(), "Speed", enum.Enum("Speed", ["SLOW"], module=__name__))
+        earlier.setitem(_at_speed.__annotations__, "speed", "Any")
+        async with timed_log.worker(tasks=[deploy(old, retry=once)]):
+            await released(run, 1)
+    summary = await service.summary(run.id)
+    in_runs = (await notes_about(service, [summary])).about(summary)
+    (in_doctor,) = (await examine(service, timedelta(days=1))).pending
+    assert "waits up to an hour for a worker of another release" in in_runs
+    assert in_doctor.waits == in_runs
+    movable_clock.advance(6)
+    async with timed_log.worker(tasks=[deploy(changed, retry=once)]):
+        assert await run.result(10) == result
+
+
 @pytest.mark.parametrize(
     ("changed", "parameter"), [(_without_default, "'b'"), (_renamed, "'a'"), (_removed, "'a'")]
 )
-async def test_a_signature_that_no_longer_fits_fails_the_run_once_and_a_fix_lets_it_go_on(
-    log: EffectLog, deploy: Any, changed: Any, parameter: str
+async def test_a_signature_that_no_longer_fits_fails_the_run_after_an_hour_and_a_fix_lets_it_go_on(
+    timed_log: EffectLog, movable_clock: Any, deploy: Any, changed: Any, parameter: str
 ) -> None:
+    log = timed_log
     run: Run[str] = await log.enqueue(deploy(_one, retry=Retry(max_attempts=3, delay=0.0)), 1)
     deploy(changed, retry=Retry(max_attempts=3, delay=0.0))
     fine = deploy(_one, "fine")
+    movable_clock.advance(86_400)  # The hour begins with the first release.
     async with log.worker():
+        for releases, seconds in enumerate([3000, 590, 301], 1):
+            await released(run, releases)
+            movable_clock.advance(seconds)
         with pytest.raises(RunFailed, match=parameter) as caught:
             await run.result(10)
         assert "retry" in str(caught.value)
-        assert len((await run.record()).attempts) == 1
+        assert [one.outcome for one in (await run.record()).attempts] == ["released"] * 3 + ["error"]
         assert await (await log.enqueue(fine, 2)).result(10) == "a=2"
         deploy(_one)
         await run.retry()

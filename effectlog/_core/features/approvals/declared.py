@@ -166,7 +166,8 @@ class QuestionText(Template):
         if (length := sum(map(len, text))) > MAX_TEXT_LENGTH:
             raise self._error(
                 f"its approval text would have {length} characters, but a person can't check more "
-                f"than {MAX_TEXT_LENGTH}; use fields that identify the values, such as {{order.id}}"
+                f"than {MAX_TEXT_LENGTH}; use fields that identify the values, such as {{order.id}}",
+                limit="approval",
             )
         return Asked(
             text, tuple(name for name in self._names if name not in whole or rows_in(arguments[name]))

@@ -76,14 +76,14 @@ def note_request(state: CallState) -> None:
             count.in_flight.add(state)
 
 
-def note_response(state: CallState, request: Request, error: BaseException | None = None) -> None:
-    """Count the end of a request or a look-up, and begin or end the destination's pause.
+def note_response(state: CallState, request: Request, error: BaseException | None = None) -> bool:
+    """Count the end of a request or a look-up, and begin or end the pause. Return True for a failed probe.
 
     ``error`` is None after a result or a ``final=`` error. Both are answers.
     """
     attempt, contract = state.attempt, state.spec.destination
     if contract is None:
-        return
+        return False
     down, count = error is not None and _shows_outage(state, request, error), _count(state, contract)
     with count.lock:  # The store gets the pause before any request that was held back.
         count.in_flight.discard(state)
@@ -99,6 +99,7 @@ def note_response(state: CallState, request: Request, error: BaseException | Non
             if len(count.failed) >= contract.pause_after:
                 count.paused = True
                 _report(state, contract.limit_name, down=True)
+    return bool(down and state.probes)
 
 
 def _shows_outage(state: CallState, request: Request, error: BaseException) -> bool | None:

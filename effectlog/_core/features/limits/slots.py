@@ -36,7 +36,7 @@ _CHECK_STOP, _CHECK_OTHERS = 3.0, 0.1
 _FAIR_STAY = 3.0
 """Seconds beyond one request's turn. A longer stay would hold up urgent tasks and shutdowns."""
 HONOURED_FOR = 86_400.0
-"""Slow-down responses use up no attempts for this many seconds after an effect's first request."""
+"""Slow-downs and failed probes use up no attempts for this many seconds after an effect's first request."""
 
 
 def limit_of(state: CallState, contract: Destination) -> c.Limit:
@@ -160,7 +160,7 @@ def is_stale(state: CallState, reserved_at: float) -> bool:
 
 def note_slow_down(state: CallState, error: BaseException) -> bool:
     """Apply a destination's slow-down request to all callers. Return True if the error costs no attempt."""
-    attempt, contract, effect = state.attempt, state.spec.destination, state.effect
+    attempt, contract = state.attempt, state.spec.destination
     pause = slow_down_delay_of(error)
     if not pause or contract is None:
         return False
@@ -176,7 +176,12 @@ def note_slow_down(state: CallState, error: BaseException) -> bool:
     attempt.engine.post(
         c.SlowDownAll(contract.limit_name, pause), until=attempt.lease_until, resolve=lambda *_: None
     )
-    if effect is not None and store_now(attempt) - effect.started_at > HONOURED_FOR:
+    if not is_honoured(state):
         return False
     attempt.waits.slowed = True
     return True
+
+
+def is_honoured(state: CallState) -> bool:
+    """Whether the effect is recent enough for a slow-down or a failed probe to cost no attempt."""
+    return state.effect is None or store_now(state.attempt) - state.effect.started_at <= HONOURED_FOR

@@ -22,8 +22,10 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog._core.features.limits import outages, slots
 from effectlog._core.features.limits.upkeep import tidy_limits
+from effectlog.store import commands as c
 from effectlog.store.sqlite import SqliteStore
 
 if TYPE_CHECKING:
@@ -345,3 +347,80 @@ async def test_a_store_without_pauses_refuses_them_by_name() -> None:
             await log.run(payout, 0)
         await tidy_limits(log.run_service.engine)
         assert (sent, await log.list_limits(unused=True)) == ([], [])
+
+
+@effect(key="{who}", destination=BANK, not_applied=ConnectionRefusedError, retry=Retry(max_attempts=1))
+async def pay_with_retry(who: int) -> None:
+    await request(who)
+
+
+@durable_task(retry=ONCE)
+async def payout_with_retry(who: int) -> None:
+    await pay_with_retry(who)
+
+
+@durable_task(retry=ONCE)
+async def wraps_the_error(who: int) -> None:
+    try:
+        await pay(who)
+    except OSError as error:
+        raise RuntimeError("no payout") from error
+
+
+async def probe(log: EffectLog, clock: MovableClock, seconds: float = 0.0) -> None:
+    """Move the clock until the next request has gone out, and the run has parked again or ended."""
+    await until_parked(log)
+    before = len(sent)
+    clock.advance(seconds or (await bank(log)).paused_until.timestamp() - clock.wall() + 1)
+    await until(lambda: len(sent) > before)
+
+
+async def until_parked(log: EffectLog) -> None:
+    await states_become(log, failed=3, waiting=1)
+
+
+@pytest.mark.parametrize("task", [payout, payout_with_retry, wraps_the_error])
+async def test_a_probe_that_was_not_applied_uses_no_attempt(
+    log: EffectLog, movable_clock: MovableClock, task: Any
+) -> None:
+    errors["all"] = ConnectionRefusedError()
+    *_, last = await log.enqueue_many(task, [(who,) for who in range(4)])
+    async with log.worker(tasks=[task], concurrency=1):
+        for _ in range(3):
+            parks = len((await reached(last, "waiting")).attempts)
+            await probe(log, movable_clock)
+            while len((await reached(last, "waiting", "failed")).attempts) == parks:
+                await asyncio.sleep(0.01)
+        errors.clear()
+        await probe(log, movable_clock)
+        await last.result(10)
+    assert sent == [0, 1, 2, 3, 3, 3, 3]
+
+
+async def test_probes_are_free_for_as_long_as_slow_downs(
+    log: EffectLog, movable_clock: MovableClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(slots, "HONOURED_FOR", 60.0)
+    errors["all"] = ConnectionRefusedError()
+    *_, last = await log.enqueue_many(payout, [(who,) for who in range(4)])
+    async with log.worker(tasks=[payout], concurrency=1):
+        for _ in range(2):
+            await probe(log, movable_clock, 61)
+        await reached(last, "failed")
+    assert sent == [0, 1, 2, 3, 3]
+
+
+async def test_a_run_that_version_0_1_parks_just_after_a_resume_goes_on(
+    log: EffectLog, movable_clock: MovableClock
+) -> None:
+    engine = log.run_service.engine
+    run = await log.enqueue(payout, 1)
+    (claimed,) = await engine.commit(c.Claim("old", "old", 60.0, (c.TaskLimit(payout.spec.names),), 1))
+    await log.pause_destination(BANK, by="ann")
+    await log.resume_destination(BANK)
+    wait = c.Wait(MarkKind.RATE, BANK.limit_name, delay=3599.0, lane=2)  # It doesn't know ``stopped``.
+    fence = c.Fence(run.id, claimed.runs[0].row.attempt)
+    await engine.commit(c.EndAttempt(fence, AttemptOutcome.WAITED, RunState.WAITING, wait=wait))
+    movable_clock.advance(5)
+    async with log.worker(tasks=[payout]):
+        await states_become(log, movable_clock, succeeded=1)
