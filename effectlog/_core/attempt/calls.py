@@ -18,7 +18,7 @@ from effectlog._base.model import MarkKind
 from effectlog.store import commands as c
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Sequence
 
     from effectlog._base.model import ErrorInfo
     from effectlog._core.attempt.receipt import Receipt
@@ -81,10 +81,13 @@ def retrieve_exception(task: asyncio.Task[Any]) -> None:
         task.exception()
 
 
-async def contained(function: Coroutine[Any, Any, Any], what: str) -> Any:
-    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop."""
+async def contained(function: Callable[[], Awaitable[Any]], what: str) -> Any:
+    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop.
+
+    It takes a function, because a task that is cancelled before its first step would never await a coroutine.
+    """
     try:
-        return await function
+        return await function()
     except SystemExit as error:
         raise RuntimeError(f"the {what} called sys.exit({error.code!r})") from error
 
@@ -311,7 +314,7 @@ class Waits:
 
     # --- other work ----------------------------------------------------------------------------
 
-    async def run_body(self, body: Coroutine[Any, Any, Any]) -> Any:
+    async def run_body(self, body: Callable[[], Awaitable[Any]]) -> Any:
         """Run an async body, and record the current asyncio task as the body's task.
 
         The task records itself because an eager task starts running before ``create_task`` returns.

@@ -19,7 +19,7 @@ from effectlog._core.context import Request, place
 from effectlog.errors import EffectLogControl
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Iterator
+    from collections.abc import Awaitable, Callable, Coroutine, Iterator
     from concurrent.futures import Future
     from contextlib import AbstractContextManager
 
@@ -198,13 +198,13 @@ class CallerLeft(BaseException):
         self.cancelled = cancelled
 
 
-async def result_of(attempt: Attempt, key: str, function: Coroutine[Any, Any, Any]) -> Any:
+async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any]]) -> Any:
     """Run the effect's function in a task that the attempt owns. Raise CallerLeft on cancellation.
 
     A cancelled caller waits until the request returns or times out, because unwinding would close the client
     that the request uses. A caller that was cancelled by a timeout does not wait.
     """
-    loop, function = asyncio.get_running_loop(), contained(function, "effect")
+    loop, function = asyncio.get_running_loop(), contained(call, "effect")
     on_own_loop = isinstance(attempt.waits.body, int)
     request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
     attempt.own_request(key, request)

@@ -245,7 +245,7 @@ class Invoke(UserCode):
     def wait(self) -> Awaitable[Any]:
         if self.attempt.waits.in_body:
             return self.call()
-        return result_of(self.attempt, self.request.key, self.call())
+        return result_of(self.attempt, self.request.key, self.call)
 
     async def call(self) -> Any:
         """Call the function in the running task, which can be cancelled."""

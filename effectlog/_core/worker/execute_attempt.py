@@ -194,9 +194,9 @@ class AttemptExecutor:
         context.run(here.place.set, attempt)
         body = partial(attempt.task.function, *args, **kwargs)
         if is_undo_task(attempt.task):  # It enters ``around=`` for each undo, on that undo's thread.
-            self.body = self._loop.create_task(attempt.waits.run_body(body()), context=context)
+            self.body = self._loop.create_task(attempt.waits.run_body(body), context=context)
         elif attempt.task.is_async:
-            surrounded = around.call_async(attempt, body, (args, kwargs, values))
+            surrounded = partial(around.call_async, attempt, body, (args, kwargs, values))
             self.body = self._loop.create_task(attempt.waits.run_body(surrounded), context=context)
         else:
             self.body = self._start_thread(

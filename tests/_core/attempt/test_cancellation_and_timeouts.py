@@ -2,6 +2,7 @@
 misled."""
 
 import asyncio
+import gc
 import threading
 import time
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Any
 import pytest
 from support.executing import executed, outcomes, states
 
-from effectlog import EffectLog, EffectLogWarning, Retry, current_attempt, durable_task, effect
+from effectlog import EffectLog, EffectLogWarning, Retry, RunFailed, current_attempt, durable_task, effect
 
 calls: list[str] = []
 entered = threading.Event()
@@ -377,3 +378,66 @@ async def test_an_effect_that_exits_beside_another_ends_no_worker(log: EffectLog
     error = (await executed(log, exits_beside)).error
     assert error is not None
     assert error.message == "the effect called sys.exit(3)"
+
+
+def cancel_before_its_first_step(function: str) -> list[str]:
+    """Cancel the next asyncio task that runs this function, as a lost lease or the end of a loop may."""
+    left = [function]
+
+    def create(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        task = asyncio.Task(coroutine, loop=loop, **options)
+        if coroutine.__name__ in left:
+            left.clear()
+            task.cancel()
+        return task
+
+    asyncio.get_running_loop().set_task_factory(create)
+    return left
+
+
+@effect(key="unbook")
+async def unbook() -> None:
+    calls.append("unbook")
+
+
+@effect(key="book", in_doubt="resend", undo=unbook)
+async def book() -> None:
+    calls.append("book")
+
+
+@durable_task(retry=Retry(max_attempts=2, delay=0))
+async def books_beside_the_body() -> None:
+    await asyncio.gather(book())
+
+
+@pytest.mark.parametrize("function", ["run_body", "contained"], ids=["body", "request"])
+async def test_what_is_cancelled_before_it_begins_is_not_warned_of(
+    log: EffectLog, recwarn: pytest.WarningsRecorder, function: str
+) -> None:
+    left = cancel_before_its_first_step(function)
+    await log.run(books_beside_the_body)
+    gc.collect()
+    assert not left
+    assert calls == ["book"]
+    assert [str(one.message) for one in recwarn] == []
+
+
+@durable_task(retry=Retry(max_attempts=1, delay=0))
+async def books_and_fails() -> None:
+    await book()
+    raise LookupError
+
+
+async def test_an_undo_that_is_cancelled_before_it_begins_is_not_warned_of(
+    log: EffectLog, recwarn: pytest.WarningsRecorder
+) -> None:
+    run = await log.enqueue(books_and_fails)
+    async with log.worker(tasks=[books_and_fails]):
+        with pytest.raises(RunFailed):
+            await run.result(10)
+        left = cancel_before_its_first_step("run_body")
+        await (await run.undo(by="ann")).result(10)
+    gc.collect()
+    assert not left
+    assert calls == ["book", "unbook"]
+    assert [str(one.message) for one in recwarn] == []
