@@ -226,6 +226,8 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
         if not attempt.interrupted:
             attempt.leave_behind(key)
             raise CallerLeft(request, cancelled) from None
+        if (caller := asyncio.current_task()) is not None:
+            caller.add_done_callback(retrieve_exception)  # Whoever cancelled it expects no other error.
     return await request
 
 

@@ -441,3 +441,30 @@ async def test_an_undo_that_is_cancelled_before_it_begins_is_not_warned_of(
     assert not left
     assert calls == ["book", "unbook"]
     assert [str(one.message) for one in recwarn] == []
+
+
+async def test_an_error_that_replaces_an_interruption_is_not_logged_by_asyncio(
+    log: EffectLog, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Up to Python 3.11, a cancelled ``wait_for`` drops what its task raises."""
+    sent = asyncio.Event()
+
+    @effect(key="resets")
+    async def resets() -> None:
+        try:
+            sent.set()
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            raise ConnectionResetError from None
+
+    @durable_task
+    async def waits_with_a_limit() -> None:
+        await asyncio.wait_for(resets(), 60)
+
+    run = await log.enqueue(waits_with_a_limit)
+    async with log.worker(tasks=[waits_with_a_limit]) as worker:
+        await sent.wait()
+        assert await worker.release()
+    gc.collect()
+    assert outcomes(await run.record()) == ["released"]
+    assert "never retrieved" not in caplog.text
