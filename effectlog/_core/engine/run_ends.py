@@ -241,6 +241,9 @@ class EndWatch:
             if timer is None:
                 self._signal()
             return await future
+        except StoreError:
+            future.cancel()  # If the signal was refused, the closing engine may have failed the future too.
+            raise
         finally:
             self.waiters.discard(waiter)
             if timer is not None:

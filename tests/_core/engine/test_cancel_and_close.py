@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import random
 import sqlite3
 import threading
@@ -46,6 +47,24 @@ async def test_a_call_that_is_cancelled_before_it_begins_is_not_warned_of(tmp_pa
             await call
         go_on.set()
         await log.list_runs()
+
+
+async def test_a_wait_that_begins_as_the_log_closes_is_not_logged_by_asyncio(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with EffectLog(tmp_path / "runs.db", check_store=False) as log:
+        run = await log.enqueue(note, "x")
+        signal = log._engine._ends._signal
+
+        def close_first() -> None:  # The waiter is registered, but doesn't await its future yet.
+            log._engine.close()
+            signal()
+
+        monkeypatch.setattr(log._engine._ends, "_signal", close_first)
+        with pytest.raises(StoreClosed):
+            await run.result()
+    gc.collect()
+    assert "never retrieved" not in caplog.text
 
 
 async def test_cancelled_calls_never_keep_others_from_writing(tmp_path: Path) -> None:
