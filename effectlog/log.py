@@ -1092,7 +1092,11 @@ class PreparedCall:
 
     def __call__(self) -> Run[Any]:
         """Store the run; durable on return."""
-        return self.log.sync._call(signals_last(self._enqueue()), "log.enqueue(...)")  # noqa: SLF001 - ours
+
+        async def store() -> Run[Any]:  # One coroutine, because a refused call closes only the outermost.
+            return await signals_last(self._enqueue())
+
+        return self.log.sync._call(store(), "log.enqueue(...)")  # noqa: SLF001 - ours
 
     def within(self, transaction: Any) -> None:
         """Store the run in a sync driver's open transaction."""

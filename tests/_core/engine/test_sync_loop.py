@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from typing import TYPE_CHECKING
 
 import pytest
 
-from effectlog import EffectLog, Retry, RunFailed, durable_task
+from effectlog import ConfigurationError, EffectLog, Retry, RunFailed, durable_task
+from effectlog.log import PreparedCall
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -58,3 +60,13 @@ def test_a_script_is_told_as_well(tmp_path: Path) -> None:
         with pytest.raises(RunFailed, match="KeyboardInterrupt"):
             log.sync.run(interrupts)
         assert log.sync.run(innocent) == "done"
+
+
+async def test_a_prepared_call_that_the_loop_refuses_is_not_warned_of(
+    tmp_path: Path, recwarn: pytest.WarningsRecorder
+) -> None:
+    async with EffectLog(tmp_path / "log.db") as log:
+        with pytest.raises(ConfigurationError, match="used from a coroutine"):
+            PreparedCall(log, innocent, (), {}, lambda _: None)()
+    gc.collect()
+    assert [str(one.message) for one in recwarn] == []
