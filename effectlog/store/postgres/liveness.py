@@ -288,6 +288,7 @@ class PostgresLiveness:
                         f"the owner {owner} can't be recorded: {error}",
                         transient=sqlstate(error) == LOCK_TIMEOUT,
                     ) from error
+            await asyncio.sleep(0)  # A closed connection fails at once, before the session can hear of it.
         self._held.discard(owner)
         raise StoreError(
             f"no PostgreSQL session could be kept open for {_WAIT_UP:g} s to show that {owner} is alive; the "

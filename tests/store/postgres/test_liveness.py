@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import signal
 import sys
 import time
 from datetime import timedelta
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -200,6 +201,24 @@ async def test_a_dropped_session_is_opened_again_and_no_effect_starts_before(
     await until(lambda: session.opened >= 3)
     assert await session.wait_up(5)
     assert await other.liveness.dead(OWNER) == frozenset()
+
+
+async def test_an_owner_that_starts_as_the_session_breaks_waits_for_the_next(
+    open_store: OpenStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = await open_store()
+    await store.liveness.hold("first")
+    session: Any = store._session
+    run, tries = session.run, itertools.count()
+
+    def counted(*args: Any) -> Any:
+        assert next(tries) < 1000, "it keeps the loop to itself"
+        return run(*args)
+
+    monkeypatch.setattr(session, "run", counted)
+    session._connection.terminate()  # The session hears of it only in the loop's next turn.
+    await store.liveness.hold("owner")
+    assert session.opened == 2
 
 
 async def test_an_owner_that_came_back_is_not_taken_over(open_store: OpenStore) -> None:
