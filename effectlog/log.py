@@ -410,7 +410,7 @@ class EffectLog:
             await orm_rows.off_loop(self._enqueuer.check_saved, (task, args, kwargs))
             return await call.make(is_async=True)
 
-        if orm_rows.rows_in((args, kwargs)):
+        if orm_rows.need_check((args, kwargs)):
             if is_async:
                 return checked()
             self._enqueuer.check_saved((task, args, kwargs))
@@ -888,9 +888,7 @@ class SyncLog:
             self._call(self._async.close(), "log.close()")
         except StoreClosed:  # The background loop's thread has ended, but the engine's is still running.
             self._portal.close()
-            with contextlib.suppress(
-                StoreClosed
-            ):  # Without any thread, the engine's own exit handler closes it.
+            with contextlib.suppress(StoreClosed):  # At exit, the engine's own handler follows.
                 self._call(self._async.close(), "log.close()")
         finally:
             self._portal.close()

@@ -105,7 +105,8 @@ def purge(cli: Invocation, older_than: str, state: str | None, keep_keys: float 
         if not cli.as_json:
             echo(f"purging runs that ended more than {in_words(age)} ago", err=True)
         counter = show_count if sys.stderr.isatty() else None
-        return await log.run_service.purge(age, states, counter, keep_keys, partial(echo, err=True))
+        say = partial(echo, err=True)
+        return await log.run_service.purge(age, states, counter, keep_keys, say, say)
 
     count = cli.write(remove)
     cli.report({"purged": count}, f"{counted(count, 'run')} purged")

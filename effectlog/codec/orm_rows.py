@@ -35,6 +35,7 @@ _HOOKS = ("refresh_from_db", "save", "delete", "__getstate__")
 _BATCH = 200
 _MOST_ENCODED = 1_000_000
 """Ends the search if an ``encode=`` returns new instances of its own class for ever."""
+_TENANTS = "django_tenants.postgresql_backend.base"
 _READS_ASKED = 200
 """How often a router is asked where it reads, because it may choose among its replicas at random."""
 _unrouted = ContextVar("effectlog_unrouted", default=False)
@@ -70,15 +71,16 @@ def _refuse(reason: str, value: object) -> NoReturn:
 
 def _sqlalchemy_identity(row: Any) -> Any:
     from sqlalchemy import event, inspect
-    from sqlalchemy.exc import SQLAlchemyError
+    from sqlalchemy.exc import InvalidRequestError
+    from sqlalchemy.orm.exc import DetachedInstanceError
 
     def refuse_query(_: object) -> NoReturn:
-        raise SQLAlchemyError
+        raise InvalidRequestError
 
     state = inspect(row)
     if dataclasses.is_dataclass(row):
         # Existing records have the fingerprint of its fields, wherever those can be fingerprinted.
-        with suppress(SQLAlchemyError), ExitStack() as stack:
+        with suppress(DetachedInstanceError, InvalidRequestError), ExitStack() as stack:
             # Outside its greenlet, an AsyncSession's query fails halfway, and leaves a coroutine unawaited.
             if state.async_session is not None and sys.modules["greenlet"].getcurrent().parent is None:
                 event.listen(*(listener := (state.session, "do_orm_execute", refuse_query)))
@@ -124,7 +126,8 @@ def _database(row: Any) -> str:
         vars(hint).update(vars(row), refresh_from_db=None)  # Loading a field would ask the router again.
         with suppress(Exception):
             # An alias that the router doesn't read from, such as an archive, is a database of its own.
-            reads = (router.db_for_read(type(row), instance=hint) for _ in range(_READS_ASKED))
+            # Given an instance, Django would name that instance's alias for a router without an opinion.
+            reads = (router.db_for_read(type(row)) for _ in range(_READS_ASKED))
             written = router.db_for_write(type(row), instance=hint)
             if written != alias and written in connections and alias in reads:
                 return written
@@ -353,9 +356,14 @@ def _named(row: Any) -> str:
 # --- What a task would see otherwise than its caller --------------------------------------------------------
 
 
+def need_check(arguments: object) -> bool:
+    """Whether ``check_schema`` or ``check_saved`` could find a fault in a call with these arguments."""
+    return _TENANTS in sys.modules or bool(rows_in(arguments))
+
+
 def check_schema(what: str, arguments: object, is_first: Callable[..., bool]) -> None:
     """Refuse a tenant's row, and warn of any other run, if django-tenants has selected a tenant's schema."""
-    if "django_tenants.postgresql_backend.base" not in sys.modules:
+    if _TENANTS not in sys.modules:
         return
     from django.db import connections, router
 

@@ -23,6 +23,10 @@ class Router:
         return "default"
 
 
+class WritesOnly:
+    db_for_write = Router.db_for_write
+
+
 class ByField:
     def db_for_write(self, model, instance=None, **hints):
         return instance and instance.state and "default"
@@ -100,6 +104,8 @@ def lagging():
     assert (stored(archived).state, fingerprint(archived) != fingerprint(read)) == ("archived", True)
     router.routers.insert(0, ByField())  # It reads a field of a row that has yet to be loaded.
     assert stored(read).state == "cancelled"
+    router.routers[:] = [WritesOnly()]
+    assert stored(archived).state == "archived"
 
 
 def stored(row):

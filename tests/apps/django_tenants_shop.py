@@ -3,10 +3,12 @@
 import sys
 import warnings
 from contextlib import closing
+from functools import partial
 from urllib.parse import urlsplit
 
 import django
 import pytest
+from asgiref.sync import async_to_sync
 from django.conf import settings
 
 url = urlsplit(sys.argv[1])
@@ -52,6 +54,20 @@ def takes(value):
     pass
 
 
+@durable_task(key="greet:{user.pk}")
+async def greet_now(user):
+    return user.username
+
+
+async def view():
+    """The loop's thread has a connection of its own, which stays in the public schema."""
+    for call in (greet_now, partial(get_log().enqueue, greet_later), partial(get_log().emit, "signed up")):
+        with pytest.raises(EncodingError, match="belongs to a tenant"):
+            await call(user)
+    with pytest.warns(EffectLogWarning, match="would execute in the schema 'public'"):
+        await get_log().enqueue(greet_later, 1)
+
+
 warnings.simplefilter("error")
 with connection.cursor() as cursor:
     cursor.execute("CREATE SCHEMA acme")
@@ -82,6 +98,7 @@ with closing(bare := get_log().sync):
             bare.enqueue(takes, shared)
         assert [one.filename for one in caught] == [__file__]
         bare.enqueue(takes, 2)  # It warns once.
+        async_to_sync(view)()
 
 settings.EFFECTLOG = {"OPTIONS": {"around": InSchema}}
 logs.clear()

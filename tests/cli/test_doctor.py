@@ -201,6 +201,8 @@ async def test_it_is_named_with_its_class_and_tried_ever_less_often(stored, labe
 class Keyed:
     """Stores values under the first of its keys."""
 
+    error: type[Exception] = CodecUnavailable
+
     def __init__(self, *keys: bytes) -> None:
         self.keys = keys
 
@@ -209,7 +211,7 @@ class Keyed:
 
     def decode(self, data: bytes, annotation: Any = None) -> Any:
         if data[:3] not in self.keys:
-            raise CodecUnavailable("no key decrypts this value")
+            raise self.error("no key decrypts this value")
         return JsonCodec().decode(data[3:], annotation)
 
 
@@ -238,5 +240,7 @@ async def test_a_waiting_run_that_only_a_removed_key_can_read(terminal, monkeypa
     assert (await command("doctor", "--codec", "vault:both")).code == 0
     found = await command("doctor", "--codec", "vault:new")
     assert (found.code, f"such as {run.id}: the codec can't read it: no key" in found.out) == (1, True)
+    vault.new.error = ValueError  # A codec may pass its cipher's error on.
+    assert (await command("doctor", "--codec", "vault:new")).out.count("the codec can't read it: no key") == 1
     await command("cancel", run.id)
     assert (await command("doctor", "--codec", "vault:new")).code == 0

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from effectlog import ConfigurationError, durable_task
+from effectlog import ConfigurationError, Retry, RunFailed, durable_task
 
 
 @durable_task
 def signs_up() -> None: ...
+
+
+@durable_task(retry=Retry(max_attempts=1))
+def gives_up() -> None:
+    raise ValueError
 
 
 def cancelled(terminal, key):
@@ -94,3 +99,9 @@ def test_a_selector_may_repeat_its_value_and_a_listing_takes_the_last(terminal):
     assert terminal.inside("erase", "--key", "bob", "--key", "bob", "--yes", "--json").json["erased"] == [
         run_id
     ]
+
+
+def test_purge_says_how_many_dead_letters_it_has_deleted(terminal):
+    with terminal.log() as log, pytest.raises(RunFailed):
+        log.sync.run(gives_up)
+    assert "has deleted 1 dead letter," in terminal.inside("purge", "--older-than", "0s").err

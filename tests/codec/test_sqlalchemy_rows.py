@@ -8,7 +8,7 @@ import sys
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from sqlalchemy import ForeignKey, create_engine, event
+from sqlalchemy import ForeignKey, create_engine, event, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, Session, mapped_column, relationship
 from sqlmodel import Field, SQLModel
@@ -205,3 +205,10 @@ async def test_a_dataclass_row_that_an_async_session_cannot_load_counts_by_its_i
     session.expire(detached := session.get(Basket, 1))
     session.close()
     assert fingerprint(detached) == unloaded
+
+
+def test_an_outage_does_not_change_a_dataclass_rows_fingerprint(session: Session) -> None:
+    session.expire(row := session.get(Fee, 1))
+    session.execute(text("DROP TABLE fee"))
+    with pytest.raises(EncodingError, match="no such table"):
+        fingerprint(row)

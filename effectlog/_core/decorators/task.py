@@ -818,9 +818,10 @@ def _check_fit(task: TaskSpec, values: dict[str, Any]) -> None:
         if name not in values and parameter.default is _KINDS.empty and parameter.kind not in _VARIADIC
     ]
     if unknown or missing:
-        parts = [f"has no parameter {name!r} any more" for name in unknown]
+        parts = [f"has no parameter {name!r}" for name in unknown]
         parts += [f"needs a parameter {name!r} that the run doesn't have" for name in missing]
         raise TypeError(
-            f"the stored arguments no longer fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
-            "Give new parameters a default, keep old ones, then 'effectlog retry' the run"
+            f"the stored arguments don't fit task {task.name}{task.signature}: it {' and '.join(parts)}. "
+            "Deploy code that keeps old parameters and gives new ones a default. If the run has failed, "
+            "then 'effectlog retry' it"
         )

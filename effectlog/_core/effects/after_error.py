@@ -94,7 +94,7 @@ async def after_error(
     if (declared or refusal) and not after_write:
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
-        if probed and is_honoured(state):
+        if probed and is_honoured(state) and not state.attempt.task.by_caller:
             state.attempt.waits.failed_probes += (error,)
     else:
         hold = _may_have_lost_its_key(state, error, request)

@@ -174,7 +174,7 @@ class Enqueuer:
                 return self._event_command(event, tuple(new), payload, idempotency_key, attempt)
 
             command = await on_callers_thread(build) if "django" in sys.modules else build()
-            if orm_rows.rows_in(payload):
+            if orm_rows.need_check(payload):
                 check = partial(
                     self._check_saved, [subscriptions[0].task], {"payload": payload}, idempotency_key
                 )
@@ -197,17 +197,19 @@ class Enqueuer:
         if "django" not in sys.modules and spec_of(calls[0][0]).key is None:
             return build()  # Nothing belongs to the caller's thread, so spare the two switches.
         commands = await on_callers_thread(build)
-        if orm_rows.rows_in([call[1:] for call in calls]):
+        if orm_rows.need_check([call[1:] for call in calls]):
             await on_callers_thread(partial(self.check_saved, *calls), queries=True)
         return commands
 
     def check_saved(self, *calls: Call) -> None:
-        """Raise EncodingError if a call would make a run for a Django row with unsaved changes. Blocks."""
+        """Raise EncodingError if a call has a Django row that its task would see otherwise. Blocks."""
         for task, args, kwargs in calls:
             spec, key = spec_of(task), options_of(with_key(task, args, kwargs)).idempotency_key
             self._check_saved(spec.names, bound(spec, args, kwargs), key)
 
     def _check_saved(self, tasks: Sequence[str], arguments: Mapping[str, Any], key: str | None) -> None:
+        if self._runtime.around is None:
+            orm_rows.check_schema(f"task {tasks[0]}", arguments, self._runtime.is_first)
         try:
             orm_rows.check_saved(tasks[0], arguments)
         except EncodingError:
@@ -231,10 +233,9 @@ class Enqueuer:
         """Validate one task call and build the command that stores it; see ``enqueue`` for errors."""
         spec, options = spec_of(task), options_of(with_key(task, args, kwargs))
         _check_child(attempt, options.idempotency_key, f"enqueue({spec.name})")
-        arguments = bound(spec, args, dict(kwargs))
-        if self._runtime.around is None:
-            orm_rows.check_schema(f"task {spec.name}", arguments, self._runtime.is_first)
-        return self._task_command(spec, arguments, options, attempt, trace, carried.current())
+        return self._task_command(
+            spec, bound(spec, args, dict(kwargs)), options, attempt, trace, carried.current()
+        )
 
     def tick(self, spec: TaskSpec, at: datetime) -> c.CreateRuns:
         """Build the command that creates a scheduled run, with the tick's time as its run key."""
@@ -309,8 +310,6 @@ class Enqueuer:
         key: str | None,
         attempt: RunningAttempt | None,
     ) -> c.CreateRuns:
-        if self._runtime.around is None:
-            orm_rows.check_schema(f"the tasks of event {event!r}", payload, self._runtime.is_first)
         values, prints = carried.current(), {}
         stored = self._stored(values)
         if key is not None:

@@ -249,13 +249,14 @@ class RunService:
         progress: Callable[[int], object] | None = None,
         keep_keys: float | None = None,
         say: Callable[[str], object] = lambda notice: warn(notice, waiting_line()),
+        tell: Callable[[str], object] | None = None,
     ) -> int:
         """Delete ended runs in batches, so that other writers aren't blocked, and return the count.
 
         ``progress`` is called after each batch with the number of runs deleted so far.
         """
         total = 0
-        async for count in purge(self._runtime, older_than.total_seconds(), states, keep_keys, say):
+        async for count in purge(self._runtime, older_than.total_seconds(), states, keep_keys, say, tell):
             total += count
             if progress is not None:
                 progress(total)

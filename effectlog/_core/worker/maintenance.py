@@ -87,12 +87,14 @@ async def purge(
     states: tuple[RunState, ...],
     keep_keys: float | None,
     say: Callable[[str], object] = warn,
+    tell: Callable[[str], object] | None = None,
 ) -> AsyncIterator[int]:
     """Delete runs that ended at least ``older_than`` seconds ago, yielding the count for each batch.
 
     After each batch, the purge sleeps three times as long as the batch took, up to a second. Other writers
     poll for the write lock and would otherwise starve. A purge can safely be interrupted at any time: each
     run is deleted atomically, and the next purge deletes the rest. ``say`` gets the notice of freed keys.
+    That of deleted dead letters goes to ``tell``, or to the log.
     """
     engine, beside = runtime.engine, isinstance(runtime.store, Concurrent)
     fewest, target = _CONCURRENT_BATCH if beside else _QUEUED_BATCH
@@ -104,10 +106,10 @@ async def purge(
         purged = outcome if isinstance(outcome, c.Purged) else c.Purged(0)
         freed += purged.freed
         if purged.failed and states != (RunState.FAILED,):
-            logger.warning(
-                "effectlog: a purge has deleted %s, whose completed effects stay done and whose other steps "
-                "will never run. Retry or undo dead letters within the retention; 'effectlog doctor' counts them",
-                counted(purged.failed, "dead letter"),
+            (tell or logger.warning)(
+                f"effectlog: a purge has deleted {counted(purged.failed, 'dead letter')}, whose completed effects "
+                "stay done and whose other steps will never run. Retry or undo dead letters before they get this "
+                "old; 'effectlog runs --state failed' lists them"
             )
         yield purged.count
         if max(purged.count, purged.expired) < limit:

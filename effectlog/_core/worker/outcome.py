@@ -234,8 +234,8 @@ def _gives_up(attempt: Attempt, error: BaseException) -> bool:
 
 
 def _only_probed(attempt: Attempt, error: BaseException) -> bool:
-    """Whether the error comes from a probe that was not applied, and no caller or person needs it."""
-    if not attempt.waits.failed_probes or attempt.task.by_caller or _waits_for_a_person(attempt):
+    """Whether the error comes from a probe that was not applied, and no person has to decide."""
+    if not attempt.waits.failed_probes or _waits_for_a_person(attempt):
         return False
     return any(cause is probe for cause in with_causes(error) for probe in attempt.waits.failed_probes)
 
@@ -345,7 +345,8 @@ def unreadable_arguments(attempt: Attempt, error: DecodingError | TypeError) -> 
     earlier = [one for one in attempt.run.attempts if one.number < attempt.fence.attempt]
     releases = earlier[len(earlier) - attempt.run.ended_in_a_row(UNREADABLE_HERE) :]
     since = next((one.started_at for one in releases if one.error and _DEPLOY in one.error.message), math.inf)
-    if getattr(error, "damaged", False) or store_now(attempt) - since >= LONGEST_DEPLOY:
+    is_own = not attempt.host.is_worker  # A caller that executes its run has these arguments itself.
+    if is_own or getattr(error, "damaged", False) or store_now(attempt) - since >= LONGEST_DEPLOY:
         return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
     return for_another_worker(attempt, f"{_DEPLOY}, because {error}")
 

@@ -79,10 +79,11 @@ async def missing_keys(store: SqlReads, codec: Codec) -> list[str]:
         for value in () if run.row.state.ended else filter(None, values):
             try:
                 decode_to_show(codec, value)
-            except CodecUnavailable as error:
-                yield f"the codec can't read it: {error}; give the codec its key again, or cancel the run"
-            except DecodingError:
-                continue  # This process may only lack a class.
+            except Exception as error:
+                # After any other DecodingError, this process may only lack a class.
+                if isinstance(error, CodecUnavailable) or not isinstance(error, DecodingError):
+                    why = str(error) or type(error).__name__
+                    yield f"the codec can't read it: {why}; give the codec its key again, or cancel the run"
 
     for task in await store.task_names():
         await _compare_runs(store, task, unreadable, found)

@@ -14,6 +14,7 @@ from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunSta
 from effectlog._core.decorators.registry import _tasks
 from effectlog._tools.doctor.examination import examine
 from effectlog._tools.doctor.run_notes import notes_about
+from effectlog.codec import register
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore
 
@@ -276,3 +277,20 @@ async def test_a_claim_under_way_executes_what_is_declared_by_now(tmp_path: Path
         deploy(_renamed)
         async with log.worker():
             assert await run.result(10) == "a=1"
+
+
+class Undecodable:
+    pass
+
+
+register(Undecodable, encode=lambda _: 1, decode=lambda stored: stored["cents"])
+
+
+async def _takes_any(value: Any) -> None: ...
+
+
+async def test_a_caller_does_not_wait_for_another_release_to_read_its_own_arguments(
+    log: EffectLog, deploy: Any
+) -> None:
+    with pytest.raises(RunFailed, match="DecodingError"):
+        await log.run(deploy(_takes_any), Undecodable())

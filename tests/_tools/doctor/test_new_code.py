@@ -104,7 +104,11 @@ ROWS = {
     "rename or move a class whose instances are stored": ("Order", "Sale", "no class 'shop:Order'"),
     "change an effect's return type, such as `str` to `int`": ("card) -> str", "card) -> int", "return int"),
     "add a task parameter with a default": ("note)", "note, gift=False)", ""),
-    "add a task parameter without a default, or remove or rename one": ("note)", "text)", "'note' any more"),
+    "add a task parameter without a default, or remove or rename one": (
+        "note)",
+        "text)",
+        "no parameter 'note'",
+    ),
     "change a task's return type": ("note) -> str", "note) -> int", ""),
     "delete a task that has `on=`": (
         '@durable_task(on="order.placed")',

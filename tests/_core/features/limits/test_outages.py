@@ -424,3 +424,21 @@ async def test_a_run_that_version_0_1_parks_just_after_a_resume_goes_on(
     movable_clock.advance(5)
     async with log.worker(tasks=[payout]):
         await states_become(log, movable_clock, succeeded=1)
+
+
+@durable_task(key="{who}", retry="caller")
+async def payout_for_a_caller(who: int) -> None:
+    await pay(who)
+
+
+async def test_a_caller_that_retries_hears_of_its_failed_probe(
+    log: EffectLog, movable_clock: MovableClock
+) -> None:
+    errors["all"] = ConnectionRefusedError()
+    for who in range(4):
+        if who == 3:
+            assert (await bank(log)).down_since is not None
+            movable_clock.advance(6)
+        with pytest.raises(ConnectionRefusedError):
+            await payout_for_a_caller(who)
+    assert sent == [0, 1, 2, 3]
