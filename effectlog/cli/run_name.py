@@ -19,27 +19,10 @@ if TYPE_CHECKING:
     from effectlog._core.runs.service import RunService
 
 _LISTED = 20
-_SELECTORS = frozenset(
-    [
-        "--key",
-        "--task",
-        "--correlation",
-        "--parent",
-        "--state",
-        "--error",
-        "--message",
-        "--since",
-        "--until",
-        "--before",
-        "--older-than",
-        "--destination",
-        "--effect",
-        "--question",
-        "--if-requests",
-        "--complete-from",
-        "--complete-until",
-        "--apply",
-    ]
+_SELECTORS = (
+    *("--key", "--task", "--correlation", "--parent", "--state", "--error", "--message", "--since"),
+    *("--until", "--before", "--older-than", "--destination", "--effect", "--question", "--if-requests"),
+    *("--apply", "--complete-from", "--complete-until"),
 )
 _READ_ONLY = ("runs", "show", "doubts", "doctor")
 
