@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 from django_project import PAGE
-from support.released_builds import FOURTH, environment_of
 
 pytestmark = pytest.mark.slow
 APPS = Path(__file__).parents[1] / "apps"
@@ -31,11 +30,6 @@ def test_a_task_loads_its_row_from_where_the_router_writes(tmp_path: Path, repli
     assert "call refresh_from_db(using='default')" in output(
         tmp_path, "django_replica.py", "lagging", *replicas
     )
-
-
-def test_the_fingerprints_that_version_0_2_has_stored_still_match(tmp_path: Path) -> None:
-    assert output(tmp_path, "django_replica.py", "begin", env=environment_of(FOURTH)) == "charged\n"
-    assert output(tmp_path, "django_replica.py", "resume") == "refunded\n"
 
 
 @pytest.mark.skipif(not find_spec("django_tenants"), reason="needs django-tenants")

@@ -69,6 +69,8 @@ LISTED_SKIPS = {
     "urllib raises the same error after a lost answer": "*",
     "this loop takes none": "windows",
     "before PostgreSQL 16 the plan for any arguments can't be asked for": "oldest-postgres",
+    # It bounds Django's version, which these lanes choose. The suite runs the test.
+    "needs django-tenants": "django:*",
     # A door is installed without the other's framework, and without MCP.
     "could not import 'langchain": "pydantic-ai:*",
     "could not import 'pydantic_ai": "langchain:*",

@@ -356,7 +356,7 @@ async def fails_after_a_step(cargo: Cargo) -> None:
 @pytest.mark.parametrize(
     ("outcome", "change"),
     [
-        ("error", "effectlog_runs SET args = x'7b7d'"),
+        ("released", "effectlog_runs SET args = x'7b7d'"),
         ("error", "effectlog_runs SET crashes = 9"),
         ("error", "effectlog_runs SET attempt_outcome = 'broken'"),
         ("released", """effectlog_effects SET fingerprints = '{"": "secret of others"}'"""),

@@ -1,4 +1,4 @@
-"""Danger: a build misreads the stored alias of a Django task, or the fingerprints of its mails."""
+"""Danger: a build misreads the stored alias of a Django task, or the fingerprints of its mails and rows."""
 
 import gzip
 import subprocess
@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from support.released_builds import THIRD, environment_of
+from support.released_builds import FOURTH, THIRD, environment_of
 
 HERE = Path(__file__).parent
 
@@ -28,3 +28,12 @@ def test_today_reads_both_and_an_earlier_build_ignores_them(
         subprocess.check_output(command, cwd=tmp_path, env=build and environment_of(build), text=True)
         == expected
     )
+
+
+@pytest.mark.slow
+@pytest.mark.history
+def test_what_version_0_2_has_stored_of_a_replicas_row_still_matches(tmp_path: Path) -> None:
+    shop = [sys.executable, HERE.parents[1] / "apps/django_replica.py"]
+    earlier = environment_of(FOURTH)
+    assert subprocess.check_output([*shop, "begin"], cwd=tmp_path, env=earlier, text=True) == "charged\n"
+    assert subprocess.check_output([*shop, "resume"], cwd=tmp_path, text=True) == "refunded\n"
