@@ -119,7 +119,9 @@ def half_done(tmp_path_factory):
 @pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
 async def test_what_was_sent_is_replayed_by_its_key_and_the_rest_follows_the_edit(tmp_path, half_done, edit):
     folder, run_id = half_done
-    terminal = Terminal(shutil.copytree(folder, tmp_path / "shop"))
+    # Python would load the old bytecode after an edit that keeps the file's size and its second.
+    bytecode = shutil.ignore_patterns("__pycache__")
+    terminal = Terminal(shutil.copytree(folder, tmp_path / "shop", ignore=bytecode))
     path = terminal.folder / "edited.py"
     assert edit.before in MODULE
     path.write_text(MODULE.replace(edit.before, edit.after), encoding="utf-8")
