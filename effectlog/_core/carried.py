@@ -10,7 +10,7 @@ import contextvars
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog._base.internals.callers import users_line
-from effectlog._core.context import hooks
+from effectlog._core.context import carried_names, hooks
 from effectlog.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -76,6 +76,7 @@ def carry(variable: V, *, compare: bool = True) -> V:
         known.variables.append(variable)
     known.compare = compare
     declared[variable.name] = known
+    carried_names.add(variable.name)
     return variable
 
 

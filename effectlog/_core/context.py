@@ -22,6 +22,7 @@ from msgspec import Struct
 
 from effectlog._base import environment_log
 from effectlog._base.internals.forks import on_fork
+from effectlog._base.internals.threads import withhold_from_new_threads
 from effectlog._compat.class_names import shown_in
 from effectlog.clock import utc
 from effectlog.errors import ConfigurationError, EffectConflict, EffectHeld, NotInAttempt
@@ -237,6 +238,13 @@ def attempt_or_none() -> RunningAttempt | None:
     """Return the attempt that is executing the current task body or effect, or None."""
     here = place.get()
     return here.attempt if isinstance(here, Request) else here
+
+
+carried_names: set[str] = set()
+"""The names of the application's variables that each attempt sets from its run."""
+withhold_from_new_threads(
+    lambda name: name.startswith("effectlog_") or (name in carried_names and attempt_or_none() is not None)
+)
 
 
 def in_task_body() -> bool:

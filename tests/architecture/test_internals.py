@@ -11,11 +11,11 @@ PACKAGE = Path(__file__).parents[2] / "effectlog"
 ROOM = PACKAGE / "_base" / "internals"
 READS = re.compile(
     r"_getframe|currentframe|walk_stack|inspect\.stack|\.f_(?:locals|globals|back|code)|tb_frame|cr_await"
-    r"|_current_(?:frames|exceptions)|gc\.get_|from gc |getrefcount|register_at_fork"
+    r"|_current_(?:frames|exceptions)|gc\.get_|from gc |getrefcount|register_at_fork|Thread\.start ="
 )
 
 
-def test_only_one_folder_reads_frames_or_the_collector_or_registers_fork_handlers() -> None:
+def test_only_one_folder_reads_frames_or_the_collector_or_hooks_forks_and_threads() -> None:
     readers = {path for path in PACKAGE.rglob("*.py") if READS.search(path.read_text(encoding="utf-8"))}
     assert readers == {*ROOM.glob("[!_]*.py")}
 

@@ -24,7 +24,7 @@ _BETWEEN = {
 }
 """The modules between a user's ``send_mail`` or ``task.using`` and effectlog's backends."""
 _DEMO_PACKAGE = f"{_PACKAGE}_tools{os.sep}demo{os.sep}"
-_waiting: ContextVar[tuple[str, int] | None] = ContextVar("the user's line that waits", default=None)
+_waiting: ContextVar[tuple[str, int] | None] = ContextVar("effectlog_waiting_line", default=None)
 
 
 def _users_frame() -> tuple[FrameType, int]:

@@ -5,12 +5,14 @@ import asyncio
 import inspect
 import warnings
 from collections.abc import Iterator
+from contextvars import copy_context
 
 import pytest
 from support.executing import executed
 
 from effectlog import EffectLog, EffectLogWarning, durable_task, effect
 from effectlog._base import user_warnings
+from effectlog._core.context import place
 
 
 @effect(key="same")
@@ -52,9 +54,9 @@ def outside() -> None: ...
 
 @durable_task
 def calls_from_outside() -> None:
-    from contextvars import Context
-
-    Context().run(outside)  # the line that is meant
+    lost = copy_context()  # In free-threaded Python it also has the test's filters for warnings.
+    lost.run(place.set, None)
+    lost.run(outside)  # the line that is meant
 
 
 async def test_a_warning_about_a_lost_context_points_to_the_call(log: EffectLog) -> None:
