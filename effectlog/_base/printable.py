@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import shlex
+import sys
 from collections import Counter
 from datetime import UTC, datetime
 from types import MappingProxyType
@@ -78,10 +79,23 @@ def _escape(char: str) -> str:
 
 def shell_word(text: str) -> str:
     """Quote the text as one printable shell word, for a command that the user can paste."""
+    if sys.platform == "win32":
+        return _windows_word(text)
     if text.isprintable():
         return shlex.quote(text)
     # Bash, zsh and ksh support ``$'...'``. Each byte is escaped separately, so that the locale is irrelevant.
     return "$'" + "".join(char if char.isprintable() else _bytes(char) for char in _quoted(text)) + "'"
+
+
+def _windows_word(text: str) -> str:
+    """Quote the text for both cmd and PowerShell, or else for PowerShell alone. Neither executes a part."""
+    if re.fullmatch(r"(?!-)[\w+=:./-]+", text, re.ASCII):
+        return text
+    if text.isprintable() and not re.search(r'["\u201c-\u201e$`]|%.*%|\\$', text):
+        return f'"{text}"'
+    # cmd ignores single quotes, so what it would act on is shown as an escape.
+    inert = "".join(char if char.isprintable() and char not in '"&|<>' else _bytes(char) for char in text)
+    return "'" + re.sub(r"['\u2018-\u201b]", r"\g<0>\g<0>", inert) + "'"
 
 
 def _quoted(text: str) -> str:

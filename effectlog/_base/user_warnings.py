@@ -40,7 +40,7 @@ _NAMED_KEYS = (
     r"((?:is held:|;) effect )(?!\(hidden\))(?:.{1,512}?(?= is in doubt and| waits for an approval)|.{512,})",
     (
         r"(effectlog (?:resolve|send|approve|reject) (?:--.{0,999}? -- )?[\w-]+ )"
-        rf"""(?:\${_QUOTED}|(?:'[^']*'(?:"'")?)+|'?[^\s']+)"""
+        rf"""(?:\${_QUOTED}|"[^"]*"|(?:'[^']*'(?:"'")?)+|'?[^\s']+)"""
     ),
 )
 """How messages name keys. An error travels as stored text, to runs and processes that don't know its keys."""

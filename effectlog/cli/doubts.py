@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -117,6 +119,7 @@ def doubts(
 @click.option(
     "--applied", metavar="JSON", help="The effect happened, with this result (or @FILE, or - for stdin)."
 )
+@click.option("--applied-text", metavar="TEXT", help="Like --applied, for a result that is this very text.")
 @click.option("--not-applied", is_flag=True, help="The effect did not happen, so it may be sent again.")
 @click.option("--new-operation", is_flag=True, help="With --not-applied: send under a new operation id.")
 @click.option("--by", required=True, metavar="WHO", help="Your name; stored with the decision.")
@@ -130,6 +133,7 @@ def resolve(
     run: RunName,
     effect_key: str,
     applied: str | None,
+    applied_text: str | None,
     not_applied: bool,
     new_operation: bool,
     by: str,
@@ -143,8 +147,16 @@ def resolve(
     converts it. In a terminal, you must confirm a value that looks unlike the effect's earlier results. If
     the worker can't convert the value, the effect is in doubt again.
     """
-    if (applied is None) is not not_applied:
-        raise click.UsageError("say what happened: either --applied JSON or --not-applied")
+    if (applied is not None) + (applied_text is not None) + not_applied != 1:
+        raise click.UsageError(
+            "say what happened: either --applied JSON, --applied-text TEXT or --not-applied"
+        )
+    if applied_text == "":
+        raise click.UsageError(
+            "--applied-text is empty; if the result really is, give it to --applied as JSON"
+        )
+    if applied_text is not None:
+        applied = json.dumps(applied_text, ensure_ascii=False)
     if new_operation and not not_applied:
         raise click.UsageError("--new-operation requires --not-applied")
     for module in modules:
@@ -184,7 +196,7 @@ def _applied_value(typed: str) -> Any:
     pasted = "the three dots" if "..." in typed else typed
     if typed in {kind.example for kind in Kind if kind is not Kind.NOTHING}:
         raise click.BadParameter(f"put the real result in the place of {pasted}", param_hint="--applied")
-    return json_value(typed, "--applied")
+    return json_value(typed, "--applied", instead="--applied-text TEXT or @FILE")
 
 
 @command
@@ -255,7 +267,10 @@ class Suggested(Struct, frozen=True):
 
     def applied(self, effect: str) -> str:
         """Return the ``--applied`` option for this effect, with a placeholder for the result."""
-        return f"--applied {shell_word(self.results[effect].example)}{self.modules}"
+        kind = self.results[effect]
+        if kind is Kind.TEXT and sys.platform == "win32":  # Its shells remove the quotes of a JSON text.
+            return f'--applied-text "..."{self.modules}'
+        return f"--applied {shell_word(kind.example)}{self.modules}"
 
 
 async def suggested(

@@ -83,14 +83,17 @@ class Seconds(click.FloatRange):
         return super().convert(seconds, param, ctx)
 
 
-def json_value(typed: str, name: str, example: str = '"text"', *, finite: bool = True) -> Any:
+def json_value(
+    typed: str, name: str, example: str = '"text"', *, finite: bool = True, instead: str = "@FILE"
+) -> Any:
     """Parse JSON given inline, as ``@FILE``, or as ``-`` (standard input). Bad input raises a usage error.
 
-    Error messages show ``example`` as valid input. ``finite`` refuses NaN and infinity, as results require.
+    Error messages show ``example`` as valid input, and ``instead`` as a way without quotes. ``finite``
+    refuses NaN and infinity, as results require.
     """
     with usage_of(name):
         if typed != "-" and not typed.startswith("@"):
-            advice = f"; quote strings, as in '{example}', or use @FILE if your shell alters quotes"
+            advice = f"; quote strings, as in '{example}', or use {instead} if your shell alters quotes"
             return read_json(typed, shown(typed), finite=finite, advice=advice)
         source = "standard input" if typed == "-" else typed[1:]
         if not (sys.stdin if typed == "-" else source):

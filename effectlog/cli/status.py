@@ -24,7 +24,9 @@ if TYPE_CHECKING:
     from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts
 
 
-_COMMAND = re.compile(r"""'(effectlog(?: (?:\$'(?:\\.|[^'\\])*'|'[^']*'(?:(?:"'")?'[^']*')*|[^' ]+))+)'""")
+_COMMAND = re.compile(
+    r"""'(effectlog(?: (?:"[^"]*"|\$'(?:\\.|[^'\\])*'|'[^']*'(?:(?:"'")?'[^']*')*|[^' ]+))+)'"""
+)
 """A command in quotes, whose words may have the quotes of ``shell_word``."""
 _PENDING = (
     Column("PENDING TASK", flexible=True),

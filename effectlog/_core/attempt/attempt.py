@@ -31,7 +31,7 @@ from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.stand_in import StandIn, refuse_stand_ins
 from effectlog._core.context import CurrentAttempt
 from effectlog._core.telemetry import SILENT
-from effectlog.clock import utc
+from effectlog.clock import SystemClock, utc
 from effectlog.errors import AttemptOver, EffectLogControl, EffectLogError, LeaseLost, RunCancelling
 from effectlog.store import commands as c
 from effectlog.store.rules.effects import note_outcome
@@ -106,7 +106,7 @@ class _Foresight(threading.local):
 
     def apply(self, run: RunRow, effect: EffectRow, command: c.FinishEffect) -> None:
         rows = self._rows
-        rows.now = time.time()
+        rows.now = SystemClock().wall()
         note_outcome(rows, run, effect, command)
         rows.effects.clear()
         rows.changed_effects.clear()

@@ -5,12 +5,12 @@ from __future__ import annotations
 import inspect
 import os
 import sys
-import time
 from functools import partial
 from hashlib import blake2b, sha1
 from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
+from effectlog.clock import wall_ns
 from effectlog.codec import fingerprint
 from effectlog.codec.orm_rows import as_read
 from effectlog.errors import ConfigurationError, EncodingError
@@ -185,7 +185,7 @@ def operation_id(run_id: str, key: str, generation: int = 0) -> str:
 
 def new_run_id() -> str:
     """Return a new 36-character UUIDv7 (RFC 9562). Ids sort by creation time, to a quarter microsecond."""
-    milliseconds, rest = divmod(time.time_ns(), 1_000_000)
+    milliseconds, rest = divmod(wall_ns(), 1_000_000)
     fraction = (rest << 12) // 1_000_000
     random = int.from_bytes(os.urandom(8)) & (2**62 - 1) | 2 << 62
     digits = f"{milliseconds & (2**48 - 1):012x}7{fraction:03x}{random:016x}"

@@ -7,7 +7,7 @@ import re
 import unicodedata
 from contextlib import suppress
 from dataclasses import fields
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, TypedDict
 
@@ -22,6 +22,7 @@ from effectlog._core.runs.purged import Key, key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.report import order_of
+from effectlog.clock import SystemClock, utc
 from effectlog.errors import ActionRefused, ConfigurationError, RunNotFound
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun, StoredSummary
@@ -320,7 +321,7 @@ def moment_of(call: str, name: str, given: object) -> float | None:
         return None
     if isinstance(given, timedelta):
         with suppress(OverflowError):
-            given = datetime.now(UTC) - given
+            given = utc(SystemClock().wall()) - given
     if isinstance(given, datetime) and given.tzinfo is not None:
         return given.timestamp()
     raise ConfigurationError(

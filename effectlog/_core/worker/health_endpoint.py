@@ -9,16 +9,16 @@ requests at a time, so a flood of clients can't exhaust threads or file descript
 from __future__ import annotations
 
 import logging
-import socketserver
 import threading
 import time
 from concurrent.futures import wait
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from io import BytesIO
 from socket import AF_INET6, SHUT_RDWR, socket
 from typing import TYPE_CHECKING, Any
 
+from effectlog._base.http_server import PromptServer
 from effectlog._base.internals.forks import abandoned_in_child
 from effectlog._core import telemetry
 from effectlog._core.engine.engine import own_socket
@@ -150,7 +150,7 @@ def _parsed(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-class _Server(ThreadingHTTPServer):
+class _Server(PromptServer):
     """Handles each request on its own thread, so a request that waits for the store blocks no other.
 
     At capacity, the server drops the connection that has been silent longest, because real probes send their
@@ -168,10 +168,6 @@ class _Server(ThreadingHTTPServer):
         self._silent: dict[socket, None] = {}
         self._one_at_a_time = threading.Lock()
         super().__init__((host, port), _Handler)
-
-    def server_bind(self) -> None:
-        """Bind, without the look-up of the host's name that ``HTTPServer`` makes here."""
-        socketserver.TCPServer.server_bind(self)
 
     def serve_forever(self, poll_interval: float = 0.5) -> None:
         self.socket = own_socket(self.socket)

@@ -12,9 +12,10 @@ import sqlite3
 import sys
 import threading
 from contextlib import suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from typing import Any
 
+from effectlog._base.http_server import PromptServer
 from effectlog._tools.demo import report
 
 _PATIENCE = 10.0
@@ -93,7 +94,7 @@ def main(path: str) -> None:
     from effectlog._tools.demo import exit_with_parent  # noqa: F401, PLC0415 - importing it is using it
 
     handler = type("Handler", (_Handler,), {"book": _Book(path)})
-    server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
+    server = PromptServer(("127.0.0.1", 0), handler)
     report("listening", url=f"http://127.0.0.1:{server.server_address[1]}")
     server.serve_forever()
 

@@ -57,7 +57,8 @@ def translated(error: Exception, name: str) -> StoreError:
             )
         case sqlite3.SQLITE_NOTADB | sqlite3.SQLITE_CORRUPT:
             advice = (
-                f"it is damaged or not a database ({text}); restore it from a backup, or choose another path"
+                f"it is damaged or not an SQLite database ({text}); restore it from a backup, or choose "
+                "another path"
             )
         case _:
             advice = text

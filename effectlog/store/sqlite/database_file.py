@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from effectlog.errors import ConfigurationError, StoreRefused
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
-from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, HEADER, FileGuard
+from effectlog.store.sqlite.file_guard import HAS_OFD_LOCKS, FileGuard, guard_of
 from effectlog.store.sqlite.liveness import has_live_owner
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ _LOCAL_FUSE = frozenset(
 def shared_file_system(folder: Path) -> str | None:
     """Return the folder's file system type if other machines may share it, or None if it is local.
 
-    Unknown FUSE drivers count as shared. Without a mount table, as on macOS, every folder counts as local.
+    Unknown FUSE drivers count as shared. Only Linux has a mount table. Elsewhere every folder is local.
     """
     kind = _file_system_of(folder)
     if kind is None:
@@ -140,14 +140,13 @@ def _check_place(file: Path) -> None:
 def guarded(path: str) -> FileGuard:
     """Open or create the file and return its guard. Raise StoreRefused if it isn't a SQLite database."""
     try:
-        guard = FileGuard(path)
-        start = guard.first_bytes()
+        return guard_of(path)
     except OSError as error:
+        if error.errno in (errno.EINVAL, errno.ENOENT):  # Windows refuses the name, or its length.
+            raise StoreRefused(
+                f"{path} can't hold a store ({error.strerror}); choose another path"
+            ) from error
         raise StoreRefused(f"{path} can't be read ({error.strerror}); make it readable") from error
-    if start and not start.startswith(HEADER):
-        guard.release()
-        raise StoreRefused(f"{path} is not an SQLite database; choose another path")
-    return guard
 
 
 def roll_back_journal(path: str) -> None:
@@ -179,6 +178,8 @@ def tidy(path: str) -> None:
 
 
 def _writable(place: Path) -> bool:
+    if os.name == "nt":  # There the mode calls a folder read-only if it has an icon, as "Documents" has.
+        return os.access(place, os.W_OK)
     # Check the mode bits too, because os.access() reports even read-only files as writable for root.
     return os.access(place, os.W_OK) and place.stat().st_mode & 0o222 != 0
 

@@ -12,11 +12,12 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from datetime import date, timedelta
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
 from effectlog._base.contract import Destination, Verdict
+from effectlog._base.http_server import PromptServer
 from effectlog.clock import as_timedelta, in_seconds
 from effectlog.destinations.responses import by_code, read_answer
 
@@ -508,7 +509,7 @@ def _error(status: int, code: str, **more: Any) -> Reply:
 # Invariant: ``close`` returns only after all request handlers have finished.
 
 
-class DestinationServer(ThreadingHTTPServer):
+class DestinationServer(PromptServer):
     """The HTTP server behind a ``CountingDestination``. It listens on 127.0.0.1."""
 
     daemon_threads = False  # close() must join the handler threads before it closes the database

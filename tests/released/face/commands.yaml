@@ -148,6 +148,7 @@ reject:
   arguments: (run_id, effect_key)
 resolve:
   --applied: [text, optional, EFFECTLOG_RESOLVE_APPLIED]
+  --applied-text: [text, optional, EFFECTLOG_RESOLVE_APPLIED_TEXT]
   --by: [text, EFFECTLOG_RESOLVE_BY]
   --codec: [text, optional, EFFECTLOG_CODEC]
   --evidence: [text, optional, EFFECTLOG_RESOLVE_EVIDENCE]

@@ -683,6 +683,7 @@ effectlog.testing.destinations.DestinationServer:
   methods:
     close: ()
     handle_error: (request, client_address)
+    server_bind: ()
     start: ()
   values: [daemon_threads, request_queue_size, url]
 effectlog.testing.destinations.EffectSeen:
