@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
-from support import lanes, own_tasks
+from support import lanes, own_tasks, platforms
 from support.postgres_server import postgres_database, postgres_schema, postgres_tables, postgres_url
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ def pytest_configure() -> None:
     """
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    platforms.bypass_launcher()
     sys.dont_write_bytecode = False
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
     if "TMPDIR" not in os.environ and has_room_in_memory():

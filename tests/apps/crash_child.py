@@ -11,6 +11,7 @@ from typing import Any
 import crash_tasks
 from crash_tasks import pause, say
 from jumping_clock import JumpingClock
+from support.platforms import accept_signals
 
 from effectlog import EffectLog
 from effectlog._core.effects.call import Call
@@ -99,6 +100,7 @@ def main() -> None:
         install_points()
     if options.serve:
         signal.signal(signal.SIGINT, signal.default_int_handler)
+        accept_signals()
     asyncio.run(work(options))
 
 

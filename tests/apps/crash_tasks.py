@@ -197,7 +197,8 @@ def leaves_grandchildren(kind: str) -> str:
             time.sleep(5)
             os._exit(0)
     else:
-        subprocess.Popen(["sleep", "5"], stdout=subprocess.DEVNULL, close_fds=kind == "popen")
+        sleeps = [sys.executable, "-c", "import time; time.sleep(5)"]
+        subprocess.Popen(sleeps, stdout=subprocess.DEVNULL, close_fds=kind == "popen")
     return send_keyed("one")
 
 

@@ -1,17 +1,16 @@
-"""Runs tasks that die on the line after an effect, each in a forked process, and then starts them again.
+"""Runs tasks that die on the line after an effect, each in a process of its own, and then starts them again.
 
 Arguments: the store, a file that counts requests, and the number of rounds. Prints one JSON line per run.
 """
 
 import asyncio
 import contextlib
-import ctypes
+import faulthandler
 import itertools
 import json
+import multiprocessing
 import os
-import resource
 import secrets
-import signal
 import sys
 import traceback
 from pathlib import Path
@@ -22,8 +21,8 @@ from effectlog import EffectLog, current_attempt, durable_task, effect, fact
 STORE, SENT, ROUNDS = sys.argv[1], Path(sys.argv[2]), int(sys.argv[3])
 DEATHS = {
     "os._exit": lambda: os._exit(1),
-    "SIGKILL": lambda: os.kill(os.getpid(), signal.SIGKILL),
-    "segmentation fault": lambda: ctypes.string_at(0),
+    "SIGKILL": lambda: os.kill(os.getpid(), 9),
+    "segmentation fault": faulthandler._sigsegv,  # It leaves no core file, and opens no dialog.
 }
 
 
@@ -96,20 +95,25 @@ def after_fact(order: str, death: str) -> None:
     die(death)
 
 
-def in_child(task, order: str, death: str) -> int:
-    if (child := os.fork()) == 0:
-        try:
-            with EffectLog(STORE, check_store=False) as log:
-                log.sync.run(task.with_options(idempotency_key=order), order, death)
-        except BaseException:
-            traceback.print_exc()
-            os._exit(2)
-        os._exit(0)
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+def execute(task, order: str, death: str) -> None:
+    try:
+        with EffectLog(STORE, check_store=False) as log:
+            log.sync.run(task.with_options(idempotency_key=order), order, death)
+    except BaseException:
+        traceback.print_exc()
+        os._exit(2)
+    os._exit(0)
+
+
+def in_child(*arguments) -> int:
+    context = multiprocessing.get_context("fork" if hasattr(os, "fork") else "spawn")
+    child = context.Process(target=execute, args=arguments)
+    child.start()
+    child.join()
+    return child.exitcode
 
 
 if __name__ == "__main__":
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     if "://" in STORE:
         import effectlog.store.postgres.store  # noqa: F401 - as above
     tasks = (in_def, in_async_def, in_gather, in_thread, after_final_error, after_fact)

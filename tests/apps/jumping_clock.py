@@ -4,6 +4,7 @@ So a lease can be long enough that no busy machine ends it by accident.
 """
 
 import os
+import sys
 import time
 from pathlib import Path
 
@@ -11,7 +12,8 @@ from effectlog.clock import SystemClock
 
 JUMP = 45.0
 """Seconds. The default lease is shorter."""
-_monotonic = time.monotonic
+_LEASE_CLOCK = "perf_counter" if sys.platform == "win32" else "monotonic"
+_monotonic = getattr(time, _LEASE_CLOCK)
 
 
 class JumpingClock(SystemClock):
@@ -27,3 +29,4 @@ class JumpingClock(SystemClock):
     def rule_this_process(self) -> None:
         """Make the jump look like a suspension to every timer and lease here."""
         time.monotonic = self.monotonic
+        setattr(time, _LEASE_CLOCK, self.monotonic)

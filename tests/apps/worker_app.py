@@ -15,6 +15,9 @@ import warnings
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from support.platforms import accept_signals, append, die
+from support.platforms import send as send_signal
+
 from effectlog import EffectLog, Retry, Run, current_attempt, durable_task, effect, operation_id
 from effectlog._core.worker import maintenance, shutdown
 from effectlog.store import commands
@@ -33,11 +36,7 @@ TIMEOUT = 1.0
 def note(text: str) -> None:
     """Append one line in one write, so that lines of several processes never mix."""
     line = f"{time.monotonic():.6f} {os.getpid()} {text}\n".encode()
-    descriptor = os.open(os.environ["REQUESTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
-    try:
-        os.write(descriptor, line)
-    finally:
-        os.close(descriptor)
+    append(os.environ["REQUESTS"], line)
 
 
 @effect(key="send:{what}")
@@ -150,7 +149,9 @@ def deliver(what: str, kills: int) -> str:
     sent = Path(os.environ["REQUESTS"])
     before = sent.read_text(encoding="utf-8").count(f"deliver {what} ") if sent.exists() else 0
     note(f"deliver {what} {operation_id()}")
-    os.kill(os.getpid(), signal.SIGKILL if before < kills else signal.SIGTERM)
+    if before < kills:
+        die()
+    send_signal(os.getpid(), signal.SIGTERM)
     return what
 
 
@@ -164,7 +165,7 @@ def fetch(number: int) -> int:
     """Every third page is fetched by a process that is killed meanwhile, and then by the next one."""
     note(f"page {number}")
     if number % 3 == 2 and Path(os.environ["REQUESTS"]).read_text().count(f" page {number}\n") == 1:
-        os.kill(os.getpid(), signal.SIGKILL)
+        die()
     return number
 
 
@@ -176,7 +177,7 @@ async def crawls(pages: int) -> int:
 @effect(key="stuck")
 def get_stuck() -> None:
     note("stuck")
-    os.kill(os.getpid(), signal.SIGKILL)
+    die()
 
 
 @durable_task(name="gets stuck")
@@ -288,7 +289,7 @@ class Unheard(SqliteStore):
     async def apply(self, batch: Sequence[commands.Command]) -> list[commands.Outcome]:
         outcomes = await super().apply(batch)
         if any(isinstance(command, commands.CreateRuns) for command in batch):
-            os.kill(os.getpid(), signal.SIGKILL)
+            die()
         return outcomes
 
 
@@ -344,6 +345,7 @@ COMMANDS = {
 def main(command: str, db: str, requests: str, options: dict[str, Any], pipe: Connection) -> None:
     """The whole of one process."""
     os.environ["REQUESTS"] = requests
+    accept_signals()
     warnings.simplefilter("ignore")
     if options.pop("tell_log", False):
         handler = logging.Handler(logging.WARNING)

@@ -28,7 +28,7 @@ def test_skips():
     pytest.skip("no such tool")
 
 def test_skips_for_a_listed_reason():
-    pytest.skip("this loop takes none")
+    pytest.skip("Windows has no fork")
 """,
     "web/test_planted.py": "import pytest\npytest.importorskip('no_such_framework')\n",
     "cli/test_planted.py": """
@@ -48,7 +48,10 @@ def outcomes(folder: Path, *arguments: str, lane: str = "") -> set[str]:
     shutil.copy(ROOT / "pyproject.toml", folder)
     for file in (
         "conftest.py",
-        *(f"support/{name}.py" for name in ("lanes", "own_tasks", "postgres_server")),
+        *(
+            f"support/{name}.py"
+            for name in ("__init__", "lanes", "own_tasks", "platforms", "postgres_server")
+        ),
     ):
         (folder / "tests" / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / "tests" / file, folder / "tests" / file)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import httpx
 import pytest
+from support.platforms import NO_PTY, not_on_windows
 
 from effectlog import Applied, EffectLog, EffectLogWarning, RunHeld
 
@@ -74,6 +75,7 @@ async def _in_doubt(terminal: Terminal, task: str, *, earlier: bool = True) -> s
 
 
 def _suggested(shown: str) -> list[str]:
+    shown = shown.replace('--applied-text "..."', """--applied '"..."'""")  # As Windows gets it.
     line = next(line for line in shown.splitlines() if " --applied " in line)
     return shlex.split(line)[1:]
 
@@ -116,6 +118,7 @@ async def test_a_program_is_warned_and_an_unusual_answer_is_taken(kinds: Termina
 
 
 @pytest.mark.slow
+@not_on_windows(NO_PTY)
 async def test_a_terminal_asks_before_anything_is_stored(kinds: Terminal) -> None:
     run_id = await _in_doubt(kinds, "pays")
     command = ["resolve", run_id, "pay:lost", "--applied", "4711", "--by", "ops"]

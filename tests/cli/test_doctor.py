@@ -6,8 +6,6 @@ import asyncio
 import dataclasses
 import itertools
 import re
-import shlex
-import signal
 import sys
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -19,6 +17,7 @@ from support.on_each_store import reached
 from effectlog import CodecUnavailable, EffectLog, Retry, RunHeld, durable_task, effect
 from effectlog import signal as awaits
 from effectlog._base.model import UNREADABLE_HERE
+from effectlog._base.printable import shell_word
 from effectlog._core.effects import journal
 from effectlog._core.worker import outcome as stop_reason
 from effectlog.codec import JsonCodec
@@ -57,7 +56,7 @@ async def test_a_task_that_no_live_worker_knows(terminal):
         assert (seen["name"], seen["alive"]) == ("first", True)
         assert "shop_app.greet" in seen["tasks"]
         assert "no worker knows" in terminal.inside("runs").out
-        worker.send_signal(signal.SIGKILL)
+        worker.kill()
         worker.wait()
     (seen,) = terminal.inside("doctor", "--json").json["workers"]
     assert (seen["name"], seen["alive"]) == ("first", False)
@@ -76,7 +75,7 @@ async def test_a_run_whose_owner_died_with_nobody_left_to_take_it_over(terminal)
             while not begun.exists():
                 await run.record()
         assert terminal.inside("doctor").code == 0
-        worker.send_signal(signal.SIGKILL)
+        worker.kill()
         worker.wait()
     found = terminal.inside("doctor", "--json")
     assert found.code == 1
@@ -95,7 +94,10 @@ async def test_a_held_run_is_named_with_its_age(terminal):
     assert f"effectlog show {run.id}" in found.out
     assert "oldest doubt" in found.out
     named = ("--store", terminal.store)
-    assert f"'effectlog doubts {shlex.join(named)}' lists" in terminal.inside("doctor", *named).out
+    assert (
+        f"'effectlog doubts --store {shell_word(terminal.store)}' lists"
+        in terminal.inside("doctor", *named).out
+    )
 
 
 @durable_task(name="only.here")

@@ -8,6 +8,7 @@ import shlex
 import pytest
 from support.on_each_store import store  # noqa: F401 - a fixture
 from support.paused_bank import BANK, NAME, goes_down, parked
+from support.platforms import NO_BASH, not_on_windows
 from support.terminal import Terminal
 
 from effectlog.store import commands as c
@@ -25,6 +26,7 @@ class Wide(Terminal):
 
 
 @pytest.mark.parametrize("manual", [True, False])
+@not_on_windows(NO_BASH)
 async def test_doctor_runs_and_show_name_the_pause(tmp_path, store, manual):  # noqa: F811
     terminal = Wide(tmp_path, store)
     async with terminal.log() as log:
@@ -49,6 +51,7 @@ async def test_doctor_runs_and_show_name_the_pause(tmp_path, store, manual):  # 
         assert "paused" not in terminal.inside("doctor").out.replace("paused.pays", "")
 
 
+@not_on_windows(NO_BASH)
 async def test_the_advice_keeps_spaces_and_backslashes(tmp_path):
     terminal, name = Wide(tmp_path), r"ann's   bank\1"
     async with terminal.log() as log:

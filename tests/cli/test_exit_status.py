@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -116,8 +118,8 @@ COMMANDS += ["migrate", "doctor", "check-store"]
 
 
 def test_both_ways_to_call_it_are_the_same(terminal):
-    script = Path(sys.executable).with_name("effectlog")
-    assert script.exists(), "install the package: pip install -e '.[dev]'"
+    script = shutil.which("effectlog", path=sysconfig.get_path("scripts"))
+    assert script, "install the package: pip install -e '.[dev]'"
     options = {"cwd": terminal.folder, "env": terminal.env, "capture_output": True, "text": True}
     found = subprocess.run([script, "runs"], check=False, **options)
     module = terminal("runs")
@@ -129,7 +131,7 @@ def test_every_promised_command_is_there(terminal):
     assert [command for command in COMMANDS if f"\n  {command} " not in helped] == []
 
 
-@pytest.mark.skipif(not Path("/dev/full").exists(), reason="the system has no full device")
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="only Linux has a full device")
 @pytest.mark.parametrize("asked", ["--help", "--version", "runs --help", "migrate --store new.db"])
 def test_output_that_can_not_be_written_is_one_line_too(asked, tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)  # CI sets it, and users don't.

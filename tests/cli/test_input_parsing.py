@@ -1,6 +1,7 @@
 """Danger: a command takes what was typed or pasted for another time, run, key or store, and says nothing."""
 
 import os
+import re
 import subprocess
 import sys
 import tracemalloc
@@ -14,6 +15,7 @@ import pytest
 import shop_app
 from support.earlier import let_pass
 from support.outage import Outage
+from support.platforms import WINDOWS
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, EffectLog, RunHeld, durable_task, signal
@@ -161,6 +163,8 @@ def test_no_store_is_made_under_a_name_from_a_broken_env_file(terminal, monkeypa
     with pytest.raises(ConfigurationError, match="no store was made"):
         EffectLog(os.environ["EFFECTLOG_STORE"])
     assert not literal.exists()
+    if WINDOWS and re.search(r'["\x00-\x1f]', name):
+        return  # No file's name has these there.
     literal.touch()
     done = broken.inside("migrate")
     assert (done.code, done.err.count("warning"), literal.stat().st_size > 0) == (0, 1, True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import json
 import re
-import resource
 import subprocess
 import sys
 
@@ -13,6 +12,7 @@ import click
 import pytest
 import shop_app
 from click.testing import CliRunner
+from support.platforms import not_on_windows
 
 from effectlog import RunHeld
 from effectlog.cli.main import COMMANDS, command_line, variable
@@ -131,8 +131,10 @@ def test_the_help_loads_nothing_that_it_does_not_need() -> None:
     assert not {"asyncio", "msgspec", "wrapt", "sqlite3", "logging", "effectlog.log"} & set(loaded)
 
 
+@not_on_windows("Windows doesn't count the processor time of children")
 def test_the_help_answers_at_once() -> None:
     """In processor time, and beside a program that only imports the log, so that no machine is too slow."""
+    import resource
 
     def cost(*arguments: str) -> float:
         before = resource.getrusage(resource.RUSAGE_CHILDREN)

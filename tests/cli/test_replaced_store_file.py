@@ -10,11 +10,14 @@ from typing import TYPE_CHECKING
 
 import pytest
 import shop_app
+from support.platforms import NO_MOVE, not_on_windows
 
 from effectlog import EffectLog, StoreError
 
 if TYPE_CHECKING:
     from pathlib import Path
+
+pytestmark = not_on_windows(NO_MOVE)
 
 SOON = 8.0
 """Seconds, on a busy machine; a heartbeat is 10 s away, and the end of a lease 30."""

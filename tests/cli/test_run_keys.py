@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
-import pty
 import subprocess
 import sys
 
 import pytest
 import shop_app
 from support.page_shop import pay_out
+from support.platforms import NO_PTY, not_on_windows
 
 from effectlog import RunHeld
 
@@ -73,10 +73,11 @@ def test_a_key_of_two_tasks_lists_both_runs_and_does_nothing(terminal, words):
     assert terminal.inside("runs", "--json").json == before
 
 
+@not_on_windows(NO_PTY)
 def test_a_terminal_lists_the_runs_of_a_shared_key_and_cancels_none_by_default(terminal):
     runs = [enqueued(terminal), enqueued(terminal, shop_app.sell)]
     command = [sys.executable, "-m", "effectlog", "cancel", "--key", KEY, "--store", terminal.store]
-    ours, theirs = pty.openpty()
+    ours, theirs = os.openpty()
     with os.fdopen(ours, "r+b", 0) as screen, os.fdopen(theirs, "r+b", 0) as tty:
         screen.write(b"\n")
         assert subprocess.run(command, stdin=tty, stderr=tty, check=False).returncode == 1

@@ -6,6 +6,7 @@ from __future__ import annotations
 import shlex
 
 import pytest
+from support.platforms import NO_BASH, not_on_windows
 
 from effectlog import NotApplied, RunHeld, durable_task, effect
 
@@ -27,7 +28,7 @@ async def held_run(log, key):
     return run
 
 
-@pytest.mark.parametrize("key", ["-1", "--by", "it's \"$(x)"])
+@pytest.mark.parametrize("key", ["-1", "--by", pytest.param("it's \"$(x)", marks=not_on_windows(NO_BASH))])
 @pytest.mark.parametrize("which", [0, 1])
 async def test_every_shown_command_works_as_it_is_pasted(terminal, key, which):
     async with terminal.log() as log, log.worker():

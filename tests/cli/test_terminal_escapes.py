@@ -10,6 +10,7 @@ import subprocess
 from contextlib import closing
 
 import pytest
+from support.platforms import NO_BASH, not_on_windows
 
 from effectlog import EffectLog, Retry, RunHeld, Unknown, durable_task, effect
 from effectlog._core.runs.records import dumps
@@ -98,6 +99,7 @@ def test_no_output_holds_what_could_steer_a_terminal(terminal, held):
     assert r"\x1b]0;owned" in shown.out
 
 
+@not_on_windows(NO_BASH)
 def test_a_suggested_command_means_the_key_and_nothing_else(terminal, held):
     suggestions = [
         line.strip()

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 import wait_app
+from support.platforms import NO_BASH, not_on_windows
 
 from effectlog import EffectRejected, QuestionRecord, Retry, RunState, durable_task, effect
 
@@ -108,6 +109,7 @@ async def held(run: Run[Any]) -> None:
             await asyncio.sleep(0.01)
 
 
+@not_on_windows(NO_BASH)
 async def test_what_is_asked_is_shown_whole_and_answered_by_the_printed_commands(there):
     async with there.log() as log, log.worker(tasks=[pays]):
         first, second = [await log.enqueue(pays, invoice) for invoice in (EVIL, "-8")]

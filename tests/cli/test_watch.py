@@ -4,17 +4,14 @@ from __future__ import annotations
 
 import json
 import os
-import pty
 import re
 import signal
-import struct
 import sys
-import termios
 import time
-from fcntl import ioctl
 from typing import TYPE_CHECKING, Any
 
 import shop_app
+from support.platforms import NO_PTY, not_on_windows
 
 from effectlog.cli import output
 
@@ -29,8 +26,10 @@ class Screen:
     """A real terminal of 30 lines, and what a command has written there so far."""
 
     def __init__(self) -> None:
-        self._master, self.slave = pty.openpty()
-        ioctl(self.slave, termios.TIOCSWINSZ, struct.pack("HHHH", 30, 100, 0, 0))
+        import termios
+
+        self._master, self.slave = os.openpty()
+        termios.tcsetwinsize(self.slave, (30, 100))
         self._written = ""
 
     def wait_for(self, pattern: str) -> str:
@@ -46,6 +45,7 @@ class Screen:
         return self._written.rpartition("\x1b[H")[2]
 
 
+@not_on_windows(NO_PTY)
 async def test_a_list_in_a_terminal_follows_and_ends_by_ctrl_c(terminal: Terminal) -> None:
     screen = Screen()
     async with terminal.log() as log:

@@ -4,13 +4,13 @@ all well."""
 from __future__ import annotations
 
 import dataclasses
-import signal
 import time
 
-import psutil
 import pytest
 import shop_app
+from support.crash_harness import wait_until_stopped
 from support.fault_processes import write_locked
+from support.platforms import resume, suspend
 
 
 @pytest.fixture(params=["sqlite", "postgres"])
@@ -23,12 +23,11 @@ def stored(request, terminal):
 def stop(worker, stored):
     """Not in the middle of a write, which keeps everybody else from the file: that is another story."""
     while True:
-        worker.send_signal(signal.SIGSTOP)
-        while psutil.Process(worker.pid).status() != psutil.STATUS_STOPPED:
-            time.sleep(0.001)
+        suspend(worker.pid)
+        wait_until_stopped(worker.pid)
         if stored.url or not write_locked(stored.folder / "orders.db", 0.02):
             return
-        worker.send_signal(signal.SIGCONT)
+        resume(worker.pid)
 
 
 @pytest.mark.slow
@@ -90,7 +89,7 @@ async def test_a_killed_worker_goes_when_another_takes_its_run_over(there):
                 while len(await log.run_service.engine.read(log.run_service.engine.store.workers())) < 2:
                     pass
                 begun.unlink()
-                first.send_signal(signal.SIGKILL)
+                first.kill()
                 first.wait()
                 while not begun.exists():
                     await run.record()

@@ -65,7 +65,8 @@ def test_a_signal_ends_the_wait_for_a_host_that_says_nothing(terminal, number):
         connection, _ = silent.accept()  # It is opening its store now.
         with connection:
             process.send_signal(number)
-            assert process.communicate(timeout=5) == ("", "")
+            out, err = process.communicate(timeout=5)
+            assert (out, err.replace("unrecognized win32 error code: 127", "")) == ("", "")  # Wine and libpq.
     assert process.returncode == 0
 
 

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 import click
 import pytest
+from support.platforms import KILLED
 from support.snippets import code_blocks, run_snippet, snippets
 from support.terminal import Terminal
 
@@ -122,7 +123,7 @@ START = ROOT / "docs" / "start.md"
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("killed_before", "answer"),
-    [('return f"paid by', None), ('return f"ch_', "--applied"), ('print("charging"', "--not-applied")],
+    [('return f"paid by', None), ('return f"ch_', "--applied-text"), ('print("charging"', "--not-applied")],
 )
 def test_the_first_script_charges_once_wherever_it_is_killed(
     killed_before: str, answer: str | None, tmp_path: Path
@@ -130,7 +131,7 @@ def test_the_first_script_charges_once_wherever_it_is_killed(
     ((_, code),) = snippets(TEXTS[START])
     kill = "import os, sys; sys.stdout.flush(); os.kill(os.getpid(), 9); "
     starts = [run_snippet(code.replace(killed_before, kill + killed_before), tmp_path)]
-    assert starts[0].returncode == -signal.SIGKILL
+    assert starts[0].returncode == KILLED
     if answer:
         starts.append(run_snippet(code, tmp_path))
         assert "RunHeld" in starts[-1].stderr
@@ -153,9 +154,12 @@ def test_the_headline_figures_are_those_of_the_figures_page() -> None:
 
 
 def test_ci_runs_the_commands_that_the_readme_shows() -> None:
-    for marker in ("try", "test"):
-        assert re.search(rf"^<!-- ci: {marker} -->\n```sh\n.+\n```$", TEXTS[README], re.MULTILINE), marker
-        assert f"command_after {marker}" in (ROOT / ".ci/run").read_text(encoding="utf-8")
+    scripts = "".join((ROOT / ".ci" / name).read_text(encoding="utf-8") for name in ("run", "steps.sh"))
+    hosted = (ROOT / ".github/workflows/ci.yml").read_text(encoding="utf-8")
+    for marker in ("try", "test", "windows"):
+        (block,) = re.findall(rf"^<!-- ci: {marker} -->\n```\w+\n([^`]+)```$", TEXTS[README], re.MULTILINE)
+        assert f"command_after {marker}" in scripts
+        assert [line for line in block.splitlines() if f"- run: {line}\n" not in hosted] == []
 
 
 def test_the_layers_that_the_page_shows_are_those_of_the_law() -> None:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import os
-import pty
+import queue
 import re
 import select
+import shlex
 import signal
 import subprocess
 import sys
-import termios
+import threading
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -17,14 +18,16 @@ from typing import TYPE_CHECKING
 
 import httpx
 import pytest
+from support import ROOT
+from support.platforms import WINDOWS, Process
 from support.snippets import code_blocks
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-PAGE = (Path(__file__).parents[2] / "docs" / "quickstart.md").read_text(encoding="utf-8")
+PAGE, ON_WINDOWS = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8").split("## On Windows")
 SOON = 30.0
-VARYING = r"\b[0-9a-f]{8}\b|\b\d+ s\b|\d{4}-\d\d-\d\d [\d:]+ UTC|(?<=127\.0\.0\.1:)\d+"
+VARYING = r"\b[0-9a-f]{8}(-[0-9a-f-]{27})?\b|\b\d+ s\b|\d{4}-\d\d-\d\d [\d:]+ UTC|(?<=127\.0\.0\.1:)\d+"
 """Ids, ages, times and the port."""
 
 
@@ -45,7 +48,9 @@ class Shell:
     """One bash for the whole page. It writes to a terminal, where ``effectlog`` shortens ids."""
 
     def __init__(self, folder: Path) -> None:
-        self._screen, terminal = pty.openpty()
+        import termios
+
+        self._screen, terminal = os.openpty()
         termios.tcsetwinsize(terminal, (40, 110))
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         self._bash = subprocess.Popen(
@@ -60,6 +65,7 @@ class Shell:
         )
         os.close(terminal)
         self.transcript = ""
+        self.paste("""trap 'echo "[status $?]"' ERR""")
 
     def paste(self, commands: str, shown: str = "") -> str:
         """The output, once the commands have returned and the lines that the page shows have appeared."""
@@ -83,9 +89,73 @@ class Shell:
         os.close(self._screen)
 
 
+class WindowsShell:
+    """Starts the page's programs as PowerShell would, because Wine has none. ``kill`` stands for Ctrl-C."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._variables = os.environ | {
+            "PYTHONWARNINGS": "error",
+            "PYTHONUNBUFFERED": "1",
+            "EFFECTLOG_UI_PORT": "0",
+        }
+        self._lines: queue.Queue[str] = queue.Queue()
+        self._windows: list[tuple[Process, threading.Thread]] = []
+        self.transcript = ""
+
+    def paste(self, commands: str, shown: str = "") -> str:
+        for command in filter(None, re.split(r"; |\n", commands)):
+            self._enter(command)
+        output = ""
+        while not (self._lines.empty() and shows(output, shown)):
+            try:
+                output += self._lines.get(timeout=SOON)
+            except queue.Empty:
+                pytest.fail(f"the page shows something else than:\n{output}")
+        self.transcript += output
+        return output
+
+    def _enter(self, command: str) -> None:
+        assert not re.search(r"^export | &$", command) or f"| `{command}` | `" in ON_WINDOWS
+        match shlex.split(command):
+            case ["export", setting]:
+                self._variables.update([setting.split("=")])
+            case ["cat", name]:
+                self._lines.put((self._folder / name).read_text())
+            case ["kill", *_]:
+                for process, _ in self._windows:
+                    process.send_signal(signal.SIGINT)
+            case ["wait"]:
+                for window in self._windows:
+                    self._wait(*window)
+            case [*words, "&"]:
+                self._windows.append(self._start(*words))
+            case words:
+                self._wait(*self._start(*words))
+
+    def _start(self, program: str, *arguments: str) -> tuple[Process, threading.Thread]:
+        command = [sys.executable, *{"python": [], "effectlog": ["-m", "effectlog"]}[program], *arguments]
+        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+        process = Process(command, cwd=self._folder, env=self._variables, **options)
+        reader = threading.Thread(target=lambda: list(map(self._lines.put, process.stdout)))
+        reader.start()
+        return process, reader
+
+    def _wait(self, process: Process, reader: threading.Thread) -> None:
+        if status := process.wait(SOON):
+            self.transcript += f"[status {status}]"
+        reader.join()
+        process.stdout.close()
+
+    def close(self) -> None:
+        for process, reader in self._windows:
+            process.kill()
+            self._wait(process, reader)
+
+
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
-    shell = Shell(tmp_path)
+def shell(tmp_path: Path) -> Iterator[Shell | WindowsShell]:
+    shell = (WindowsShell if WINDOWS else Shell)(tmp_path)
     yield shell
     shell.close()
 
@@ -103,7 +173,6 @@ def test_the_page_can_be_followed_from_top_to_bottom(shell: Shell, tmp_path: Pat
     assert "pip install" in install[0]
     assert sum(bool(shown) for _, shown, _ in steps) == PAGE.count("```text")
 
-    shell.paste("""trap 'echo "[status $?]"' ERR""")
     with httpx.Client(follow_redirects=True, trust_env=False) as browser:
         for block, shown, inline in steps:
             output = shell.paste(block or inline, shown)
@@ -115,5 +184,5 @@ def test_the_page_can_be_followed_from_top_to_bottom(shell: Shell, tmp_path: Pat
                 assert "charge:A-3" in browser.get("/").text
     shell.paste("wait")  # The page has stopped the worker and the web page.
 
-    assert re.findall(r"\[status (\d+)\]", shell.transcript) == [str(128 + signal.SIGKILL)] * 2
+    assert re.findall(r"\[status (\d+)\]", shell.transcript) == [str(9 if WINDOWS else 128 + 9)] * 2
     assert (tmp_path / "bank.txt").read_text().splitlines() == [f"ch_A-{n}: 1999 cents" for n in (1, 2, 3)]

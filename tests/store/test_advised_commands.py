@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import TYPE_CHECKING
 
 import pytest
@@ -19,9 +20,9 @@ def test_a_file_is_named_unless_the_environment_does(
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("EFFECTLOG_STORE", raising=False)
     name = resolve_store(given).name
-    assert store_flag(name) == f" --store {tmp_path}/orders.db"
+    assert shlex.split(store_flag(name)) == ["--store", str(tmp_path / "orders.db")]
     monkeypatch.setenv("EFFECTLOG_STORE", "others.db")
-    assert store_flag(name) == f" --store {tmp_path}/orders.db"
+    assert shlex.split(store_flag(name)) == ["--store", str(tmp_path / "orders.db")]
     monkeypatch.setenv("EFFECTLOG_STORE", given)
     assert store_flag(name) == ""
 

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import TextIO
 
-from support import APPS
+from support import APPS, platforms, with_support
 
 
 class Zygote:
@@ -29,6 +29,7 @@ class Zygote:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
+            env=with_support(),
         )
 
     def fork(self, arguments: tuple[str, ...], environment: dict[str, str]) -> tuple[int, TextIO, TextIO]:
@@ -53,6 +54,28 @@ class Zygote:
         self._process.wait()
         self._process.stdout.close()
         self._folder.cleanup()
+
+
+class Spawner:
+    """Stands in for the zygote where there is no fork: each process is a new interpreter."""
+
+    def __init__(self) -> None:
+        self._started: list[subprocess.Popen[str]] = []
+
+    def fork(self, arguments: tuple[str, ...], environment: dict[str, str]) -> tuple[int, TextIO, TextIO]:
+        process = subprocess.Popen(
+            [sys.executable, str(APPS / "crash_child.py"), *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            encoding="utf-8",
+            env=with_support() | environment,
+        )
+        self._started.append(process)
+        return process.pid, process.stdin, process.stdout
+
+    def close(self) -> None:
+        for process in self._started:
+            process.wait()
 
 
 class Child:
@@ -91,15 +114,17 @@ class Child:
         self._stdin.flush()
 
     def signal(self, number: signal.Signals) -> None:
-        os.kill(self.pid, number)
+        platforms.send(self.pid, number)
+
+    def resume(self) -> None:
+        platforms.resume(self.pid)
 
     def stop(self, *, between_writes_of: str) -> None:
         stop_between_writes(self.pid, between_writes_of)
 
     def kill(self) -> float:
         """Kill it and give when; on return it is gone."""
-        with contextlib.suppress(ProcessLookupError):
-            self.signal(signal.SIGKILL)
+        platforms.kill(self.pid)
         killed = time.monotonic()
         self.wait()
         return killed
@@ -120,7 +145,7 @@ class Child:
             self.kill()
         self._listener.join()
         self._stdout.close()
-        with contextlib.suppress(BrokenPipeError):
+        with contextlib.suppress(OSError):
             self._stdin.close()
 
 
@@ -128,20 +153,20 @@ def stop_between_writes(pid: int, store: str) -> None:
     """Stop a process where it holds no write transaction: SQLite has one writer, and stopped it would stop
     everybody."""
     while True:
-        os.kill(pid, signal.SIGSTOP)
-        _wait_until_stopped(pid)
+        platforms.suspend(pid)
+        wait_until_stopped(pid)
         if not is_locked(store):
             return
-        os.kill(pid, signal.SIGCONT)
+        platforms.resume(pid)
         time.sleep(0.001)
 
 
-def _wait_until_stopped(pid: int) -> None:
+def wait_until_stopped(pid: int) -> None:
     """A thread that was inside the kernel stops when it leaves it, and may have taken a lock there."""
-    threads = Path(f"/proc/{pid}/task")
-    if not threads.exists():  # Not Linux.
+    if sys.platform != "linux":  # Nothing tells of each thread there.
         time.sleep(0.05)
         return
+    threads = Path(f"/proc/{pid}/task")
     while any(" T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
         time.sleep(0.001)
 

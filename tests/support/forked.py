@@ -2,6 +2,7 @@
 second.
 
 One server of such processes for everything that a test process starts; it is started with the first of them.
+Windows has no fork, so there each process is a new interpreter.
 """
 
 from __future__ import annotations
@@ -15,10 +16,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from support.platforms import WINDOWS
+
 if TYPE_CHECKING:
     from collections.abc import Callable
     from multiprocessing.connection import Connection
-    from multiprocessing.context import ForkServerContext
+    from multiprocessing.context import BaseContext
 
 # Modules of tests whose folder is not among those that are run can't be imported there, and are passed over.
 _PRELOADED = ["pytest", "effectlog.cli", "effectlog.store.probe", "effectlog.store.postgres"]
@@ -26,8 +29,10 @@ _PRELOADED += ["effectlog.store.postgres.commit_thread", "worker_app", "matrix_c
 
 
 @cache
-def prepared() -> ForkServerContext:
-    """The context that forks such processes."""
+def prepared() -> BaseContext:
+    """The context that starts such processes."""
+    if WINDOWS:
+        return multiprocessing.get_context("spawn")
     context = multiprocessing.get_context("forkserver")
     context.set_forkserver_preload(_PRELOADED)
     with pytest.MonkeyPatch.context() as patch:

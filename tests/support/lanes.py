@@ -65,9 +65,11 @@ SLOW_TIME_LIMIT = 600
 LISTED_SKIPS = {
     "eager tasks came with Python 3.12": "*",
     "tasks begin eagerly since Python 3.12": "*",
+    "threads can inherit a context since Python 3.14": "suite 3.12 3.13",
     "a sync agent can't call an async tool": "*",
     "urllib raises the same error after a lost answer": "*",
-    "this loop takes none": "windows",
+    "Windows": "windows",
+    "only Linux ": "windows macos",
     "before PostgreSQL 16 the plan for any arguments can't be asked for": "oldest-postgres",
     # It bounds Django's version, which these lanes choose. The suite runs the test.
     "needs django-tenants": "django:*",
@@ -132,7 +134,8 @@ def refuse_unlisted_skip(report: pytest.TestReport | pytest.CollectReport) -> No
     if not lane or not report.skipped or hasattr(report, "wasxfail"):
         return
     reason = report.longrepr[2].removeprefix("Skipped: ")
-    if not any(reason.startswith(known) and fnmatch(lane, lanes) for known, lanes in LISTED_SKIPS.items()):
+    allowing = " ".join(lanes for known, lanes in LISTED_SKIPS.items() if reason.startswith(known))
+    if not any(fnmatch(lane, pattern) for pattern in allowing.split()):
         report.outcome = "failed"
         report.longrepr = (
             f"the lane {lane} would skip this: {reason}\n"

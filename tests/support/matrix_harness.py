@@ -2,8 +2,6 @@
 
 import asyncio
 import contextlib
-import os
-import signal
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -18,6 +16,7 @@ from effectlog._core.features.approvals.answers import open_questions
 from effectlog.testing.destinations import CountingDestination
 from support.crash_harness import stop_between_writes
 from support.forked import prepared
+from support.platforms import resume
 
 Destinations = dict[Cell, CountingDestination]
 
@@ -72,7 +71,7 @@ class Owner:
 
     def wake(self) -> None:
         assert self._process.pid is not None
-        os.kill(self._process.pid, signal.SIGCONT)
+        resume(self._process.pid)
         self._go.set()  # Afterwards: it waits until those who wait have heard it.
 
     def kill(self) -> None:

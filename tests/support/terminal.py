@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +16,7 @@ from click.testing import CliRunner
 
 from effectlog import EffectLog
 from effectlog.cli.main import command_line
+from support.platforms import Process
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -58,7 +58,7 @@ class Terminal:
         return EffectLog(self.store)
 
     def start(self, *arguments: str, **options: Any) -> subprocess.Popen[str]:
-        return subprocess.Popen(
+        return Process(
             [sys.executable, "-m", "effectlog", *arguments],
             cwd=self.folder,
             env=self.env | options.pop("env", {}),
@@ -97,5 +97,5 @@ class Terminal:
             yield process
         finally:
             if process.poll() is None:
-                process.send_signal(signal.SIGKILL)
+                process.kill()
             process.communicate(timeout=PATIENCE)

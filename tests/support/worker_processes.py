@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
@@ -12,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import worker_app
 
 from effectlog import EffectState
+from support import platforms
 from support.forked import prepared
 
 if TYPE_CHECKING:
@@ -59,11 +58,12 @@ class Process:
     def signal(self, number: int) -> float:
         """Send a signal; the time it was sent."""
         sent = time.monotonic()
-        os.kill(self.pid, number)
+        platforms.send(self.pid, number)
         return sent
 
     def kill(self) -> float:
-        sent = self.signal(signal.SIGKILL)
+        sent = time.monotonic()
+        platforms.kill(self.pid)
         self.wait()
         return sent
 

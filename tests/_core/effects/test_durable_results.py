@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import sqlite3
 import threading
 import warnings
@@ -492,14 +491,13 @@ def draws_in_a_transaction(path: str) -> int:
     return value
 
 
-@pytest.mark.parametrize("system", ["Linux", "Windows"])
+@pytest.mark.parametrize("system", ["this one", "one without OFD locks"])
 @pytest.mark.parametrize("task", [commits_for_its_effect, acommits_for_its_effect, draws_in_a_transaction])
 async def test_the_callers_own_transaction_gets_the_result_and_one_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, task: Any, system: str
 ) -> None:
-    if system == "Windows":
+    if system != "this one":
         monkeypatch.setattr(file_guard, "HAS_OFD_LOCKS", False)
-        monkeypatch.delattr(os, "pread")
     path = str(tmp_path / "shop.db")
     async with EffectLog(path, check_store=False) as log:
         with warnings.catch_warnings(record=True) as caught:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from click.testing import CliRunner
+from support.platforms import QUOTE
 
 from effectlog import (
     Applied,
@@ -271,7 +272,7 @@ async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
             with pytest.raises(RunFailed) as failed:
                 await run.result(10)
             text = str(failed.value)
-            remedy = f"'effectlog resolve {run.id} 'odd one' --applied JSON --by YOU'"
+            remedy = f"'effectlog resolve {run.id} {QUOTE}odd one{QUOTE} --applied JSON --by YOU'"
             assert text.count(remedy) == 1
             assert "Receipt can't be stored" in text
             assert "return str(result)" in failed.value.traceback
@@ -279,7 +280,7 @@ async def test_what_helps_is_named_first_and_works(log: EffectLog) -> None:
             command = ["show", run.id, "--store", log.run_service.engine.store.name]
             shown = await asyncio.to_thread(CliRunner().invoke, command_line, command)
             assert re.search(
-                rf"could not be stored:\n +effectlog resolve {run.id} 'odd one' --applied JSON .*\n"
+                rf"could not be stored:\n +effectlog resolve {run.id} .odd one. --applied JSON .*\n"
                 rf"(.*\n)*.* effectlog retry {run.id}",
                 shown.output,
             ), shown.output

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
+from support import platforms
 from support.executing import outcomes, states
 from support.failing_store import FailingStore
 
@@ -682,7 +683,7 @@ async def test_what_was_claimed_when_the_signal_came_begins_no_effect_after_the_
 ) -> None:
     def keep_a_claim(commands: Any) -> None:
         if sent.is_set() and any(isinstance(command, c.Claim) for command in commands):
-            os.kill(os.getpid(), signal.SIGTERM)
+            platforms.send(os.getpid(), signal.SIGTERM)
             time_is_up.wait(60)
 
     monkeypatch.setattr(execute_attempt, "_MARK_WITHIN", 0.05)

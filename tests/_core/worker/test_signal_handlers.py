@@ -9,17 +9,16 @@ import socket
 import subprocess
 import sys
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.platforms import NO_FORK, Process, not_on_windows, send
 
 from effectlog import EffectLog
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-
-WINDOWS_LOOP = Path(__file__).parents[2] / "support" / "windows_loop"
+    from pathlib import Path
 
 SERVING = """
 import asyncio, os, signal, sys, time
@@ -45,12 +44,6 @@ def forking() -> int:
     return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
 
 async def main() -> None:
-    try:
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, print)
-    except NotImplementedError:
-        pass
-    else:
-        raise AssertionError("this loop has signal handlers")
     async with EffectLog(path, check_store=False) as log:
         run = await log.enqueue(forking if how == "fork" else stubborn) if how != "idle" else None
 
@@ -71,9 +64,8 @@ asyncio.run(main())
 
 @contextmanager
 def serving(db: Path, how: str) -> Iterator[subprocess.Popen[str]]:
-    environment = os.environ | {"PYTHONPATH": str(WINDOWS_LOOP)}
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", SERVING, str(db), how]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
+    with Process(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert line(process) == "ready"
             yield process
@@ -106,6 +98,7 @@ def test_a_second_signal_or_the_limit_gives_back_what_is_at_work(tmp_path: Path,
         assert process.wait(10) == 0
 
 
+@not_on_windows(NO_FORK)
 def test_a_signal_to_a_forked_child_is_not_its_parents(tmp_path: Path) -> None:
     """What Python writes of a signal, the child writes into the socket that it shares with its parent's
     worker."""
@@ -134,25 +127,23 @@ async def test_a_serve_that_failed_keeps_no_later_one_out(
         ready = asyncio.Event()
         serving = asyncio.create_task(log.worker().serve(ready=ready.set))
         await ready.wait()
-        os.kill(os.getpid(), signal.SIGTERM)
+        send(os.getpid(), signal.SIGTERM)
         await serving
     assert {number: signal.getsignal(number) for number in before} == before
 
 
+@not_on_windows("Windows' loop has no signal handlers")
 async def test_a_handler_that_the_loop_had_is_there_again_afterwards(tmp_path: Path) -> None:
     loop, heard, ready = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
-    try:
-        loop.add_signal_handler(signal.SIGTERM, heard.set)
-    except NotImplementedError:
-        pytest.skip("this loop takes none")
+    loop.add_signal_handler(signal.SIGTERM, heard.set)
     try:
         async with EffectLog(tmp_path / "runs.db", check_store=False) as log:
             serving = asyncio.create_task(log.worker().serve(ready=ready.set))
             await ready.wait()
-            os.kill(os.getpid(), signal.SIGTERM)
+            send(os.getpid(), signal.SIGTERM)
             await serving
             assert not heard.is_set()
-        os.kill(os.getpid(), signal.SIGTERM)
+        send(os.getpid(), signal.SIGTERM)
         await asyncio.wait_for(heard.wait(), 10)
     finally:
         loop.remove_signal_handler(signal.SIGTERM)

@@ -8,19 +8,24 @@ import signal
 import subprocess
 import sys
 import time
-from pathlib import Path
+from typing import TYPE_CHECKING
 
+import psutil
 import pytest
 from support import ROOT
+from support.platforms import Process
 from support.snippets import code_blocks
 
 from effectlog._tools.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 README = ROOT / "README.md"
 
 
 def start(folder: Path) -> subprocess.Popen[str]:
-    return subprocess.Popen(
+    return Process(
         [sys.executable, "-m", "effectlog", "demo"],
         env=os.environ | {"TMPDIR": str(folder)},
         stdout=subprocess.PIPE,
@@ -31,21 +36,14 @@ def start(folder: Path) -> subprocess.Popen[str]:
 
 def processes_using(folder: Path) -> list[str]:
     """The command lines that name the demo's folder, which none of its processes does without."""
-    found = []
-    for entry in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            line = entry.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:
-            continue
-        if str(folder) in line:
-            found.append(line)
-    return found
+    lines = (" ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"]))
+    return [line for line in lines if str(folder) in line]
 
 
 def gone(folder: Path) -> bool:
     deadline = time.monotonic() + 10
     while processes_using(folder) and time.monotonic() < deadline:
-        os.sched_yield()
+        time.sleep(0.001)
     return not processes_using(folder)
 
 

@@ -8,6 +8,7 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 import pytest
+from support.platforms import NO_MODES, not_on_windows
 
 from effectlog.errors import StoreRefused
 from effectlog.store.sqlite import database_file
@@ -43,7 +44,7 @@ async def test_a_newer_schema_is_refused_and_left_alone(tmp_path: Path) -> None:
         assert connection.execute("SELECT max(number) FROM effectlog_migrations").fetchone() == (9999,)
 
 
-@pytest.mark.parametrize("what", ["file", "folder"])
+@pytest.mark.parametrize("what", ["file", pytest.param("folder", marks=not_on_windows(NO_MODES))])
 async def test_what_is_read_only_is_refused_even_for_root(tmp_path: Path, what: str) -> None:
     folder = tmp_path / "folder"
     folder.mkdir()
@@ -136,6 +137,7 @@ async def test_a_file_without_write_ahead_log_is_refused(
     assert "write-ahead log" in await refusal(tmp_path / "effectlog.db")
 
 
+@not_on_windows("Windows can't sync a folder")
 async def test_a_power_failure_takes_a_backups_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The folder, where names are stored, is synced once the copy has its own."""
     named: dict[int, list[str]] = {}

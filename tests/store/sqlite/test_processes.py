@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from support.child_processes import STORE, children
+from support.platforms import NO_FORK, not_on_windows
 
 from effectlog.store.protocol import RunFilter
 from effectlog.store.sqlite import SqliteStore
@@ -81,6 +82,7 @@ def runs_in(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("end", ["hard", "soft"])
+@not_on_windows(NO_FORK)
 def test_a_forked_child_is_told_and_the_file_stays_whole(tmp_path: Path, end: str) -> None:
     path = tmp_path / "effectlog.db"
     with children(STORE + FORKING, path, end) as (child,):

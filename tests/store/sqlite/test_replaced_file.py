@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.platforms import NO_MOVE, WINDOWS, not_on_windows
 
 from effectlog import ConfigurationError, EffectLog, Retry, StoreError, StoreRefused, durable_task, effect
 from effectlog.store.sqlite import file_guard
@@ -60,6 +61,7 @@ def robbed_of_its_wal(path: Path) -> None:
 
 
 @pytest.mark.parametrize("what", [deleted, moved, moved_with_its_folder, replaced, robbed_of_its_wal])
+@not_on_windows(NO_MOVE)
 def test_nothing_is_acknowledged_any_more(tmp_path: Path, what: Callable[[Path], None]) -> None:
     folder = tmp_path / "data"
     folder.mkdir()
@@ -74,6 +76,7 @@ def test_nothing_is_acknowledged_any_more(tmp_path: Path, what: Callable[[Path],
     assert sent == [1, 2]
 
 
+@not_on_windows(NO_MOVE)
 def test_no_effect_starts_any_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The first one's outcome is tried until it is too late for it, which is made short here."""
     monkeypatch.setattr("effectlog._core.engine.batches.LATE", 0.2)
@@ -91,7 +94,7 @@ def test_no_effect_starts_any_more(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         ("sqlite:///orders.db?timeout=5", "write %3F"),
         ("~/orders.db", "'~' is not expanded automatically"),
         ("orders\0.db", "NUL"),
-        ("a" * 300, "too long"),
+        ("a" * 300, "can't hold a store" if WINDOWS else "too long"),
     ],
 )
 def test_a_path_that_means_something_else_is_refused(
@@ -104,14 +107,16 @@ def test_a_path_that_means_something_else_is_refused(
 
 
 def test_the_name_of_a_file_may_hold_what_urls_may_not(tmp_path: Path) -> None:
-    path = tmp_path / "100% ü?#.db"
+    mark, escaped = ("", "") if WINDOWS else ("?", "%3F")  # No file's name has one there.
+    path = tmp_path / f"100% ü{mark}#.db"
     with EffectLog(path) as log:
         log.sync.run(sends_twice, False, "")
-    with EffectLog(f"sqlite:///{tmp_path}/100%25%20%C3%BC%3F%23.db") as log:
+    with EffectLog(f"sqlite:///{tmp_path}/100%25%20%C3%BC{escaped}%23.db") as log:
         assert len(log.sync.list_runs()) == 1
 
 
 @pytest.mark.parametrize("statx", [None, lambda _: None], ids=["missing", "refused"])
+@not_on_windows(NO_MOVE)
 def test_without_statx(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statx: object) -> None:
     with EffectLog(tmp_path / "log.db") as log:
         monkeypatch.setattr(file_guard, "_statx", lambda: statx)

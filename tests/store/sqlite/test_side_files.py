@@ -4,11 +4,9 @@ look dead."""
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import sqlite3
 import stat
-import sys
 import tempfile
 import threading
 from contextlib import closing
@@ -16,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from support.platforms import NO_MODES, not_on_windows
 
 from effectlog import EffectLog, durable_task
 from effectlog.errors import StoreError
@@ -26,7 +25,7 @@ from effectlog.store.sqlite.store import SqliteStore
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no flock; leases decide there")
+pytestmark = not_on_windows(NO_MODES)
 
 OWNER = "a" * 32
 NOBODY = 65534
@@ -124,6 +123,8 @@ def test_beginning_neither_waits_nor_follows(path: Path, planted: str) -> None:
     else:
         fresh.touch()
     with (fresh if planted == "locked" else other).open("rb") as stream:
+        import fcntl
+
         fcntl.flock(stream, fcntl.LOCK_EX)
         beginning = threading.Thread(target=hold, args=(path,), daemon=True)
         beginning.start()

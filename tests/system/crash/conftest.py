@@ -4,15 +4,16 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from support.crash_harness import Child, Zygote
+from support.crash_harness import Child, Spawner, Zygote
 from support.new_store import new_store
+from support.platforms import WINDOWS
 
 from effectlog.testing.destinations import CountingDestination
 
 
 @pytest.fixture(scope="session")
 def zygote() -> Iterator[Zygote]:
-    process = Zygote()
+    process = Spawner() if WINDOWS else Zygote()
     yield process
     process.close()
 

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 from support import APPS
+from support.platforms import KILLED, WINDOWS
 
 
-@pytest.mark.parametrize("rounds", [1, pytest.param(9, marks=[pytest.mark.long, pytest.mark.timeout(900)])])
+@pytest.mark.parametrize("rounds", [1, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.timeout(900)  # Where there is no fork, each of its processes imports everything.
 @pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgres", marks=pytest.mark.slow)])
 def test_a_call_that_has_returned_is_replayed(
     request: pytest.FixtureRequest, tmp_path: Path, kind: str, rounds: int
@@ -20,5 +22,5 @@ def test_a_call_that_has_returned_is_replayed(
     printed = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
     runs = [json.loads(line) for line in printed.splitlines()]
     assert len(runs) == 18 * rounds
-    assert {run["ends"][0] for run in runs} == {1, -signal.SIGKILL, -signal.SIGSEGV}
+    assert {run["ends"][0] for run in runs} == {1, KILLED, 3 if WINDOWS else -signal.SIGSEGV}
     assert [run for run in runs if (run["ends"][1], run["requests"]) != (0, 1)] == []

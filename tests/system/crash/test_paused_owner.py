@@ -2,7 +2,6 @@
 everything."""
 
 import asyncio
-import signal
 import sqlite3
 import time
 from contextlib import closing
@@ -34,7 +33,7 @@ def opened(store: str) -> EffectLog:
 
 async def woken(first: Any, *, until: str) -> None:
     first.go()
-    first.signal(signal.SIGCONT)
+    first.resume()
     await asyncio.to_thread(first.wait_for, until)
 
 
@@ -91,7 +90,7 @@ async def test_paused_between_the_record_and_the_call_it_does_not_call(
         async with log.worker(name="B"):
             assert await run.result(timeout=10) == "done:one"
             first.go()
-            first.signal(signal.SIGCONT)
+            first.resume()
             if point == "before call":
                 await asyncio.to_thread(destination.wait_for_requests, 2)
             outcome = "completed" if point == "before call" else "not_made"

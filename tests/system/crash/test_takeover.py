@@ -11,6 +11,7 @@ from typing import Any
 import crash_tasks
 import pytest
 from jumping_clock import JumpingClock
+from support.platforms import NO_FORK, kill, not_on_windows
 
 from effectlog import EffectLog, RunHeld
 from effectlog.store.sqlite import SqliteStore
@@ -70,7 +71,9 @@ async def test_released_inside_an_effect(
     assert (len(destination.requests()), len(destination.effects())) == (requests, effects)
 
 
-@pytest.mark.parametrize("kind", ["fork", "popen", "popen with descriptors"])
+@pytest.mark.parametrize(
+    "kind", [pytest.param("fork", marks=not_on_windows(NO_FORK)), "popen", "popen with descriptors"]
+)
 async def test_descendants_of_a_killed_owner_do_not_keep_its_runs(
     store: str, destination: CountingDestination, spawn: Any, kind: str
 ) -> None:
@@ -78,7 +81,7 @@ async def test_descendants_of_a_killed_owner_do_not_keep_its_runs(
         run = await log.enqueue(crash_tasks.leaves_grandchildren, kind)
         first = spawn("--lease=30", pause_at="accepted")
         await asyncio.to_thread(first.wait_for, "reached accepted")
-        first.signal(signal.SIGKILL)
+        kill(first.pid)
         killed = time.monotonic()
         async with log.worker(name="B", tasks=[crash_tasks.one_sync]):
             while (await run.record()).attempts[0].outcome is None:
@@ -104,7 +107,7 @@ async def test_paused_without_a_peer_it_goes_on_by_itself_and_sends_once(
         JumpingClock(store).jump()
         assert (await run.record()).effects[0].in_doubt  # Shown as soon as the lease has ended.
         first.go()
-        first.signal(signal.SIGCONT)
+        first.resume()
         assert await run.result(timeout=10) == "done:one"
         record = await run.record()
     assert [(a.worker, a.outcome) for a in record.attempts] == [("A", "expired"), ("A", "succeeded")]

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.platforms import QUOTE
 from support.terminal import Terminal
 
 from effectlog import ConfigurationError, Destination, EffectLog, Retry, durable_task, effect
@@ -137,7 +138,7 @@ async def test_the_command_line_lists_them_with_what_show_prints(tmp_path: Path,
     assert len(commands) == 3
     assert set(commands) <= set(shown.splitlines())
     assert listed.err.startswith("1 of 2 doubts shown (2 of ")
-    assert f"--after '{doubts[0].place}'" in listed.err
+    assert f"--after {QUOTE}{doubts[0].place}{QUOTE}" in listed.err
     rest = terminal.inside("doubts", "--after", doubts[0].place, "--json").json
     assert [doubt["effect"]["key"] for doubt in rest] == ["pay:1"]
     nothing = terminal.inside("doubts", "--effect", "mail").out

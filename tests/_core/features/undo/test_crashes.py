@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import signal as signals
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from support.forked import outcome
 from support.on_each_store import reached
+from support.platforms import KILLED
 
 from effectlog import (
     Applied,
@@ -164,7 +164,7 @@ class Round:
 
     async def kill(self, boundary: Boundary) -> None:
         code, _ = await asyncio.to_thread(outcome, self.execute_until_killed, boundary)
-        assert code == -signals.SIGKILL, boundary
+        assert code == KILLED, boundary
 
     def execute_until_killed(self, boundary: Boundary) -> None:
         asyncio.run(self.execute(stopping(self.place.store(), boundary, kill_this_process)))
@@ -264,7 +264,7 @@ async def test_a_cancel_with_undo_that_was_killed_goes_on_when_called_again(
         run = await log.enqueue(waiting_trip, ledger)
         await reached(run, "waiting")
     code, _ = await asyncio.to_thread(outcome, cancel_until_killed, store, run.id, undo_begins)
-    assert code == -signals.SIGKILL
+    assert code == KILLED
     assert (await run.record()).state is RunState.CANCELLED
     assert len(await log.list_runs(parent_id=run.id)) == undo_begins
 

@@ -4,26 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
-import sys
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 from support.child_processes import LIVENESS, children
+from support.crash_harness import wait_until_stopped
+from support.platforms import NO_FORK, NO_MODES, WINDOWS, kill, not_on_windows, suspend
 
 from effectlog.errors import StoreError
-from effectlog.store.sqlite.liveness import FlockLiveness, NoLiveness, liveness_beside
+from effectlog.store.sqlite.liveness import NoLiveness, has_live_owner, liveness_beside
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no flock; leases decide there")
+    from effectlog.store.protocol import Liveness
 
 HOLDER = f"""
 {LIVENESS}
-liveness = flock.FlockLiveness(sys.argv[1])
+liveness = flock.liveness_beside(sys.argv[1].removesuffix("-owners"))
 asyncio.run(liveness.hold("a" * 32))
 if sys.argv[2] == "forks" and os.fork() == 0:
     say(str(os.getpid()))
@@ -31,8 +31,8 @@ if sys.argv[2] == "forks" and os.fork() == 0:
     os._exit(0)
 if sys.argv[2] == "spawns":
     # It inherits every descriptor that is not close-on-exec.
-    pid = subprocess.Popen(["sleep", "60"], close_fds=False, stdin=subprocess.DEVNULL,
-                           stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).pid
+    pid = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(60)"], close_fds=False,
+                           stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL).pid
     say(str(pid))
 if sys.argv[2] == "alone":
     say("ready")
@@ -44,11 +44,19 @@ A = frozenset({A_NAME})
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    return tmp_path / "owners"
+    return tmp_path / "log.db-owners"
+
+
+def liveness_in(folder: Path) -> Liveness:
+    return liveness_beside(str(folder).removesuffix("-owners"))
+
+
+def is_cleared(folder: Path) -> bool:
+    return not list(folder.iterdir()) if WINDOWS else not folder.exists()
 
 
 async def test_a_killed_process_is_dead_at_once(folder: Path) -> None:
-    liveness = FlockLiveness(str(folder))
+    liveness = liveness_in(folder)
     with children(HOLDER, folder, "alone") as (child,):
         assert child.hear() == "ready"
         assert await liveness.dead(A) == frozenset()
@@ -62,17 +70,17 @@ async def test_a_killed_process_is_dead_at_once(folder: Path) -> None:
 
 
 async def test_a_paused_process_is_alive(folder: Path) -> None:
-    liveness = FlockLiveness(str(folder))
+    liveness = liveness_in(folder)
     with children(HOLDER, folder, "alone") as (child,):
         assert child.hear() == "ready"
-        child.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, child.process.pid, os.WSTOPPED | os.WNOWAIT)
+        suspend(child.process.pid)
+        wait_until_stopped(child.process.pid)
         assert await liveness.dead(A) == frozenset()
 
 
-@pytest.mark.parametrize("heir", ["forks", "spawns"])
+@pytest.mark.parametrize("heir", [pytest.param("forks", marks=not_on_windows(NO_FORK)), "spawns"])
 async def test_what_a_dead_process_started_does_not_keep_it_alive(folder: Path, heir: str) -> None:
-    liveness = FlockLiveness(str(folder))
+    liveness = liveness_in(folder)
     with children(HOLDER, folder, heir) as (child,):
         pid = int(child.hear())
         try:
@@ -81,11 +89,11 @@ async def test_what_a_dead_process_started_does_not_keep_it_alive(folder: Path, 
             child.process.wait()
             assert await liveness.dead(A) == A
         finally:
-            os.kill(pid, signal.SIGKILL)
+            kill(pid)
 
 
 async def test_two_owners_in_one_process_are_told_apart(folder: Path) -> None:
-    first, second = FlockLiveness(str(folder)), FlockLiveness(str(folder))
+    first, second = liveness_in(folder), liveness_in(folder)
     both = frozenset({A_NAME, B_NAME})
     await first.hold(A_NAME)
     await second.hold(B_NAME)
@@ -97,17 +105,17 @@ async def test_two_owners_in_one_process_are_told_apart(folder: Path) -> None:
     )
     assert await second.dead(both) == frozenset()
     await first.drop(A_NAME)
-    assert not folder.exists(), "the last owner leaves a folder behind"
+    assert is_cleared(folder), "the last owner leaves a folder behind"
 
 
 async def test_a_missing_file_proves_death_only_after_a_reboot(folder: Path) -> None:
-    liveness = FlockLiveness(str(folder))
+    liveness = liveness_in(folder)
     assert await liveness.dead(A) == frozenset()
     assert await liveness.dead(A, rebooted=True) == A
 
 
 async def test_what_a_dead_owner_left_can_be_cleared_away(folder: Path) -> None:
-    liveness = FlockLiveness(str(folder))
+    liveness = liveness_in(folder)
     with children(HOLDER, folder, "alone") as (child,):
         assert child.hear() == "ready"
         child.process.kill()
@@ -115,23 +123,24 @@ async def test_what_a_dead_owner_left_can_be_cleared_away(folder: Path) -> None:
     assert (folder / A_NAME).exists()
     await liveness.forget(A_NAME)
     await liveness.forget(A_NAME)
-    assert not folder.exists()
+    assert is_cleared(folder)
 
 
 async def test_those_who_look_at_the_same_time_do_not_take_each_other_for_the_owner(folder: Path) -> None:
-    import fcntl
-
     with children(HOLDER, folder, "alone") as (child,):
         assert child.hear() == "ready"
         child.process.kill()
         child.process.wait()
-    with (folder / A_NAME).open("rb") as looking:
-        fcntl.flock(looking, fcntl.LOCK_SH)
-        assert await FlockLiveness(str(folder)).dead(A) == A
+
+    async def looks() -> set[frozenset[str]]:
+        return {await liveness_in(folder).dead(A) for _ in range(200)}
+
+    seen = await asyncio.gather(*(asyncio.to_thread(asyncio.run, looks()) for _ in range(4)))
+    assert seen == [{A}] * 4
 
 
 async def test_holding_survives_that_the_last_owner_removes_the_folder(folder: Path) -> None:
-    first, second = FlockLiveness(str(folder)), FlockLiveness(str(folder))
+    first, second = liveness_in(folder), liveness_in(folder)
     for _ in range(50):
         await first.hold(A_NAME)
         await first.drop(A_NAME)
@@ -147,7 +156,26 @@ async def test_without_liveness_only_a_reboot_ends_an_owner_early() -> None:
     assert await liveness.dead(A, rebooted=True) == A
     await liveness.drop(A_NAME)
     await liveness.forget(A_NAME)
-    assert isinstance(liveness_beside("effectlog.db"), FlockLiveness)
+
+
+async def test_a_migration_learns_whether_an_owner_is_alive(folder: Path) -> None:
+    store = str(folder).removesuffix("-owners")
+    assert not has_live_owner(store)
+    with children(HOLDER, folder, "alone") as (child,):
+        assert child.hear() == "ready"
+        assert has_live_owner(store)
+    assert not has_live_owner(store)
+
+
+async def test_a_name_from_a_row_is_never_a_path(folder: Path) -> None:
+    folder.mkdir(0o700)
+    (other := folder.with_name("notes")).touch()
+    liveness = liveness_in(folder)
+    assert await liveness.dead(frozenset({"../notes"})) == frozenset()
+    await liveness.forget("../notes")
+    with pytest.raises(StoreError, match="not a valid owner name"):
+        await liveness.hold("../notes")
+    assert other.exists()
 
 
 def as_nobody(work: Callable[[], bool]) -> bool:
@@ -169,6 +197,8 @@ def as_nobody(work: Callable[[], bool]) -> bool:
 @pytest.fixture
 def shared() -> Iterator[Path]:
     """The path of a store that every user of the machine may reach."""
+    if WINDOWS:
+        pytest.skip(NO_MODES)
     if os.geteuid() != 0:
         pytest.skip("only root can be somebody else")
     with tempfile.TemporaryDirectory() as name:
