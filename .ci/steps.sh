@@ -61,3 +61,36 @@ environment() {
 lane() {
     step "$1" env EFFECTLOG_TEST_LANE="$1" "$work/$2/bin/python" -m pytest -q -p no:cacheprovider -m "${@:3}"
 }
+
+# The commands stand in the README between these markers, so that what is tested is what is written.
+command_after() {
+    awk -v marker="<!-- ci: $1 -->" '$0 == marker {found = 1; next} found && /^```/ {if (inside) exit; inside = 1; next} inside' README.md
+}
+
+# enter_sdist NAME: README's commands run there. It has no history, and a contributor's .venv stays.
+enter_sdist() {
+    uv build --quiet --sdist --out-dir "$work/$1"
+    tar -xf "$work/$1"/*.tar.gz -C "$work/$1" --strip-components=1
+    cd "$work/$1"
+}
+
+# windows_readme [TESTS...]: README's commands for Windows, with a real python.exe under Wine. Its pytest runs
+# the core among these tests, or all of it.
+windows_readme() {
+    local command
+    command -v /usr/lib/wine/wine64 >/dev/null ||
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends wine64 >/dev/null
+    enter_sdist windows
+    export EFFECTLOG_TEST_LANE=windows
+    while read -r command; do
+        echo "> $command" && echo "$command" >command.bat
+        PYTEST_ADDOPTS="-q -m core $*" .ci/wine "$work/wine" cmd /q /c command.bat
+    done <<<"$(command_after windows)"
+    uv pip install --quiet --python-platform windows --python-version 3.11 --only-binary :all: \
+        --target .venv/Lib/site-packages --requirements pyproject.toml --extra ui --extra postgres httpx
+}
+
+# under_wine MARKERS ARGUMENTS...: a further run of pytest after windows_readme, without PostgreSQL.
+under_wine() {
+    .ci/wine "$work/wine" .venv/Scripts/python.exe -m pytest -q -m "($1) and not postgres" "${@:2}"
+}

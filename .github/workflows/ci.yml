@@ -32,3 +32,46 @@ jobs:
         run: .ci/run
       - if: github.event_name == 'schedule'
         run: .ci/nightly
+
+  # README's commands on the real systems. A test keeps these lines equal to the README's.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    defaults:
+      run:
+        shell: bash -c "ulimit -n 256 && bash -e {0}" # A terminal's limit, which the runner raises.
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python3 -m venv .venv && .venv/bin/pip install -q -e . && .venv/bin/effectlog demo
+      - run: .venv/bin/pip install -q -e ".[test]" && .venv/bin/pytest
+
+  windows:
+    runs-on: windows-latest
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.14"]
+    defaults:
+      run:
+        shell: powershell # The one that comes with Windows.
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: python -m venv .venv
+      - run: .venv\Scripts\pip install -q -e ".[test]"
+      - run: .venv\Scripts\effectlog demo
+      - run: .venv\Scripts\pytest
