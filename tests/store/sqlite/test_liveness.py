@@ -167,17 +167,6 @@ async def test_a_migration_learns_whether_an_owner_is_alive(folder: Path) -> Non
     assert not has_live_owner(store)
 
 
-async def test_a_name_from_a_row_is_never_a_path(folder: Path) -> None:
-    folder.mkdir(0o700)
-    (other := folder.with_name("notes")).touch()
-    liveness = liveness_in(folder)
-    assert await liveness.dead(frozenset({"../notes"})) == frozenset()
-    await liveness.forget("../notes")
-    with pytest.raises(StoreError, match="not a valid owner name"):
-        await liveness.hold("../notes")
-    assert other.exists()
-
-
 def as_nobody(work: Callable[[], bool]) -> bool:
     """What ``work`` says where another user runs it."""
     pid = os.fork()

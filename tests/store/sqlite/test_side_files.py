@@ -25,7 +25,7 @@ from effectlog.store.sqlite.store import SqliteStore
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = not_on_windows(NO_MODES)
+unix = not_on_windows(NO_MODES)
 
 OWNER = "a" * 32
 NOBODY = 65534
@@ -89,6 +89,7 @@ def test_no_owner_begins_under_such_a_name(path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [OWNER, "../pipe"])
+@unix
 def test_a_pipe_hangs_nobody(path: Path, name: str) -> None:
     pipe = folder(path) / name
     os.mkfifo(pipe)
@@ -102,6 +103,7 @@ def test_a_pipe_hangs_nobody(path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["link", "folder"])
+@unix
 def test_what_is_no_file_of_its_own_proves_no_death(path: Path, kind: str) -> None:
     if kind == "link":
         path.with_name("other").touch()
@@ -113,6 +115,7 @@ def test_what_is_no_file_of_its_own_proves_no_death(path: Path, kind: str) -> No
 
 
 @pytest.mark.parametrize("planted", ["pipe", "link", "locked"])
+@unix
 def test_beginning_neither_waits_nor_follows(path: Path, planted: str) -> None:
     fresh, other = folder(path) / f".{OWNER}", path.with_name("other")
     other.touch(0o640)
@@ -145,6 +148,7 @@ def test_beginning_neither_waits_nor_follows(path: Path, planted: str) -> None:
         (0o777, 0o666, False),
     ],
 )
+@unix
 def test_a_folder_that_more_may_write_than_the_store_is_refused(
     path: Path, mode: int, of_store: int, refused: bool
 ) -> None:
@@ -160,6 +164,7 @@ def test_a_folder_that_more_may_write_than_the_store_is_refused(
             use(path)
 
 
+@unix
 def test_a_link_in_place_of_the_folder_is_refused(path: Path) -> None:
     folder(path).rename(path.with_name("elsewhere"))
     folder(path).symlink_to(path.with_name("elsewhere"))
@@ -178,6 +183,7 @@ def reachable() -> Iterator[Path]:
         yield Path(name) / "log.db"
 
 
+@unix
 async def test_a_folder_of_another_user_stops_the_worker_that_would_trust_it(reachable: Path) -> None:
     folder(reachable).mkdir(0o755)
     os.chown(folder(reachable), NOBODY, NOBODY)
@@ -187,6 +193,7 @@ async def test_a_folder_of_another_user_stops_the_worker_that_would_trust_it(rea
                 pass
 
 
+@unix
 def test_what_root_puts_beside_a_users_store_is_that_users(reachable: Path) -> None:
     reachable.touch()
     os.chown(reachable, NOBODY, NOBODY)
@@ -197,6 +204,7 @@ def test_what_root_puts_beside_a_users_store_is_that_users(reachable: Path) -> N
         assert (found.st_uid, found.st_gid, stat.S_IMODE(found.st_mode)) == (NOBODY, NOBODY, mode)
 
 
+@unix
 async def test_the_owner_of_a_shared_store_makes_the_folder_that_others_may_not(reachable: Path) -> None:
     reachable.touch()
     reachable.chmod(0o666)
@@ -210,6 +218,7 @@ async def test_the_owner_of_a_shared_store_makes_the_folder_that_others_may_not(
 
 
 @pytest.mark.parametrize("there", [None, 0o640, 0o600, 0o664])
+@unix
 async def test_a_new_store_is_its_users_alone_and_one_that_is_there_keeps_its_mode(
     tmp_path: Path, there: int | None
 ) -> None:
