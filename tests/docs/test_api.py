@@ -26,6 +26,7 @@ NOT_FOR_USERS = {
     "Retry.checked",
     "Within.blocking",
     *(f"DestinationServer.{n}" for n in ("daemon_threads", "handle_error", "request_queue_size")),
+    "DestinationServer.server_bind",
 }
 """Members without an underscore that only effectlog or a base class uses."""
 ADAPTERS = ("effectlog.agents", "effectlog.clients")
