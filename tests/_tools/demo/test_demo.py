@@ -8,12 +8,13 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import psutil
 import pytest
 from support import ROOT
-from support.platforms import Process
+from support.platforms import WINDOWS, Process
 from support.snippets import code_blocks
 
 from effectlog._tools.demo.runner import PARTS, SIGKILL, TAKEOVER, Counts, Moment, Outcome, verdict
@@ -34,9 +35,13 @@ def start(folder: Path) -> subprocess.Popen[str]:
     )
 
 
-def processes_using(folder: Path) -> list[str]:
+def processes_using(folder: Path, threads: int = 1) -> list[str]:
     """The command lines that name the demo's folder, which none of its processes does without."""
-    lines = (" ".join(process.info["cmdline"] or ()) for process in psutil.process_iter(["cmdline"]))
+    lines = []
+    for process in psutil.process_iter():
+        with suppress(psutil.Error, OSError):  # It is just starting or ending.
+            if process.num_threads() >= threads:
+                lines.append(" ".join(process.cmdline()))
     return [line for line in lines if str(folder) in line]
 
 
@@ -86,6 +91,8 @@ def test_stopped_in_the_middle_it_leaves_nothing(tmp_path, number, shown):
     assert processes_using(tmp_path)
     demo.send_signal(number)
     _, err = demo.communicate(timeout=20)
+    # Wine refuses a socket's send while another thread's is under way. The signal is handled all the same.
+    err = re.sub(r"(?s)Exception ignored when trying to send to the signal.*?WinError 10035", "", err)
     assert (demo.returncode, "Traceback" in err) == (1, False), err
     assert gone(tmp_path)
     assert list(tmp_path.iterdir()) == []
@@ -94,7 +101,8 @@ def test_stopped_in_the_middle_it_leaves_nothing(tmp_path, number, shown):
 def test_even_killed_it_leaves_no_process(tmp_path):
     demo = start(tmp_path)
     read_until(demo, "Destination: ")
-    while len(processes_using(tmp_path)) < 3:
+    # On Windows, a process whose creation is cut short waits for ever, before any of its code has run.
+    while len(processes_using(tmp_path, threads=2 if WINDOWS else 1)) < 3:
         assert demo.poll() is None
     demo.kill()
     demo.communicate()
