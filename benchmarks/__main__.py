@@ -21,7 +21,8 @@ def main(arguments: list[str] | None = None) -> int:
     throughput.main(["--store", "both", *(["--quick", "--repetitions", "1"] if quick else [])])
     scale.main(["--store", "both", *(["--runs", "20000", "--rounds", "20"] if quick else [])])
     print()
-    peers.main(["--runs", "200", "--effects", "100", "--samples", "5", "--repetitions", "1"] if quick else [])
+    few = "--runs 200 --effects 100 --samples 5 --calls 30 --repetitions 1"
+    peers.main(few.split() if quick else [])
     return 0
 
 

@@ -53,7 +53,7 @@ def main(arguments: list[str] | None = None) -> int:
     chosen = [peer for name, peer in _PEERS.items() if name in options.systems and {*stores} & {*peer.stores}]
     peers = [peer for peer in chosen if not peer.missing]
     rows = [row for name, row in ROWS.items() if name in options.rows]
-    sizes = Sizes(options.runs, options.effects, options.samples)
+    sizes = Sizes(options.runs, options.effects, options.samples, options.calls)
     turns = one_round(stores, rows, peers, sizes, before=options.before is not None)
     report = Report(stores, rows, peers, sizes)
     where = machine()
@@ -93,6 +93,7 @@ def _parser() -> argparse.ArgumentParser:
         "--effects", type=_positive, default=1000, help="effects of the sequence and the replay"
     )
     parser.add_argument("--samples", type=_positive, default=25, help="runs of which a latency is the median")
+    parser.add_argument("--calls", type=_positive, default=300, help="plain calls, one after the other")
     parser.add_argument("--repetitions", type=_positive, default=3, metavar="N")
     parser.add_argument("--svg", type=Path, metavar="FILE", help="draw the speeds as a chart, too")
     parser.add_argument("--measure", nargs=4, help=argparse.SUPPRESS)

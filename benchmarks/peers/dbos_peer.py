@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from benchmarks.peers.peer import Peer
+from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
 from benchmarks.throughput.timing import (
     CALLERS,
     EFFECTS,
@@ -29,9 +30,9 @@ _THREADS = 4
 
 @contextlib.contextmanager
 def _launched(
-    store: str, numbers: Callable[[], Iterable[int]] = lambda: range(EFFECTS)
+    store: str, numbers: Callable[[], Iterable[int]] = lambda: range(EFFECTS), *, plain: bool = False
 ) -> Iterator[Callable[[], Any]]:
-    """Yields a function that starts a workflow with one step for each of the numbers."""
+    """Yields a function that starts a workflow with one step for each number, or with ``plain`` calls it."""
     if "://" not in store:
         # It sets no journal mode itself. The file keeps this one, and ``synchronous`` stays FULL.
         with contextlib.closing(sqlite3.connect(store)) as connection:
@@ -54,9 +55,9 @@ def _launched(
     flow = durable.workflow()(steps)
     durable.launch()
     try:
-        yield lambda: durable.start_workflow(flow)
+        yield flow if plain else lambda: durable.start_workflow(flow)
     finally:
-        durable.destroy()
+        durable.destroy(destroy_registry=True)
 
 
 def _trivial(number: int) -> int:
@@ -85,6 +86,18 @@ def _latency(store: str, samples: int) -> Rate:
         return p50_sync(lambda: start().get_result(), samples)
 
 
+@contextlib.contextmanager
+def _plain(store: str) -> Iterator[Callable[[str], int]]:
+    with_id = import_module("dbos").SetWorkflowID
+    with _launched(store, lambda: range(PLAIN_EFFECTS), plain=True) as flow:
+
+        def call(key: str) -> int:
+            with with_id(key):
+                return flow()
+
+        yield call
+
+
 PEER = Peer(
     packages=("dbos",),
     stores=("sqlite", "postgres"),
@@ -93,6 +106,7 @@ PEER = Peer(
         "one_by_one": partial(_side_by_side, callers=CALLERS),
         "sequence": _in_sequence,
         "latency": _latency,
+        **plain_rows(_plain),
     },
     set_up="workflows are started directly, without a queue; four threads; SQLite in WAL mode",
     runs_divisor=4,

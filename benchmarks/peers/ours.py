@@ -2,19 +2,42 @@
 
 from __future__ import annotations
 
-from functools import partial
+import contextlib
+from functools import cache, partial
 from typing import TYPE_CHECKING
 
 from benchmarks.peers.peer import Peer
+from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
 from benchmarks.throughput import embedded, floor, results
+from benchmarks.throughput.work import trivial_sync
+from effectlog import EffectLog, durable_task
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
     from benchmarks.peers.peer import Measure
     from benchmarks.throughput.figures import Rate
 
 
 async def _replay(store: str, effects: int) -> Rate:
     return (await embedded.replayed(store, effects)).replay()
+
+
+@cache
+def _plain_task() -> Callable[[str], int]:
+    """Declared late, so that a checkout without ``key=`` can run the other rows."""
+
+    @durable_task(name="plain", key="{key}")
+    def plain(key: str) -> int:  # noqa: ARG001
+        return len([trivial_sync(number) for number in range(PLAIN_EFFECTS)])
+
+    return plain
+
+
+@contextlib.contextmanager
+def _plain(store: str) -> Iterator[Callable[[str], int]]:
+    with EffectLog(store):
+        yield _plain_task()
 
 
 LIMITS: dict[str, Measure] = {
@@ -32,6 +55,7 @@ PEER = Peer(
         "latency": results.latency,
         "latency_across": partial(results.latency, across=True),
         "replay": _replay,
+        **plain_rows(_plain),
     },
     set_up="its defaults, on asyncio's own loop",
     journals=True,

@@ -9,6 +9,7 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from benchmarks.peers.chart import Line, svg
+from benchmarks.peers.plain_calls import PLAIN_EFFECTS
 from benchmarks.peers.rows import BEFORE, LIMIT, OURS, ROWS
 from benchmarks.throughput.floor import BESIDE_EFFECTS, GROUP
 from benchmarks.throughput.timing import EFFECTS
@@ -22,11 +23,14 @@ if TYPE_CHECKING:
 
 STORES = {"sqlite": "SQLite", "postgres": "PostgreSQL"}
 _DRAWN = (ROWS["side_by_side"], ROWS["sequence"])
+_PLAIN = (ROWS["plain_new"], ROWS["plain_repeat"])
 _LEGEND = f"""\
 Figures are medians of the rounds, with their ranges. Shares and ratios compare speeds within each round, so
 more is better for effectlog in every row. Many runs are timed from the first enqueue until every result is
 fetched, a sequence inside its task, and a replay from an attempt's failure until the next attempt has caught
 up. A latency is that of a run of {EFFECTS} effects with an idle worker. CPU time excludes servers.
+A plain call is that of a function with a key and {PLAIN_EFFECTS} effects. Its thread switches include each wait for
+the disk or the server.
 
 The limit is a bare loop on one blocking connection. It commits two records an effect in groups of {GROUP}; in
 sequence, each by itself; for a latency, {BESIDE_EFFECTS + 2 * EFFECTS} single records (enqueue, claim, effects, end).
@@ -52,6 +56,7 @@ class Report:
         for store in self.stores:
             names = {BEFORE: BEFORE} | {peer.name: f"{peer.name} {version(peer.name)}" for peer in self.peers}
             yield from _table([self._every_row(store, system, name) for system, name in names.items()])
+            yield from _table([self._hops(store, row, *system) for row in _PLAIN for system in names.items()])
         yield _LEGEND
         for peer in self.peers:
             runs = self.sizes.of(ROWS["side_by_side"], peer)
@@ -107,6 +112,15 @@ class Report:
             cells[f"CPU µs an effect, {row.name.replace('_', ' ')}"] = f"{median(cpu):,.0f}" if cpu else ""
         return {STORES[store]: name, **cells}
 
+    def _hops(self, store: str, row: Row, system: str, name: str) -> dict[str, str]:
+        cells = {STORES[store]: f"{row.name.replace('_', ' ')}: {name}"}
+        for head, figure in (("CPU µs", "cpu_us"), ("thread switches", "switches"), ("round trips", "trips")):
+            found = [
+                one for rate in self._of(store, row, system) if (one := getattr(rate, figure)) is not None
+            ]
+            cells[head] = f"{median(found):,.{0 if figure == 'cpu_us' else 1}f}" if found else ""
+        return cells
+
     def _title(self, row: Row) -> str:
         return row.title.format(self.sizes.of(row))
 
@@ -141,7 +155,7 @@ def _table(lines: Sequence[dict[str, str]]) -> Iterator[str]:
 
 def _figure(row: Row, rates: Sequence[Rate]) -> str:
     if row.unit == "ms":
-        return _spread([rate.ms for rate in rates], ",.1f")
+        return _spread([rate.ms for rate in rates], ",.2f" if row in _PLAIN else ",.1f")
     return _spread([rate.per_second for rate in rates], ",.0f")
 
 

@@ -14,11 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from benchmarks.peers import restate_server
 from benchmarks.peers.peer import POLL, Peer
+from benchmarks.peers.plain_calls import PLAIN_EFFECTS, plain_rows
 from benchmarks.peers.restate_server import HOST
 from benchmarks.throughput.timing import AT_A_TIME, CALLERS, EFFECTS, LongRun, Stopwatch, by_callers, p50
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Callable, Iterable
+    from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 
     from benchmarks.throughput.figures import Rate
 
@@ -81,15 +82,20 @@ class _Client:
         """Enqueue and result in one request."""
         return await self._request("POST", f"{self._server.ingress}/peer/steps")
 
+    async def run_once(self, key: str) -> Any:
+        """The same with an idempotency key."""
+        return await self._request("POST", f"{self._server.ingress}/peer/steps", key=key)
+
     async def enqueue(self) -> Any:
         return (await self._request("POST", f"{self._server.ingress}/peer/steps/send"))["invocationId"]
 
     async def result(self, invocation: str) -> Any:
         return await self._request("GET", f"{self._server.ingress}/restate/invocation/{invocation}/attach")
 
-    async def _request(self, method: str, url: str, body: object = None) -> Any:
-        skipped = () if body else ("Content-Type",)
-        async with self._session.request(method, url, json=body, skip_auto_headers=skipped) as response:
+    async def _request(self, method: str, url: str, body: object = None, key: str = "") -> Any:
+        skipped, headers = () if body else ("Content-Type",), {"Idempotency-Key": key} if key else None
+        request = self._session.request(method, url, json=body, headers=headers, skip_auto_headers=skipped)
+        async with request as response:
             return await response.json()
 
     async def _once_up(self, url: str, body: object = None) -> Any:
@@ -151,6 +157,17 @@ async def _latency(_store: str, samples: int) -> Rate:
         return await p50(client.run, samples)
 
 
+@contextlib.contextmanager
+def _plain(_store: str) -> Iterator[Callable[[str], Any]]:
+    with asyncio.Runner(loop_factory=import_module("uvloop").new_event_loop) as runner:
+        wait, stack = runner.get_loop().run_until_complete, contextlib.AsyncExitStack()
+        try:
+            client = wait(stack.enter_async_context(_deployed(lambda: range(PLAIN_EFFECTS))))
+            yield lambda key: wait(client.run_once(key))
+        finally:
+            wait(stack.aclose())
+
+
 PEER = Peer(
     packages=("restate-sdk", "aiohttp", "granian", "uvloop"),
     stores=("postgres",),
@@ -160,12 +177,13 @@ PEER = Peer(
         "sequence": _in_sequence,
         "latency": _latency,
         "replay": _replay,
+        **plain_rows(_plain, uses_store=False),
     },
     journals=True,
     started="not awaited, but it is journaled as it begins",
     fsync="yes",
     after_crash="it is repeated when its handler is retried",
-    set_up="its own server and store, not PostgreSQL; one partition; handlers on Granian and uvloop; side by side, 100 requests at a time, each of which starts a run and returns its result",
+    set_up="its own server and store, not PostgreSQL; one partition; handlers on Granian and uvloop; side by side, 100 requests at a time, each of which starts a run and returns its result; its plain call is a request with an idempotency key",
     missing_server=restate_server.missing,
     launcher=restate_server.offline,
 )

@@ -22,7 +22,7 @@ class Row:
     name: str
     title: str
     """With a place for its size."""
-    size: Literal["runs", "effects", "samples"]
+    size: Literal["runs", "effects", "samples", "calls"]
     unit: Literal["effects/s", "ms"]
     limit: str | None
     """The row whose bare loop is its limit."""
@@ -47,6 +47,8 @@ _ROWS = (
     Row("latency", "enqueue → result in one process, p50", "samples", "ms", "latency"),
     Row("latency_across", "enqueue → result across processes, p50", "samples", "ms", "latency"),
     Row("replay", "replay of {:,} effects", "effects", "ms", None),
+    Row("plain_new", "plain call with a new key, p50", "calls", "ms", None),
+    Row("plain_repeat", "plain call with the key of an ended run, p50", "calls", "ms", None),
 )
 ROWS = {row.name: row for row in _ROWS}
 
@@ -56,6 +58,7 @@ class Sizes:
     runs: int
     effects: int
     samples: int
+    calls: int = 300
 
     def of(self, row: Row, peer: Peer | None = None) -> int:
         size: int = getattr(self, row.size)

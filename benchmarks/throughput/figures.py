@@ -24,6 +24,10 @@ class Rate:
     cpu: float
     """Processor seconds of the whole process, all threads."""
     commits: int | None = None
+    switches: float | None = None
+    """Thread switches of each."""
+    trips: float | None = None
+    """Round trips of each to PostgreSQL."""
 
     @property
     def per_second(self) -> float:

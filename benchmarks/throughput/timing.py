@@ -20,7 +20,7 @@ EFFECTS = 5
 """Effects of a short run."""
 AT_A_TIME = 100
 CALLERS = 16
-_WARM_UP = 6
+WARM_UP = 6
 """Untimed runs before a latency. PostgreSQL settles on a statement's plan after five calls."""
 
 
@@ -88,7 +88,7 @@ async def p50(run: Callable[[], Awaitable[object]], samples: int) -> Rate:
         watch = Stopwatch()
         await run()
         taken.append(watch.rate(1))
-    return _median(taken[_WARM_UP:])
+    return middle(taken[WARM_UP:])
 
 
 def p50_sync(run: Callable[[], object], samples: int) -> Rate:
@@ -99,13 +99,14 @@ def p50_sync(run: Callable[[], object], samples: int) -> Rate:
         watch = Stopwatch()
         run()
         taken.append(watch.rate(1))
-    return _median(taken[_WARM_UP:])
+    return middle(taken[WARM_UP:])
 
 
 def _pauses(samples: int) -> list[float]:
     """Long enough for a worker to become idle, and uneven, so that no run keeps step with a poll."""
-    return [0.0] * _WARM_UP + [random.uniform(0.035, 0.06) for _ in range(samples)]
+    return [0.0] * WARM_UP + [random.uniform(0.035, 0.06) for _ in range(samples)]
 
 
-def _median(taken: Sequence[Rate]) -> Rate:
+def middle(taken: Sequence[Rate]) -> Rate:
+    """The median wall time and the median processor time."""
     return Rate(1, median(rate.seconds for rate in taken), median(rate.cpu for rate in taken))

@@ -1,0 +1,76 @@
+"""Times the plain call of a function with a key, and counts its thread switches and round trips."""
+
+from __future__ import annotations
+
+import resource
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from benchmarks.throughput.timing import WARM_UP, Stopwatch, middle
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from contextlib import AbstractContextManager
+
+    from benchmarks.peers.peer import Measure
+    from benchmarks.throughput.figures import Rate
+
+    Opened = Callable[[str], AbstractContextManager[Callable[[str], object]]]
+    """Opens a store, and yields a function that takes a key, makes the effects and returns their number."""
+
+PLAIN_EFFECTS = 2
+
+
+def plain_rows(opened: Opened, *, uses_store: bool = True) -> dict[str, Measure]:
+    """The rows of a system whose caller waits for the result of a call with a key."""
+    return {
+        name: partial(_measure, opened, repeat=name == "plain_repeat", uses_store=uses_store)
+        for name in ("plain_new", "plain_repeat")
+    }
+
+
+def _measure(opened: Opened, store: str, calls: int, *, repeat: bool, uses_store: bool) -> Rate:
+    with opened(store) as call:
+        keys, taken = _prepared(call, "timed", calls, repeat=repeat), []
+        before = _switches()
+        for key in keys:
+            watch = Stopwatch()
+            result = call(key)
+            taken.append(watch.rate(1))
+            assert result == PLAIN_EFFECTS
+        rate = replace(middle(taken), switches=(_switches() - before) / calls)
+    if uses_store and urlsplit(store).port:
+        return replace(rate, trips=_trips(opened, store, min(calls, 50), repeat=repeat))
+    return rate
+
+
+def _prepared(call: Callable[[str], object], name: str, calls: int, *, repeat: bool) -> list[str]:
+    """Warm the system up, and return the keys to measure. For a repeat, their runs have ended."""
+    warm, keys = [f"{name} warm {n}" for n in range(WARM_UP)], [f"{name} {n}" for n in range(calls)]
+    for key in (*warm, *(keys if repeat else ()), *warm):
+        call(key)
+    return keys
+
+
+def _switches() -> int:
+    """How often a thread of this process has waited: for another thread, the disk or the server."""
+    return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
+
+
+def _trips(opened: Opened, url: str, calls: int, *, repeat: bool) -> float:
+    """Count a call's round trips in a pass of their own, because the proxy slows them down."""
+    from benchmarks.fleet.rig import Wire  # noqa: PLC0415 - needs the extras for PostgreSQL
+
+    parts = urlsplit(url)
+    with Wire(parts.port, parts.hostname) as wire:
+        account = "".join(parts.netloc.rpartition("@")[:2])
+        with opened(parts._replace(netloc=f"{account}127.0.0.1:{wire.port}").geturl()) as call:
+            keys = _prepared(call, "counted", calls, repeat=repeat)
+            wire.events.clear()
+            for key in keys:
+                call(key)
+            trips = wire.events.count("trip") / calls
+        wire.shutdown()
+    return trips
