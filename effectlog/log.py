@@ -371,9 +371,7 @@ class EffectLog:
             return cast("R", await self._once_inside("log.run(...)", task, args, kwargs, is_async=True))
         executor = RunningAttempts(self._runtime, await self._own())
         self._inline.add(executor)
-        run = await RunHere(self._runtime, self._enqueuer, executor, task).run(args, kwargs)
-        result: R = await run.result()
-        return result
+        return cast("R", await RunHere(self._runtime, self._enqueuer, executor, task).result(args, kwargs))
 
     def _once(
         self, what: str, task: Task[..., Any, Any], args: tuple[Any, ...], kwargs: dict[str, Any]

@@ -13,7 +13,7 @@ from msgspec import Struct, field
 
 if TYPE_CHECKING:
     from effectlog._base.model import AttemptOutcome, ErrorInfo, MarkKind, Policy, RunState
-    from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, StoredRun
+    from effectlog.store.rows import EffectRow, MarkRow, NewRun, Question, RequestClock, RunEnd, StoredRun
 
 
 # --- Runs and effects ---------------------------------------------------------------------------------------
@@ -42,6 +42,7 @@ class CreateRuns(Struct, frozen=True):
     The key is also looked up in ``older_scopes``, which belong to the task's former names. With ``fence`` (an
     enqueue inside an attempt), an attempt that lost its run creates nothing. ``fingerprints`` are stored with
     the key. ``compared`` holds this call's fingerprints, for comparison with an earlier call's.
+    ``wants_end`` asks for ``Created.end``. A store may ignore it, which costs the caller a read.
     """
 
     runs: tuple[NewRun, ...]
@@ -51,6 +52,7 @@ class CreateRuns(Struct, frozen=True):
     fence: Fence | None = None
     older_scopes: tuple[str, ...] = ()
     compared: dict[str, str] = field(default_factory=dict)
+    wants_end: bool = False
 
 
 class KeyCursor(Struct, frozen=True):
@@ -643,6 +645,8 @@ class Created(Struct, frozen=True):
     run_ids: tuple[str, ...]
     created: bool
     fingerprints: str
+    end: RunEnd | None = None
+    """What ``Store.ends`` would say of the first run that already had the key, if the command asked."""
 
 
 class Claimed(Struct, frozen=True):

@@ -167,8 +167,7 @@ class Waiters:
         for command, outcome in zip(commands, outcomes, strict=True):
             if type(outcome) is c.RunMoved and outcome.changed and outcome.state.settled:
                 if isinstance(command, c.EndAttempt):
-                    fields = command.error_fields if outcome.state is RunState.FAILED else None
-                    ends[command.fence.run_id] = RunEnd(outcome.state, command.result, command.error, fields)
+                    ends[command.fence.run_id] = end_by(command, outcome.state)
                 elif isinstance(command, c.CancelRun):
                     ends[command.run_id] = RunEnd(outcome.state)
         if ends:
@@ -327,6 +326,12 @@ class EndWatch:
         else:
             self.waiters.notify(ends, until)
         return True
+
+
+def end_by(command: c.EndAttempt, state: RunState) -> RunEnd:
+    """Return the end of the run that this command has moved to ``state``."""
+    fields = command.error_fields if state is RunState.FAILED else None
+    return RunEnd(state, command.result, command.error, fields)
 
 
 async def woken(event: asyncio.Event, seconds: float | None) -> None:

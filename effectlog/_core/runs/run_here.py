@@ -14,6 +14,8 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from msgspec.structs import replace
+
 from effectlog._base.error_info import is_final
 from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
@@ -47,7 +49,7 @@ if TYPE_CHECKING:
     from effectlog._core.runs.service import RunService
     from effectlog._core.telemetry.settings import Traced
     from effectlog._core.worker.takeover import Abandoned
-    from effectlog.store.rows import RunRow, StoredRun, StoredSummary
+    from effectlog.store.rows import RunEnd, RunRow, StoredRun, StoredSummary
 
 logger = logging.getLogger("effectlog")
 
@@ -84,6 +86,13 @@ class RunHere:
         """The asyncio task that releases the run if the caller is cancelled."""
         self._waited = False
         """Whether this call has seen a run that had not ended."""
+        self._end: RunEnd | None = None
+        """The run's end, if one of this call's own commits has told it."""
+
+    async def result(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call ``run``, and return or raise what ``Run.result`` does."""
+        run = await self.run(args, kwargs)
+        return await run.result() if self._end is None else results_of([run], [self._end])[0]
 
     async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         """Execute the run, unless another worker claims it, and return it once it has ended or is held.
@@ -108,12 +117,16 @@ class RunHere:
             (create,) = await self._enqueuer.commands([(self._task, args, kwargs)], None, producer.trace)
             self._patience = patience.Patience(create.idempotency_key)
             await self._enqueuer.check_moved(self._spec, create)
+            create = replace(create, wants_end=True)
             (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
             run = self._enqueuer.handle(self._spec, create, created, None)
             producer.made([run.id], created=run.created)
             if not run.created and telemetry.traces():
                 await trace_joined(self._service, run.id, producer)
         self._patience.follow(run.id)
+        self._end = final_end(created, self._spec)
+        if self._end is not None and self._end.state is RunState.SUCCEEDED:
+            return run
         try:
             await self._see_through(run, claimed, sent)
         except RunNotFound as error:
@@ -122,18 +135,16 @@ class RunHere:
         return run
 
     async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
-        outcome = restart = None
+        restart = None
         if claimed is None and (restart := await restart_of(self._service, run, self._spec)):
             (moved,), claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
             restart = None if isinstance(moved, c.Refused) and moved.reason is c.Refusal.UNDONE else restart
         if claimed is not None:
-            outcome = await self._execute(claimed, self._spec, sent)
+            self._end = await self._execute(claimed, self._spec, sent)
         elif run.created or restart or await self._patience.resume(self._service, run, self._spec):
+            self._end = None
             self._patience.begin()
-        if isinstance(outcome, c.RunMoved) and outcome.state.ended:
-            state = outcome.state
-        else:
-            state = await self._finish(_Next(run.id, self._spec))
+        state = await self._finish(_Next(run.id, self._spec)) if self._end is None else self._end.state
         replayed = state is RunState.FAILED and not (claimed or restart or run.created or self._waited)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if (may_be_undone or replayed) and (undo := await undo_of(self._service, run.id)) is not None:
@@ -143,7 +154,8 @@ class RunHere:
             newest = await self._service.find(RunFilter(parent_id=run.id, limit=1))
             note_replay(run, self._spec, acted_on=any(map(handles_failure, newest)))
         await self._patience.conclude(self._service, run, self._spec, state)
-        if self._spec.by_caller:
+        if self._spec.by_caller and state is RunState.FAILED:
+            self._end = None  # Another caller may restart the run.
             await self._raise_failure(run, state)
 
     async def _raise_failure(self, run: Run[Any], state: RunState) -> None:
@@ -190,7 +202,7 @@ class RunHere:
         """Commit ``before`` and a claim. Return their outcomes, the run if claimed, and the send time."""
         claim = self._executor.claim_of(*run)
         sent = time.monotonic()
-        committing = asyncio.ensure_future(self._engine.commit(*before, claim))
+        committing = self._engine.submit(*before, claim)
         try:
             *outcomes, claimed = await asyncio.shield(committing)
         except asyncio.CancelledError:
@@ -209,7 +221,7 @@ class RunHere:
             released = [c.EndAttempt(f, AttemptOutcome.RELEASED, RunState.PENDING) for f in fences]
             await self._engine.commit(*released)
 
-    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> c.Outcome | None:
+    async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> RunEnd | None:
         execution = self._executor.start(claimed, task, sent, *self._callers)
         try:
             while (self._patience.limited or self._callers) and not execution.done():
@@ -304,6 +316,14 @@ class RunHere:
             self._joined[parked] = {one: one for one in joined_runs(marks, codec)} | undone_runs(marks, codec)
         joined = self._joined.get(parked, {})
         return {joined[one] for one in run.awaited if one in joined}
+
+
+def final_end(found: c.Outcome, task: TaskSpec) -> RunEnd | None:
+    """Return the end of the run that a call has found by its key, unless ``retry="caller"`` may restart it."""
+    end = found.end if isinstance(found, c.Created) else None
+    if end is None or not end.state.ended or (task.by_caller and end.state is RunState.FAILED):
+        return None
+    return end
 
 
 async def restart_of(service: RunService, run: Run[Any], task: TaskSpec) -> c.RetryRun | None:

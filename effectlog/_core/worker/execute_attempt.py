@@ -23,6 +23,7 @@ from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
 from effectlog._core.effects import call, sent_keys
 from effectlog._core.effects.fail_over import load_refusals
+from effectlog._core.engine.run_ends import end_by
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
 from effectlog._core.features.undo.task import is_undo_task, limit_names
@@ -61,7 +62,7 @@ if TYPE_CHECKING:
     from effectlog._core.decorators.spec import TaskSpec
     from effectlog._core.engine.engine import Runtime
     from effectlog._core.worker.lease_renewal import Owner
-    from effectlog.store.rows import StoredRun
+    from effectlog.store.rows import RunEnd, StoredRun
 
 logger = logging.getLogger("effectlog")
 
@@ -95,8 +96,8 @@ class AttemptExecutor:
         """Gives the body's value or error to a plain call, once the run's end is recorded."""
         attempt.interrupt = self._interrupt_soon
 
-    async def run(self) -> c.Outcome | None:
-        """Execute the attempt and record its end. Return the store's outcome, or None if the run was lost.
+    async def run(self) -> RunEnd | None:
+        """Execute the attempt and record its end. Return the run's end, if this attempt has ended the run.
 
         If the caller is cancelled, the body is interrupted and awaited, and the run is released.
         """
@@ -113,7 +114,7 @@ class AttemptExecutor:
             self.attempt.free_state()
             self._error = self._hand_over = None
 
-    async def _run(self) -> c.Outcome | None:
+    async def _run(self) -> RunEnd | None:
         try:
             with here.entered(here.hooks.around_async_attempt if self.attempt.task.is_async else ()):
                 command = await self._attempted()
@@ -355,7 +356,7 @@ class AttemptExecutor:
         with contextlib.suppress(RuntimeError):  # The loop is closed, so nothing awaits the future.
             self._loop.call_soon_threadsafe(_set_done, quiet)
 
-    async def _record(self, command: c.EndAttempt) -> c.Outcome | None:
+    async def _record(self, command: c.EndAttempt) -> RunEnd | None:
         try:
             (outcome,) = await self.attempt.engine.commit(
                 command, until=self.attempt.lease_until, insist=True, chain=self.attempt.chain
@@ -379,12 +380,14 @@ class AttemptExecutor:
         self.attempt.observer.ended(command, outcome)
         if isinstance(outcome, c.RunMoved):
             report_end(self.attempt, command, outcome, self._error)
-            if self._hand_over is not None and outcome.changed and outcome.state.ended:
-                self._hand_over()
+            if outcome.changed and outcome.state.ended:
+                if self._hand_over is not None:
+                    self._hand_over()
+                return end_by(command, outcome.state)
             if outcome.state is RunState.WAITING and command.wait is not None and command.wait.runs:
                 with contextlib.suppress(StoreError):  # 'effectlog doctor' reports a remaining cycle.
                     await break_ring(self.attempt.engine, self.attempt.run_id, command.wait.runs)
-        return outcome
+        return None
 
     def _log_lost(self) -> None:
         level = logging.DEBUG if self.attempt.lost_to_store else logging.WARNING
@@ -419,10 +422,10 @@ class RunningAttempts:
         self.takes_up = takes_up or (lambda _: True)
         self.context = contextvars.copy_context()
         """The context of an attempt that another attempt starts, so that the two share no state."""
-        self._guests: set[asyncio.Task[c.Outcome | None]] = set()
+        self._guests: set[asyncio.Task[RunEnd | None]] = set()
         self._runtime = runtime
         self._engine = runtime.engine
-        self._executions: dict[asyncio.Task[c.Outcome | None], AttemptExecutor] = {}
+        self._executions: dict[asyncio.Task[RunEnd | None], AttemptExecutor] = {}
         self._effects_ended = False
         self.loop: asyncio.AbstractEventLoop | None = None
         """The loop that executes the attempts, or None before the first attempt."""
@@ -459,7 +462,7 @@ class RunningAttempts:
 
     def start(
         self, run: StoredRun, task: TaskSpec, sent: float, *callers: here.CallersTransaction
-    ) -> asyncio.Task[c.Outcome | None]:
+    ) -> asyncio.Task[RunEnd | None]:
         """Begin to execute a run that was claimed at ``sent`` (monotonic)."""
         attempt = Attempt(
             self._runtime,
@@ -495,7 +498,7 @@ class RunningAttempts:
     def _others(self) -> int:
         return len(self._executions) - 1
 
-    def _ended(self, running: asyncio.Task[c.Outcome | None]) -> None:
+    def _ended(self, running: asyncio.Task[RunEnd | None]) -> None:
         execution = self._executions.pop(running)
         self._guests.discard(running)
         if running.cancelled():

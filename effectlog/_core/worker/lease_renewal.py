@@ -84,6 +84,7 @@ class Owner:
         self._engine = runtime.engine
         self._heartbeat = runtime.heartbeat
         self._attempts: dict[str, Attempt] = {}
+        self._started = False
         self._starting: asyncio.Task[None] | None = None
         self._task: asyncio.Task[None] | None = None
         self._beat_now: asyncio.Event | None = None
@@ -103,7 +104,9 @@ class Owner:
 
     async def start(self) -> None:
         """Register this owner as alive, visibly to other processes. May be called again from any loop."""
-        await self._engine.read(self._start())
+        if not self._started:
+            await self._engine.read(self._start())
+            self._started = True
 
     async def _start(self) -> None:
         if self._starting is None:

@@ -306,7 +306,6 @@ class PipelinedBatch(Batch):
         super().__init__(pipeline, sql, schema, SetAside())
         self._pipeline = pipeline
         self._read_ahead: dict[str, tuple[tuple[Any, ...], list[Any]]] = {}
-        self._created: set[str] = set()
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         if len(commands) == 1 and isinstance(commands[0], c.Subscribe):  # It needs no row and no time.
@@ -329,13 +328,6 @@ class PipelinedBatch(Batch):
         await super().load(wanted)
         self._read_ahead.clear()
 
-    async def load_candidates(self, run_ids: set[str]) -> None:
-        """Read the payload of a run that this batch has created in the trip that locks the run."""
-        if len(run_ids) == 1 and run_ids <= self._created and run_ids.isdisjoint(self._new):
-            args, rows = self._read_ahead["load_payloads"] = (list(run_ids),), []
-            self._pipeline.send(self._sql["load_payloads"], args, rows)
-        await super().load_candidates(run_ids)
-
     async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:
         read_with, rows = self._read_ahead.pop(statement, (None, []))
         return rows if read_with == args else await super().fetch(statement, *args, **named)
@@ -345,6 +337,4 @@ class PipelinedBatch(Batch):
         self._pipeline.send(self._sql[statement], (*args, *named.values()))
 
     async def write_rows(self, statement: str, rows: Sequence[Columns]) -> None:
-        if statement == "insert_run":
-            self._created = {row[0] for row in rows}
         await super().write_rows("insert_key_or_fail" if statement == "insert_key" else statement, rows)

@@ -169,7 +169,7 @@ class Applier:
             raise SessionLostError
         outcomes = await apply_batch(batch, commands, verify_dead=self._liveness.session is not None)
         if not batch.wrote and any(map(reports_stored_state, outcomes)):
-            batch.wrote = await has_standby(batch.connection, self._sql)
+            batch.wrote = batch.has_standby is not False and await has_standby(batch.connection, self._sql)
         if batch.working_set.now:
             self._clock.seen(batch.working_set.now)
         return outcomes

@@ -134,8 +134,10 @@ class Batch(SqlBatch):
         self._sql = sql
         self._schema = schema
         self._locking = locking
-        self.working_set = WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK)
+        super().__init__(WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK))
         self.wrote = False
+        self.has_standby: bool | None = None
+        """Whether commits wait for a standby, if one of the batch's reads has told."""
         self._hints: dict[str, Hint] = {}
         self._new: dict[str, tuple[Columns, Columns]] = {}
         """The row and the payload of each of the current claim's candidates that has had no attempt yet."""
@@ -276,6 +278,11 @@ class Batch(SqlBatch):
         self._keep_runs(self._new[run_id][0] for run_id in run_ids & self._new.keys())
         if others := run_ids - self._new.keys():
             await self._lock_runs(others, locking=self._locking)
+
+    async def ends(self, run_ids: list[str]) -> list[Any]:
+        for row in (rows := await super().ends(run_ids)):
+            self.has_standby = row[-1]
+        return rows
 
     async def payloads(self, run_ids: list[str]) -> list[Any]:
         read = [self._new[run_id][1] for run_id in run_ids if run_id in self._new]

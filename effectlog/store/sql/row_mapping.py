@@ -562,6 +562,17 @@ def _row_and_damage(row: Sequence[Any]) -> tuple[RunRow, str | None]:
     return run, f"the row of run {row[0]} is damaged in the store: {row[5]!r} is not an attempt outcome"
 
 
+def as_inserted(run: NewRun) -> RunRow:
+    """Return what ``load_runs`` would read of a run that has just been inserted."""
+    return RunRow(run.id, run.task, RunState.PENDING, run.due_at or 0.0, waits_since=run.waits_since)
+
+
+def payload_of(run: NewRun) -> Columns:
+    """Return what ``load_payloads`` would read of a run that has just been inserted."""
+    origin = run.scope, run.idempotency_key, run.correlation_id, run.parent_id, run.event, run.depth
+    return run.id, run.args, run.created_at, None, *origin, run.trace, run.carried, None, False
+
+
 def _stored_run(payload: Sequence[Any], row: RunRow, damage: str | None = None) -> StoredRun:
     return StoredRun(
         row=row,

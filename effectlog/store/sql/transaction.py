@@ -11,6 +11,8 @@ from collections import defaultdict
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.rules import approvals, claims, kept_keys, key_turns
@@ -24,7 +26,7 @@ from effectlog.store.working_set import KeyRow, mark_id
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
-    from effectlog.store.rows import EffectRow, StoredRun
+    from effectlog.store.rows import EffectRow, NewRun, StoredRun
     from effectlog.store.sql.row_mapping import Columns
     from effectlog.store.working_set import IdempotencyKey, RowsNeeded, WorkingSet
 
@@ -39,9 +41,14 @@ _OF_KEYS: Mapping[type, str] = {
 class SqlBatch(ABC):
     """One transaction's working set, and the steps that fill and flush it. Each dialect has a subclass."""
 
-    working_set: WorkingSet
-    dealt = False
-    """Whether the batch has moved the due times of runs that the working set lacks."""
+    def __init__(self, working_set: WorkingSet) -> None:
+        self.working_set = working_set
+        self.dealt = False
+        """Whether the batch has moved the due times of runs that the working set lacks."""
+        self._made: dict[str, NewRun] = {}
+        """The runs that this batch has inserted, so that a claim needn't read them back."""
+        self._found: dict[str, str] = {}
+        """For each run that was not made because its key had one: that run, whose end the caller wants."""
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands in order. The caller begins and ends the transaction."""
@@ -51,13 +58,24 @@ class SqlBatch(ABC):
             is_record = type(command) in (c.StartEffect, c.FinishEffect)  # Most are, and need no statement.
             outcomes.append(execute(self.working_set, command) if is_record else await self._perform(command))
         await self.flush()
+        if self._found:
+            rows = await self.ends(sorted(set(self._found.values())))
+            ends = dict(row_mapping.readable(lambda row: (row[0], row_mapping.end_from(row)), rows))
+            for at, (command, outcome) in enumerate(zip(commands, outcomes, strict=True)):
+                if isinstance(command, c.CreateRuns) and command.wants_end and type(outcome) is c.Created:
+                    outcomes[at] = replace(outcome, end=ends.get(outcome.run_ids[0]))
         return outcomes
 
     async def _perform(self, command: c.Command) -> c.Outcome:
         now = self.working_set.now
         match command:
+            case c.CreateRuns(wants_end=True):
+                outcome = execute(self.working_set, command)
+                if isinstance(outcome, c.Created) and outcome.run_ids[0] != command.runs[0].id:
+                    self._found[command.runs[0].id] = outcome.run_ids[0]
+                return outcome
             case c.Claim():
-                return await self.claim(command)
+                return c.Claimed((), now) if command.run_id in self._found else await self.claim(command)
             case c.Purge():
                 return await self._purge(command)
             case c.DealPlaces():
@@ -135,6 +153,8 @@ class SqlBatch(ABC):
 
     async def flush(self) -> None:
         """Write the working set's pending changes, so that later queries in the transaction see them."""
+        if self.working_set.new_runs:
+            self._made.update((run.id, run) for run in self.working_set.new_runs)
         for statement, rows in self.working_set.pending():
             await self.write_pending(statement, rows)
         if self.working_set.deciders:
@@ -168,6 +188,8 @@ class SqlBatch(ABC):
     async def take(self, command: c.Claim, found: list[str]) -> list[StoredRun]:
         """Claim the candidates that the rules accept, and return them with their history."""
         working_set = self.working_set
+        made = {run_id: self._made.pop(run_id) for run_id in found if run_id in self._made}
+        working_set.runs.update((run.id, row_mapping.as_inserted(run)) for run in made.values())
         if missing := set(found) - working_set.runs.keys():
             await self.load_candidates(missing)
         if len(begun := claims.with_history(working_set, found)) > 1:
@@ -175,13 +197,17 @@ class SqlBatch(ABC):
         claimed = run_rules.claim(working_set, command, found)
         first = [attempt for attempt in working_set.begun if attempt.number == 1]
         await self.flush()
-        payloads = await self.payloads([run.id for run in claimed])
+        payloads = [row_mapping.payload_of(made[run.id]) for run in claimed if run.id in made]
+        payloads += await self.payloads([run.id for run in claimed if run.id not in made])
         # Before its first attempt, a run has no history to load except signals. Most runs have no marks.
         again = [run.id for run in claimed if run.attempt > 1]
         attempts = await self._fetch_for("load_attempts", again)
         effects = await self._fetch_for("load_journal", again)
         marks = await self._fetch_for("load_marks", [run_id for run_id, *_, marked in payloads if marked])
         return row_mapping.claimed_runs(claimed, first, payloads, attempts, effects, marks)
+
+    async def ends(self, run_ids: list[str]) -> list[Any]:
+        return await self.fetch("load_ends", run_ids)
 
     async def payloads(self, run_ids: list[str]) -> list[Any]:
         return await self._fetch_for("load_payloads", run_ids)

@@ -83,8 +83,8 @@ class Batch(SqlBatch):
         self._live = live
         live.check(connection)
         # Read the clocks after taking the write lock, so that waiting for the lock doesn't extend a lease.
-        self.working_set = WorkingSet(
-            now=clock.wall(), lease_now=clock.monotonic(), lease_clock=clock.identity
+        super().__init__(
+            WorkingSet(now=clock.wall(), lease_now=clock.monotonic(), lease_clock=clock.identity)
         )
 
     async def fetch(self, statement: str, *args: Any, **named: Any) -> list[Any]:

@@ -7,6 +7,8 @@ from concurrent import futures
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from effectlog._base.error_info import is_final
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
@@ -28,6 +30,7 @@ from effectlog._core.runs.run import if_purged, note_replay, note_undo, results_
 from effectlog._core.runs.run_here import (
     LOOK_INTERVAL,
     claimable_in,
+    final_end,
     restart_of,
     trace_joined,
     warn_if_written,
@@ -121,6 +124,8 @@ class OnceCall(_ExecutingWait):
     """One call of ``once``, or of ``log.run``, inside an attempt. ``task`` has the key among its options."""
 
     _run: Run[Any]
+    _found: RunEnd | None = None
+    """The run's end, if the transaction that found the key has told it."""
 
     def __init__(
         self,
@@ -175,6 +180,9 @@ class OnceCall(_ExecutingWait):
             (end,) = await wait.ends()
             note_undo(self._run, end.state)
 
+    async def look(self, run_ids: tuple[str, ...]) -> dict[str, RunEnd]:
+        return await super().look(run_ids) if self._found is None else {self._run.id: self._found}
+
     async def learn(self, ended: Mapping[str, RunEnd]) -> None:
         """Record the undo's id before the failure, so that the wait for the undo follows without a gap."""
         if self._spec.undoes and any(end.state is RunState.FAILED for end in ended.values()):
@@ -191,7 +199,8 @@ class OnceCall(_ExecutingWait):
             if (watcher := current_watcher.get()) is not None:
                 await watcher.before_once(self._spec.name, self._facts[0])
             await self._create_or_find()
-            await self._restart()
+            if self._found is None:
+                await self._restart()
             return
         # A resumed run only repeats its earlier calls. This attempt's own facts have no time yet.
         previous = _previous(attempt)
@@ -241,7 +250,7 @@ class OnceCall(_ExecutingWait):
     async def _create_or_find(self) -> None:
         attempt, spec, callers = self.attempt, self._spec, self._callers
         with telemetry.producing("enqueue", spec.name, attempt.store_name, attempt) as producer:
-            command = self._enqueuer.command(*self._call, attempt, producer.trace)
+            command = replace(self._enqueuer.command(*self._call, attempt, producer.trace), wants_end=True)
             self.work((command.runs[0].id,))
             if self._enqueuer.moved.is_due(spec, command.idempotency_key):
                 await _CheckMoved(attempt, self._enqueuer, spec)
@@ -249,6 +258,7 @@ class OnceCall(_ExecutingWait):
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
             self.run_ids, self.if_purged = (run.id,), if_purged([run])
+            self._found = final_end(outcome, spec)
             self.work(self.run_ids)
             producer.made([run.id], created=run.created)
             if not run.created:
