@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from effectlog._base.contract import Verdict
+from effectlog._base.http_errors import attribute, aws_metadata, headers_of, status_of
 
 # The fields in which providers put machine-readable codes: type and code at Stripe, name and issue at PayPal,
 # reason at GoCardless, errorCode at Adyen, legacyCode at Braintree, Code at AWS.
@@ -34,7 +35,6 @@ _CODE_FIELDS: Final = (
     "legacyCode",
     "Code",
 )
-_STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
 _BODY_FIELDS: Final = ("json_body", "body", "http_body", "errors", "error")
 _USERS_OWN: Final = {"metadata", "meta_data", "custom", "notes"}  # echoed user data, never error codes
 _DEPTH: Final = 6
@@ -120,55 +120,23 @@ def _joined(coded: Answer, answer: Answer) -> Answer:
 
 
 def _read_one(error: BaseException) -> Answer:
-    response = _attribute(error, "response")
+    response = attribute(error, "response")
     bodies = [body for body in _bodies(error, response) if body is not None]
     pairs = [pair for body in bodies for pair in _pairs(body)]
-    own = {name: _attribute(error, name) for name in _CODE_FIELDS}
+    own = {name: attribute(error, name) for name in _CODE_FIELDS}
     return Answer(
-        status=_status(error, response),
+        status=status_of(error),
         codes=frozenset(_codes([*own.items(), *pairs])),
         body=bodies[0] if len(bodies) == 1 else bodies,
         headers=headers_of(error),
-        retries=_metadata(response).get("RetryAttempts", 0) + _redirects(error, response),
+        retries=aws_metadata(response).get("RetryAttempts", 0) + _redirects(error, response),
     )
 
 
 def _redirects(error: BaseException, response: Any) -> int:
     """Count the redirects that the client followed. Each one means that an earlier request was received."""
-    histories = (_attribute(response, "history"), _attribute(error, "history"))
+    histories = (attribute(response, "history"), attribute(error, "history"))
     return max((len(seen) for seen in histories if isinstance(seen, list | tuple)), default=0)
-
-
-def status_of(error: BaseException) -> int | None:
-    """Return the HTTP status of the response attached to an exception."""
-    return _status(error, _attribute(error, "response"))
-
-
-def _metadata(response: Any) -> Mapping[str, Any]:
-    """Return botocore's ``ResponseMetadata``, or an empty mapping."""
-    found = response.get("ResponseMetadata") if isinstance(response, Mapping) else None
-    return found if isinstance(found, Mapping) else {}
-
-
-def _attribute(owner: object, name: str) -> Any:
-    try:
-        return getattr(owner, name, None)
-    except Exception:  # in httpx, the property raises if the error has no response
-        return None
-
-
-def _status(error: BaseException, response: Any) -> int | None:
-    owners = (response, error)
-    candidates = [_attribute(owner, name) for owner in owners for name in _STATUS_FIELDS]
-    candidates.append(_metadata(response).get("HTTPStatusCode"))
-    return next((status for status in map(_as_status, candidates) if status is not None), None)
-
-
-def _as_status(value: object) -> int | None:
-    if isinstance(value, str) and value.isdecimal():
-        value = int(value)
-    in_range = isinstance(value, int) and not isinstance(value, bool) and 100 <= value <= 599  # noqa: PLR2004 - HTTP
-    return int(value) if in_range and isinstance(value, int) else None
 
 
 def _bodies(error: BaseException, response: Any) -> Iterator[Any]:
@@ -177,14 +145,14 @@ def _bodies(error: BaseException, response: Any) -> Iterator[Any]:
     elif response is not None:
         yield _json_of(response)
     for name in _BODY_FIELDS:
-        yield _as_data(_attribute(error, name))
+        yield _as_data(attribute(error, name))
 
 
 def _json_of(response: Any) -> Any:
     # In the requests library, calling json() on an unread response would read from the network.
-    if _attribute(response, "_content") is False:
+    if attribute(response, "_content") is False:
         return None
-    reader = _attribute(response, "json")
+    reader = attribute(response, "json")
     try:
         body = reader() if callable(reader) else reader
     except Exception:
@@ -222,13 +190,3 @@ def _codes(pairs: list[tuple[str, Any]]) -> Iterator[str]:
             for code in value if isinstance(value, list | tuple) else (value,):
                 if isinstance(code, str | int) and not isinstance(code, bool):
                     yield str(code)
-
-
-def headers_of(error: BaseException) -> dict[str, str]:
-    """Return the headers of the response attached to an exception, with lower-case names."""
-    response = _attribute(error, "response")
-    named = _attribute(response, "headers") or _attribute(error, "headers")
-    headers = named or _metadata(response).get("HTTPHeaders")
-    if not isinstance(headers, Mapping):
-        return {}
-    return {str(name).lower(): str(value) for name, value in headers.items()}

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import TYPE_CHECKING, Any, Final
 
+from effectlog._base.http_errors import headers_of, status_of
 from effectlog._base.internals.of_clients import is_a
 from effectlog._core.clients.failures import smtp_codes
 from effectlog.errors import SlowDown
@@ -34,8 +35,6 @@ def may_be_5xx(error: BaseException, *, seen: int | None = None) -> bool:
     An exception without a status, as from ``response.json()["id"]``, may follow any response. Only a
     connection error or timeout rules out a response. ``seen`` is the last status that a client helper saw.
     """
-    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
-
     if seen is not None and seen >= _SERVER_ERROR:
         return True
     if not isinstance(error, Exception):
@@ -91,8 +90,6 @@ _SMTP_DOWN: Final = (421, 451)  # RFC 5321: service not available, local error. 
 
 def is_down(error: BaseException, *, seen: int | None = None) -> bool | None:
     """Return True after a 5xx or no response, False after another response, None if that is unknown."""
-    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
-
     for cause in (link for part in _parts(error, _CHAIN) for link in _chain(part)):
         if is_a(cause, "urllib3.MaxRetryError") and "too many 4" in str(cause):
             return False  # Only its text has the status of the responses that used up the retries.
@@ -127,8 +124,6 @@ def slow_down_delay_of(error: BaseException) -> float:
 
 
 def _slows_down(error: BaseException) -> bool:
-    from effectlog.destinations.responses import status_of  # noqa: PLC0415 - large, and few need it
-
     return isinstance(error, SlowDown) or status_of(error) in _SLOW_DOWN
 
 
@@ -143,8 +138,6 @@ def _parts(error: BaseException | None, depth: int) -> Iterator[BaseException]:
 
 
 def _delay_of(error: BaseException) -> float:
-    from effectlog.destinations.responses import headers_of  # noqa: PLC0415 - large, and few need it
-
     with suppress(Exception):  # A property of a client's exception may raise anything.
         own = _seconds(getattr(error, "retry_after", None), time.time())
         headers = headers_of(error)

@@ -1,0 +1,51 @@
+"""Reads the HTTP status and headers that a client library has attached to its exception.
+
+Every failure is read this way, so this module is apart from ``effectlog.destinations``, which is slow to import.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+_STATUS_FIELDS: Final = ("status_code", "http_status", "status", "code")
+
+
+def status_of(error: BaseException) -> int | None:
+    """Return the HTTP status of the response attached to an exception."""
+    response = attribute(error, "response")
+    owners = (response, error)
+    candidates = [attribute(owner, name) for owner in owners for name in _STATUS_FIELDS]
+    candidates.append(aws_metadata(response).get("HTTPStatusCode"))
+    return next((status for status in map(_as_status, candidates) if status is not None), None)
+
+
+def headers_of(error: BaseException) -> dict[str, str]:
+    """Return the headers of the response attached to an exception, with lower-case names."""
+    response = attribute(error, "response")
+    named = attribute(response, "headers") or attribute(error, "headers")
+    headers = named or aws_metadata(response).get("HTTPHeaders")
+    if not isinstance(headers, Mapping):
+        return {}
+    return {str(name).lower(): str(value) for name, value in headers.items()}
+
+
+def aws_metadata(response: Any) -> Mapping[str, Any]:
+    """Return botocore's ``ResponseMetadata``, or an empty mapping."""
+    found = response.get("ResponseMetadata") if isinstance(response, Mapping) else None
+    return found if isinstance(found, Mapping) else {}
+
+
+def attribute(owner: object, name: str) -> Any:
+    """Return the attribute, or None if it is missing or raises."""
+    try:
+        return getattr(owner, name, None)
+    except Exception:  # in httpx, the property raises if the error has no response
+        return None
+
+
+def _as_status(value: object) -> int | None:
+    if isinstance(value, str) and value.isdecimal():
+        value = int(value)
+    in_range = isinstance(value, int) and not isinstance(value, bool) and 100 <= value <= 599  # noqa: PLR2004 - HTTP
+    return int(value) if in_range and isinstance(value, int) else None
