@@ -109,12 +109,13 @@ class Owner:
             self._started = True
 
     async def _start(self) -> None:
-        if self._starting is None:
+        if self._task is None:
             self._loop = asyncio.get_running_loop()
             self._beat_now = asyncio.Event()
             self._pauses = PauseDetector()
-            self._starting = self._loop.create_task(self._engine.store.liveness.hold(self.id))
             self._task = self._loop.create_task(self._keep())
+        if self._starting is None or (self._starting.done() and self._starting.exception()):
+            self._starting = asyncio.create_task(self._engine.store.liveness.hold(self.id))
         await asyncio.shield(self._starting)
 
     async def stop(self) -> None:
