@@ -167,7 +167,7 @@ def erase(
     for run_id in done.erased:
         one = plan.runs[run_id]
         lines.append(
-            f"{run_id} {verb}: {one.task}, {one.state}, {counted(len(one.effects), 'completed effect')}"
+            f"{run_id} {verb}: {one.task}, {one.state}, {counted(len(one.completed), 'completed effect')}"
         )
     lines += [f"{run_id} skipped: {why}" for run_id, why in done.skipped.items()]
     lines += [f"{run_id} left: {why}; give its id to erase it" for run_id, why in done.left.items()]

@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from effectlog._base.model import ErrorInfo, RunState
+from effectlog._base.model import EffectState, ErrorInfo, RunState
+from effectlog._base.validation import MOST
 from effectlog.errors import ConfigurationError
-from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter
+from effectlog.store.protocol import OPTIONAL_READS, Backlog, FailureRow, RunFilter, RunOutline
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -59,6 +60,19 @@ class OptionalReads:
 
     async def get_many(self, run_ids: Sequence[str]) -> list[StoredRun]:
         return [run for run_id in run_ids if (run := await self.store.get(run_id)) is not None]
+
+    async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
+        return [await self._outline(run) for run_id in run_ids if (run := await self.store.get(run_id))]
+
+    async def _outline(self, run: StoredRun) -> RunOutline:
+        children = await self.store.find(RunFilter(parent_id=run.row.id, limit=MOST))
+        return RunOutline(
+            *(run.row.id, run.row.task, run.row.state, run.parent_id, run.idempotency_key, run.depth),
+            completed=[effect.key for effect in run.effects if effect.state is EffectState.COMPLETED],
+            unsettled=[effect.key for effect in run.effects if effect.unsettled],
+            marks=[mark.key for mark in run.marks],
+            children=[child.row.id for child in reversed(children)],
+        )
 
     async def ids_with(self, part: str, limit: int) -> list[str]:
         return []

@@ -68,6 +68,21 @@ class FailureRow(Struct, frozen=True):
     finished_at: float
 
 
+class RunOutline(Struct, frozen=True):
+    """A run without its values. The lists have keys or ids, oldest first."""
+
+    id: str
+    task: str
+    state: RunState
+    parent_id: str | None
+    idempotency_key: str | None
+    depth: int
+    completed: list[str]
+    unsettled: list[str]
+    marks: list[str]
+    children: list[str]
+
+
 class Due(Struct, frozen=True):
     """Whether any run is due now, and the seconds until the next future run becomes due.
 
@@ -270,6 +285,15 @@ class ListsNames(Protocol):
 
     async def task_names(self) -> list[str]:
         """Return the distinct task names of the stored runs."""
+        ...
+
+
+@runtime_checkable
+class ListsOutlines(Protocol):
+    """A store that reads what an erase must know of many runs at once. Others are read run by run."""
+
+    async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
+        """Return the outlines of these runs in any order, omitting unknown ids."""
         ...
 
 
@@ -540,6 +564,7 @@ OPTIONAL_READS: tuple[type, ...] = (
     ListsKeys,
     ListsNames,
     ListsOutcomes,
+    ListsOutlines,
     ListsQuestions,
     ListsWholeRuns,
     SumsUpRuns,

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from effectlog._base.model import EffectState, Policy, RunState
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
+from effectlog.store.rows import RunEnd
 from support.dict_store import Database, DictStore
 
 if TYPE_CHECKING:
@@ -307,6 +308,17 @@ class ForgetsUndos(DictStore):
         if not isinstance(command, c.Mark):
             for mark in list(working_set.new_marks):
                 working_set.remove_mark(mark)
+        return outcome
+
+
+class TellsEndsWithoutResults(DictStore):
+    """Takes a found run's end from its row, which has no result, so every repeat returns None."""
+
+    def perform(self, db: Database, command: c.Command) -> c.Outcome:
+        outcome = super().perform(db, command)
+        if isinstance(outcome, c.Created) and command.wants_end and not outcome.created:
+            state = db.runs[outcome.run_ids[0]].row.state
+            return replace(outcome, end=RunEnd(state) if state.ended else None)
         return outcome
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from itertools import groupby
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
-from effectlog._base.model import EffectState, RunState
+from effectlog._base.model import RunState
 from effectlog._base.validation import CENTURY, MOST, is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
@@ -22,13 +22,15 @@ from effectlog.store.rules import undo
 from effectlog.store.rules.kept_keys import SHARED
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
 
     from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import StoredRun
+    from effectlog.store.protocol import RunOutline
 
 BATCH = 100
 """The most runs that one transaction erases."""
+_READ = 500
+"""The most runs that one read takes."""
 
 
 @shown_in("effectlog")
@@ -48,23 +50,12 @@ class Erasure:
     """Why the store's files still hold the deleted data, if they do. Erasing again removes it."""
 
 
-class Found(NamedTuple):
-    """A run of a plan. ``effects`` has the keys of its completed effects."""
-
-    task: str
-    state: RunState
-    parent_id: str | None
-    """None for a delayed successor, which begins a tree of its own."""
-    key: str | None
-    effects: tuple[str, ...]
-
-
 class Plan:
     """The runs to erase, and the reasons why some of them stay."""
 
     def __init__(self, keep_keys: float) -> None:
         self.keep_keys = keep_keys
-        self.runs: dict[str, Found] = {}
+        self.runs: dict[str, RunOutline] = {}
         self.skipped: dict[str, str] = {}
         self.left: dict[str, str] = {}
         self.shared: dict[str, str | None] = {}
@@ -72,8 +63,8 @@ class Plan:
         self.missing: tuple[str, ...] = ()
 
     def ancestors(self, run_id: str) -> list[str]:
-        found = []
-        while (run_id := self.runs[run_id].parent_id or "") in self.runs:
+        found = []  # A delayed successor has no depth, and begins a tree of its own.
+        while self.runs[run_id].depth and (run_id := self.runs[run_id].parent_id or "") in self.runs:
             found.append(run_id)
         return found
 
@@ -93,40 +84,32 @@ async def plan_erasure(
 ) -> Plan:
     """Find what ``erase`` would do. Raises ConfigurationError for a mistyped id, or an unfit store."""
     keeper, plan, named = key_keeper(log.engine.store, "erase"), Plan(keep_keys), dict.fromkeys(run_ids)
-
-    async def get(run_id: str | None) -> StoredRun | None:
-        return await log.engine.read(log.engine.store.get(run_id)) if run_id and is_storable(run_id) else None
-
     await check_correlation(log, correlation_id)
     query = RunFilter(correlation_id=correlation_id, limit=MOST)
     matches = {run.row.id: run.parent_id for run in await log.find(query)} if correlation_id else {}
+    runs = await _families(log, [*named, *matches])
+    marks = {run.id: set(run.marks) for run in runs.values()}
     todo = [*named, *(run_id for run_id, parent_id in matches.items() if parent_id not in matches)][::-1]
-    parents: dict[str | None, tuple[StoredRun | None, set[str]]] = {}
     reasons: dict[str, str] = {}
     needed_by: dict[str, str] = {}
     while todo:
-        if (run_id := todo.pop()) in plan.runs or (run := await get(run_id)) is None:
+        if (run_id := todo.pop()) in plan.runs or (run := runs.get(run_id)) is None:
             continue
-        if run.parent_id not in parents:  # It may have thousands of children, and a mark for each.
-            parent = await get(run.parent_id)
-            parents[run.parent_id] = parent, {mark.key for mark in parent.marks} if parent else set()
-        parent, marks = parents[run.parent_id]
+        parent = runs.get(run.parent_id or "")
         # Go by the keys of marks, because this process may lack the codec for their values.
-        by_once = fact_key(run.row.task, run.idempotency_key or "") in marks
-        if run_id not in named and (by_once or any(mark.key == SHARED for mark in run.marks)):
-            plan.left[run_id] = f"once made this run of {run.row.task}, so other callers may share it"
+        by_once = fact_key(run.task, run.idempotency_key or "") in marks.get(run.parent_id or "", ())
+        if run_id not in named and (by_once or SHARED in run.marks):
+            plan.left[run_id] = f"once made this run of {run.task}, so other callers may share it"
             plan.shared[run_id] = run.parent_id
         elif run_id not in named and run_id not in matches and not run.depth:
-            plan.left[run_id] = f"it is the next round of {run.row.task}"
+            plan.left[run_id] = f"it is the next round of {run.task}"
         else:
-            done = tuple(one.key for one in run.effects if one.state is EffectState.COMPLETED)
-            above = run.parent_id if run.depth else None
-            plan.runs[run_id] = Found(run.row.task, run.row.state, above, run.idempotency_key, done)
-            todo += [one.row.id for one in await log.find(RunFilter(parent_id=run_id, limit=MOST))]
+            plan.runs[run_id] = run
+            todo += reversed(run.children)
             if reason := _why_kept(run, parent):
                 reasons[run_id] = reason
             elif parent is not None and _needs_children(parent, keep_keys):
-                needed_by[run_id] = parent.row.id
+                needed_by[run_id] = parent.id
     for run_id, waiter in (await log.engine.read(keeper.waiters(list(plan.runs)))).items():
         reasons.setdefault(run_id, f"run {waiter} has not ended, and needs it")
     for run_id, reason in reasons.items():
@@ -138,24 +121,42 @@ async def plan_erasure(
     return plan
 
 
-def _why_kept(run: StoredRun, parent: StoredRun | None) -> str | None:
+async def _families(log: RunService, run_ids: Iterable[str]) -> dict[str, RunOutline]:
+    """Read these runs, their descendants and their parents, one generation at a time."""
+    found: dict[str, RunOutline] = {}
+
+    async def read(run_ids: Iterable[str | None]) -> list[RunOutline]:
+        new = [one for one in dict.fromkeys(run_ids) if one and one not in found and is_storable(one)]
+        for at in range(0, len(new), _READ):
+            runs = await log.engine.read(log.engine.reads.outlines(new[at : at + _READ]))
+            found.update((run.id, run) for run in runs)
+        return [found[run_id] for run_id in new if run_id in found]
+
+    level = await read(run_ids)
+    while level:
+        level = [child for child in await read(one for run in level for one in run.children) if child.depth]
+    await read([run.parent_id for run in found.values()])
+    return found
+
+
+def _why_kept(run: RunOutline, parent: RunOutline | None) -> str | None:
     """Put the conditions of the statement ``purgeable`` into words."""
-    if not run.row.state.ended:
-        return f"it is {run.row.state}; cancel it, or wait for its end"
-    if doubts := [effect.key for effect in run.effects if effect.unsettled]:
-        return f"effect {doubts[0]!r} is in doubt; resolve it first"
-    if parent is not None and not parent.row.state.ended:
-        return f"its parent {parent.row.id} has not ended"
-    if parent and run.row.state is RunState.FAILED and undo.is_child(run.parent_id, run.idempotency_key):
+    if not run.state.ended:
+        return f"it is {run.state}; cancel it, or wait for its end"
+    if run.unsettled:
+        return f"effect {run.unsettled[0]!r} is in doubt; resolve it first"
+    if parent is not None and not parent.state.ended:
+        return f"its parent {parent.id} has not ended"
+    if parent and run.state is RunState.FAILED and undo.is_child(run.parent_id, run.idempotency_key):
         return "it is an undo that has failed; retry it first"
     return None
 
 
-def _needs_children(parent: StoredRun, keep_keys: float) -> bool:
+def _needs_children(parent: RunOutline, keep_keys: float) -> bool:
     """A repeated request restarts a failed run without children. A retry needs at least their keys."""
-    if parent.row.state is RunState.FAILED and REQUEST_MARK in (parent.idempotency_key or ""):
+    if parent.state is RunState.FAILED and REQUEST_MARK in (parent.idempotency_key or ""):
         return True
-    return parent.row.state is not RunState.SUCCEEDED and keep_keys < math.inf
+    return parent.state is not RunState.SUCCEEDED and keep_keys < math.inf
 
 
 async def erase(log: RunService, plan: Plan) -> Erasure:
@@ -166,7 +167,8 @@ async def erase(log: RunService, plan: Plan) -> Erasure:
         run_ids = [run_id for run_id in level if run_id not in plan.skipped]
         for at in range(0, len(run_ids), BATCH):
             some = tuple(run_ids[at : at + BATCH])
-            shared = tuple(run_id for run_id, caller in plan.shared.items() if caller in some)
+            callers = set(some)
+            shared = tuple(run_id for run_id, caller in plan.shared.items() if caller in callers)
             # The negative age includes runs that ended before the clock was set back.
             await engine.commit(c.Purge(-CENTURY, ENDED, BATCH, some, plan.keep_keys, True, shared))
             for run_id in await engine.read(engine.store.states(some)):

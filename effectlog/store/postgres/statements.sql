@@ -1252,6 +1252,15 @@ WHERE kept_until <= $1::float8 AND NOT EXISTS (
 -- Checks the time again, because another purge may have freed a key, and a new run may have taken it.
 DELETE FROM {schema}.idempotency_keys WHERE {wanted_keys} AND kept_until <= $3::float8;
 
+-- name: outline_runs
+SELECT id, task, state, parent_id, idempotency_key, depth FROM {schema}.runs WHERE id = ANY($1::text[]);
+
+-- name: outline_parts
+SELECT run_id, state, effect_key, started_at, 0 FROM {schema}.effects WHERE run_id = ANY($1::text[])
+UNION ALL SELECT run_id, 'mark', mark_key, at, 0 FROM {schema}.marks WHERE run_id = ANY($1::text[])
+UNION ALL SELECT parent_id, 'child', id, created_at, seq FROM {schema}.runs WHERE parent_id = ANY($1::text[])
+ORDER BY 4, 5, 3;
+
 -- name: parents_among
 SELECT parent_id FROM {schema}.runs WHERE parent_id = ANY($1::text[]) AND depth > 0 AND id <> ALL($2::text[]);
 

@@ -654,6 +654,17 @@ WHERE kept_until <= :now AND NOT EXISTS (
 -- name: drop_expired_keys
 DELETE FROM effectlog_idempotency_keys WHERE {wanted_keys} AND +kept_until <= ?;
 
+-- name: outline_runs
+SELECT id, task, state, parent_id, idempotency_key, depth
+FROM effectlog_runs WHERE id IN (SELECT value FROM json_each(?));
+
+-- name: outline_parts
+WITH wanted AS (SELECT value FROM json_each(:run_ids))
+SELECT run_id, state, effect_key, started_at, 0 FROM effectlog_effects WHERE run_id IN wanted
+UNION ALL SELECT run_id, 'mark', mark_key, at, 0 FROM effectlog_marks WHERE run_id IN wanted
+UNION ALL SELECT parent_id, 'child', id, created_at, seq FROM effectlog_runs WHERE parent_id IN wanted
+ORDER BY 4, 5, 3;
+
 -- name: parents_among
 SELECT parent_id FROM effectlog_runs WHERE parent_id IN (SELECT value FROM json_each(?))
   AND depth > 0 AND id NOT IN (SELECT value FROM json_each(?));

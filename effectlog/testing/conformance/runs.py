@@ -323,6 +323,16 @@ async def _(bench: Bench) -> None:
     equal(await bench.store.get(second.runs[0].id), None, "the second run")
 
 
+@IDEMPOTENCY.guarantee("a store that tells the end of a known key's run tells what a read would")
+async def _(bench: Bench) -> None:
+    (run_id,) = accepted(await bench.do(_keyed(bench)), c.Created).run_ids
+    again, fence = replace(_keyed(bench), wants_end=True), await bench.take(run_id)
+    equal(accepted(await bench.do(again), c.Created).end, None, "the end of a running run")
+    await bench.end(fence, result=b"7")
+    if (end := accepted(await bench.do(again), c.Created).end) is not None:
+        equal({run_id: end}, await bench.store.ends([run_id]), "the run's end")
+
+
 @IDEMPOTENCY.guarantee("a key counts within its scope")
 async def _(bench: Bench) -> None:
     for scope in ("one", "two"):

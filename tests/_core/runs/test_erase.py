@@ -23,6 +23,7 @@ from effectlog import (
 )
 from effectlog._core.runs.erase import erase, plan_erasure
 from effectlog.errors import StoreError, StoreTrouble
+from effectlog.store.optional_reads import OptionalReads
 from effectlog.store.sqlite import SqliteStore
 from effectlog.store.sqlite import store as sqlite_store
 
@@ -163,12 +164,33 @@ async def test_a_child_stays_with_its_skipped_parent_in_any_order_of_ids(log):
     assert sorted(sent) == list("abc")
 
 
-async def test_the_parent_of_many_named_runs_is_read_once(log):
-    ids = await grow(log, a="child:b child:c child:d")
+async def test_an_erase_reads_a_generation_at_a_time_and_no_values(log):
+    ids = await grow(log, a="child:b child:c", b="child:d child:e", c="child:f child:g")
     kind = type(log.run_service.engine.store)
-    with mock.patch.object(kind, "get", autospec=True, side_effect=kind.get) as get:
-        await log.erase([ids[name] for name in "bcd"])
-    assert get.call_count == 4
+    with (
+        mock.patch.object(kind, "outlines", autospec=True, side_effect=kind.outlines) as outlines,
+        mock.patch.multiple(kind, get=None, get_many=None, find=None),
+    ):
+        done = await log.erase([ids["b"], ids["c"]])
+    assert done.erased == tuple(ids[name] for name in "bdecfg")
+    assert [len(call.args[1]) for call in outlines.call_args_list] == [2, 4, 1]
+
+
+async def test_more_runs_than_one_read_takes_are_all_erased(log, monkeypatch):
+    monkeypatch.setattr("effectlog._core.runs.erase._READ", 2)
+    ids = await grow(log, a="child:b child:c child:d child:e child:f")
+    assert set((await log.erase(correlation_id="ann")).erased) == set(ids.values())
+    assert not await stored(log)
+
+
+async def test_a_store_without_outlines_is_read_run_by_run_with_the_same_result(log):
+    ids = await grow(log, a="child:b once:c child:doubt later:next fail")
+    engine, wanted = log.run_service.engine, [*ids.values(), "unknown"]
+    own = {run.id: run for run in await engine.read(engine.store.outlines(wanted))}
+    assert {run.id: run for run in await engine.read(OptionalReads.outlines(engine.reads, wanted))} == own
+    assert own[ids["a"]].children == [ids[name] for name in ("b", "c", "doubt", "next")]
+    assert (own[ids["b"]].completed, own[ids["doubt"]].unsettled) == (["pay"], ["pay"])
+    assert own[ids["a"]].marks
 
 
 async def test_a_shared_run_goes_only_by_its_id_also_after_its_caller(log):

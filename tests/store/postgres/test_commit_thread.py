@@ -12,6 +12,7 @@ from typing import Any
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 from psycopg.adapt import AdaptersMap
 from psycopg.types.string import ByteaBinaryLoader
 from support.postgres_commands import claim, create, do, finish, new_run, psql, running, start
@@ -80,6 +81,23 @@ async def test_round_trips_of_a_short_run(store: PostgresStore, trips: list[str]
         trips.clear()
         await store.apply(batch)
         assert trips == ["thread"] * expected, batch
+
+
+async def test_round_trips_of_a_call_with_a_key(store: PostgresStore, trips: list[str]) -> None:
+    await store._announcer.close()
+
+    async def call() -> tuple[list[c.Outcome], int]:
+        run = new_run()
+        trips.clear()
+        batch = [replace(create(run, key="key"), wants_end=True), replace(claim(), run_id=run.id)]
+        return await store.apply(batch), len(trips)
+
+    (made, claimed), count = await call()
+    assert (len(claimed.runs), count) == (1, 2)
+    fence = c.Fence(*made.run_ids, 1)
+    await do(store, c.EndAttempt(fence, AttemptOutcome.SUCCEEDED, RunState.SUCCEEDED, result=b"1"))
+    (found, claimed), count = await call()
+    assert (found.end.result, claimed.runs, count) == (b"1", (), 3)
 
 
 async def test_a_log_commits_on_the_thread_and_ends_it(postgres_database: str, trips: list[str]) -> None:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import asyncpg
 import pytest
+from msgspec.structs import replace
 from support.postgres_commands import claim, create, do, new_run, psql, start
 from support.postgres_server import Server
 
@@ -134,6 +135,12 @@ async def _key(store: PostgresStore) -> tuple[c.Command, c.Command]:
     return create(new_run("told"), key="k"), create(new_run("told"), key="k")
 
 
+async def _end_by_key(store: PostgresStore) -> tuple[c.Command, c.Command]:
+    await do(store, create(new_run("told"), key="k"))
+    (stored,) = (await do(store, claim(task="told"))).runs
+    return _end(c.Fence(stored.row.id, 1)), replace(create(new_run("told"), key="k"), wants_end=True)
+
+
 async def _cancel(store: PostgresStore) -> tuple[c.Command, c.Command]:
     run = new_run("told")
     await do(store, create(run))
@@ -155,7 +162,7 @@ async def _retry(store: PostgresStore) -> tuple[c.Command, c.Command]:
 
 @pytest.mark.slow
 @pytest.mark.paced
-@pytest.mark.parametrize("prepare", [_key, _cancel, _resolve, _retry])
+@pytest.mark.parametrize("prepare", [_key, _end_by_key, _cancel, _resolve, _retry])
 async def test_an_answer_that_wrote_nothing_waits_for_the_standby(
     pair: Pair,
     opened: Callable[[], Awaitable[PostgresStore]],

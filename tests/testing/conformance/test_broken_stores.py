@@ -100,6 +100,9 @@ MISSING = {
         "the arguments of an undo are stored with a started record, and not without one",
         "an undo begins once, and its run is neither retried nor purged meanwhile",
     ],
+    broken_stores.TellsEndsWithoutResults: [
+        "a store that tells the end of a known key's run tells what a read would"
+    ],
     broken_stores.ClaimsWithoutContext: [
         "a store that keeps context returns a run's carried values with every claim and read"
     ],
