@@ -80,6 +80,8 @@ def _first_misfit(value: Any, annotation: Any, seen: dict[tuple[int, int], Any])
         return None
     origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
     if origin in (typing.Union, types.UnionType):
+        if Any in parts:  # As in every plain call, whose result would otherwise be walked in vain.
+            return None
         # Without ``seen``, arms that share a recursive field would double the work at each level.
         if (place := (id(value), id(annotation))) not in seen:
             seen[place] = [_first_misfit(value, part, seen) for part in parts], value, annotation
