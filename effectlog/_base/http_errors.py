@@ -1,6 +1,6 @@
 """Reads the HTTP status and headers that a client library has attached to its exception.
 
-Every failure is read this way, so this module is apart from ``effectlog.destinations``, which is slow to import.
+Every failure is read this way, so this module stays out of ``effectlog.destinations``, which loads slowly.
 """
 
 from __future__ import annotations

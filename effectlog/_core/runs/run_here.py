@@ -319,7 +319,7 @@ class RunHere:
 
 
 def final_end(found: c.Outcome, task: TaskSpec) -> RunEnd | None:
-    """Return the end of the run that a call has found by its key, unless ``retry="caller"`` may restart it."""
+    """Return the end of the run that a call has found, unless ``retry="caller"`` may restart that run."""
     end = found.end if isinstance(found, c.Created) else None
     if end is None or not end.state.ended or (task.by_caller and end.state is RunState.FAILED):
         return None

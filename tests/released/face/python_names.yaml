@@ -543,6 +543,9 @@ effectlog.store.protocol.ListsNames:
 effectlog.store.protocol.ListsOutcomes:
   is: [Protocol]
   programs write: async outcomes(limit, since, until, *, after=('', ''))
+effectlog.store.protocol.ListsOutlines:
+  is: [Protocol]
+  programs write: async outlines(run_ids)
 effectlog.store.protocol.ListsQuestions:
   is: [Protocol]
   programs write: async questions()
