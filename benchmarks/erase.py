@@ -3,6 +3,7 @@
     python -m benchmarks.erase [--store both] [--runs RUNS]
 
 Prints the median seconds of each. A purge pauses between its batches, so compare the processor times.
+Those exclude a PostgreSQL server, and include the rebuild of a small SQLite file after an erase.
 """
 
 from __future__ import annotations

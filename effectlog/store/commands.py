@@ -646,7 +646,7 @@ class Created(Struct, frozen=True):
     created: bool
     fingerprints: str
     end: RunEnd | None = None
-    """What ``Store.ends`` would say of the first run that already had the key, if the command asked."""
+    """What ``Store.ends`` would say of the key's first run, or None. Callers use only a success."""
 
 
 class Claimed(Struct, frozen=True):

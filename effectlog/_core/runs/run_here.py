@@ -90,17 +90,15 @@ class RunHere:
         """The run's end, if one of this call's own commits has told it."""
 
     async def result(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call ``run``, and return or raise what ``Run.result`` does."""
-        run = await self.run(args, kwargs)
-        return await run.result() if self._end is None else results_of([run], [self._end])[0]
-
-    async def run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
-        """Execute the run, unless another worker claims it, and return it once it has ended or is held.
+        """Execute the run, unless another worker claims it. Return or raise what ``Run.result`` does.
 
         Also executes what would otherwise need a worker: the runs that it joins by ``once``, and its undo.
-        With the key of an HTTP request, raises RunUnderWay in place of a long wait. Raises the RunFailed of a
-        run that another call may restart.
+        With the key of an HTTP request, raises RunUnderWay in place of a long wait.
         """
+        run = await self._run_for_caller(args, kwargs)
+        return await run.result() if self._end is None else results_of([run], [self._end])[0]
+
+    async def _run_for_caller(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         if hooks.around_once is None:
             return await self._run(args, kwargs)
         around = partial(hooks.around_once, self._runtime, self._spec.name)
@@ -124,27 +122,24 @@ class RunHere:
             if not run.created and telemetry.traces():
                 await trace_joined(self._service, run.id, producer)
         self._patience.follow(run.id)
-        self._end = final_end(created, self._spec)
-        if self._end is not None and self._end.state is RunState.SUCCEEDED:
-            return run
         try:
-            await self._see_through(run, claimed, sent)
+            self._end = found_success(created) or await self._see_through(run, claimed, sent)
         except RunNotFound as error:
             if error.run_id != run.id:  # If the run itself was purged, its ``result()`` says so.
                 raise
         return run
 
-    async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> None:
-        restart = None
+    async def _see_through(self, run: Run[Any], claimed: StoredRun | None, sent: float) -> RunEnd | None:
+        """Wait until the run has ended or is held. Return its end, if this call's first attempt made it."""
+        end = restart = None
         if claimed is None and (restart := await restart_of(self._service, run, self._spec)):
             (moved,), claimed, sent = await self._claim(_Next(run.id, self._spec), restart)
             restart = None if isinstance(moved, c.Refused) and moved.reason is c.Refusal.UNDONE else restart
         if claimed is not None:
-            self._end = await self._execute(claimed, self._spec, sent)
+            end = await self._execute(claimed, self._spec, sent)
         elif run.created or restart or await self._patience.resume(self._service, run, self._spec):
-            self._end = None
             self._patience.begin()
-        state = await self._finish(_Next(run.id, self._spec)) if self._end is None else self._end.state
+        state = await self._finish(_Next(run.id, self._spec)) if end is None else end.state
         replayed = state is RunState.FAILED and not (claimed or restart or run.created or self._waited)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
         if (may_be_undone or replayed) and (undo := await undo_of(self._service, run.id)) is not None:
@@ -155,8 +150,9 @@ class RunHere:
             note_replay(run, self._spec, acted_on=any(map(handles_failure, newest)))
         await self._patience.conclude(self._service, run, self._spec, state)
         if self._spec.by_caller and state is RunState.FAILED:
-            self._end = None  # Another caller may restart the run.
             await self._raise_failure(run, state)
+            return None  # Another caller has restarted the run.
+        return end
 
     async def _raise_failure(self, run: Run[Any], state: RunState) -> None:
         """Raise a failure now: ``result()`` would hang if another caller restarted the run, and died."""
@@ -318,12 +314,10 @@ class RunHere:
         return {joined[one] for one in run.awaited if one in joined}
 
 
-def final_end(found: c.Outcome, task: TaskSpec) -> RunEnd | None:
-    """Return the end of the run that a call has found, unless ``retry="caller"`` may restart that run."""
+def found_success(found: c.Outcome) -> RunEnd | None:
+    """Return the end of the run that a call has found, if it has succeeded. Any other may start again."""
     end = found.end if isinstance(found, c.Created) else None
-    if end is None or not end.state.ended or (task.by_caller and end.state is RunState.FAILED):
-        return None
-    return end
+    return end if end is not None and end.state is RunState.SUCCEEDED else None
 
 
 async def restart_of(service: RunService, run: Run[Any], task: TaskSpec) -> c.RetryRun | None:

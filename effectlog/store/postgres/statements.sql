@@ -972,6 +972,12 @@ WHERE (run_id, effect_key) > ($1::text, $2::text)
   AND (state = 'failed' OR generation > 0 OR (state = 'completed' AND finished_at >= $3::float8 AND finished_at < $4::float8))
 ORDER BY run_id, effect_key LIMIT $5::bigint;
 
+-- name: load_small_results
+SELECT r.id, r.result, pg_catalog.length(pg_catalog.current_setting('synchronous_standby_names')) > 0
+FROM pg_catalog.unnest($1::text[]) AS wanted (id)
+CROSS JOIN LATERAL (SELECT id, state, result FROM {schema}.runs WHERE id = wanted.id OFFSET 0) AS r
+WHERE r.state = 'succeeded' AND pg_catalog.octet_length(r.result) <= 65536;
+
 -- name: load_ends
 -- Omits pending, running and waiting runs. An unknown id is returned with a NULL state. The last column is
 -- whether commits wait for a standby.

@@ -279,8 +279,8 @@ class Batch(SqlBatch):
         if others := run_ids - self._new.keys():
             await self._lock_runs(others, locking=self._locking)
 
-    async def ends(self, run_ids: list[str]) -> list[Any]:
-        for row in (rows := await super().ends(run_ids)):
+    async def small_results(self, run_ids: list[str]) -> list[Any]:
+        for row in (rows := await super().small_results(run_ids)):
             self.has_standby = row[-1]
         return rows
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from itertools import groupby
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from effectlog._base.model import MarkKind, RunState
-from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, RunOutline, WorkerRow
+from effectlog.store.protocol import TO_WAKE, Backlog, Due, FailureRow, RunFilter, WorkerRow
 from effectlog.store.rows import FIRST_PLACE
 from effectlog.store.sql import row_mapping
 from effectlog.store.sql.row_mapping import limit_from, schedule_from
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping, Sequence
 
     from effectlog.store.commands import Subscription
+    from effectlog.store.protocol import RunOutline
     from effectlog.store.rows import (
         EffectRow,
         LimitRow,
@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 R = TypeVar("R", "StoredRun", "StoredSummary")
-_PARTS = ("completed", "started", "mark", "child")
-"""What the statement ``outline_parts`` calls the lists of a ``RunOutline``."""
 
 
 class SqlReads:
@@ -76,13 +74,8 @@ class SqlReads:
 
     async def outlines(self, run_ids: Sequence[str]) -> list[RunOutline]:
         async def read(fetch: Fetch) -> list[RunOutline]:
-            parts = defaultdict(list)
-            for run_id, kind, name, *_ in await fetch("outline_parts", run_ids=list(run_ids)):
-                parts[run_id, kind].append(name)
-            return [
-                RunOutline(run_id, task, RunState(state), *rest, *(parts[run_id, kind] for kind in _PARTS))
-                for run_id, task, state, *rest in await fetch("outline_runs", list(run_ids))
-            ]
+            rows = await fetch("outline_runs", list(run_ids))
+            return row_mapping.outlines(rows, await fetch("outline_parts", run_ids=list(run_ids)))
 
         return await self._snapshot(read)
 

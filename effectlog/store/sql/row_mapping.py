@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import defaultdict
 from contextlib import suppress
 from functools import cache, wraps
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -13,6 +14,7 @@ from effectlog._base.model import AttemptOutcome, EffectState, ErrorInfo, MarkKi
 from effectlog._base.printable import shown
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
+from effectlog.store.protocol import RunOutline
 from effectlog.store.rows import (
     AttemptRow,
     EffectRow,
@@ -487,6 +489,19 @@ def summaries(
         if row[0] in found:
             _keep(found[row[0]], found[row[0]].unsettled, _unsettled_from, row)
     return [found[run_id] for run_id in run_ids if run_id in found]
+
+
+def outlines(rows: Iterable[Sequence[Any]], parts: Iterable[Sequence[Any]]) -> list[RunOutline]:
+    """Assemble outlines. An unknown state counts as failed, as in a list."""
+    of = defaultdict(list)
+    for run_id, kind, name, *_ in parts:
+        of[run_id, kind].append(name)
+    found = []
+    for run_id, task, state, *rest in rows:
+        lists = [of[run_id, kind] for kind in ("completed", "started", "mark", "child")]
+        known = RunState(state if state in _STATES else "failed")
+        found.append(RunOutline(run_id, task, known, *rest, *lists))
+    return found
 
 
 def _summary_from(row: Sequence[Any]) -> StoredSummary:

@@ -13,8 +13,10 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from effectlog._base.model import RunState
 from effectlog.errors import ConfigurationError, StoreError
 from effectlog.store import commands as c
+from effectlog.store.rows import RunEnd
 from effectlog.store.rules import approvals, claims, kept_keys, key_turns
 from effectlog.store.rules import rate_limits as limits
 from effectlog.store.rules import runs as run_rules
@@ -59,8 +61,8 @@ class SqlBatch(ABC):
             outcomes.append(execute(self.working_set, command) if is_record else await self._perform(command))
         await self.flush()
         if self._found:
-            rows = await self.ends(sorted(set(self._found.values())))
-            ends = dict(row_mapping.readable(lambda row: (row[0], row_mapping.end_from(row)), rows))
+            rows = await self.small_results(sorted(set(self._found.values())))
+            ends = {row[0]: RunEnd(RunState.SUCCEEDED, row[1]) for row in rows}
             for at, (command, outcome) in enumerate(zip(commands, outcomes, strict=True)):
                 if isinstance(command, c.CreateRuns) and command.wants_end and type(outcome) is c.Created:
                     outcomes[at] = replace(outcome, end=ends.get(outcome.run_ids[0]))
@@ -206,8 +208,9 @@ class SqlBatch(ABC):
         marks = await self._fetch_for("load_marks", [run_id for run_id, *_, marked in payloads if marked])
         return row_mapping.claimed_runs(claimed, first, payloads, attempts, effects, marks)
 
-    async def ends(self, run_ids: list[str]) -> list[Any]:
-        return await self.fetch("load_ends", run_ids)
+    async def small_results(self, run_ids: list[str]) -> list[Any]:
+        """Read the results that are too small to delay other runs' records."""
+        return await self.fetch("load_small_results", run_ids)
 
     async def payloads(self, run_ids: list[str]) -> list[Any]:
         return await self._fetch_for("load_payloads", run_ids)

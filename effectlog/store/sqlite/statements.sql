@@ -449,6 +449,10 @@ WHERE (run_id, effect_key) > (:run_id, :effect_key)
   AND (state = 'failed' OR generation > 0 OR (state = 'completed' AND finished_at >= :since AND finished_at < :until))
 ORDER BY run_id, effect_key LIMIT :limit;
 
+-- name: load_small_results
+SELECT id, result FROM effectlog_runs
+WHERE id IN (SELECT value FROM json_each(?)) AND +state = 'succeeded' AND length(result) <= 65536;
+
 -- name: load_ends
 -- Omits pending, running and waiting runs. An unknown id is returned with a NULL state.
 SELECT wanted.value, r.state, r.result, r.error_type, r.error_message, r.error_traceback, r.attempt, r.error_fields

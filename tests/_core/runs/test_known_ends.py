@@ -17,15 +17,16 @@ from effectlog import (
     RunCancelled,
     RunFailed,
     RunHeld,
+    RunState,
     StoreClosed,
     StoreError,
     durable_task,
     effect,
 )
 from effectlog._core.engine.engine import Engine
+from effectlog._core.runs.run_here import found_success
 from effectlog.store import commands as c
-from effectlog.store.rows import NewRun
-from effectlog.store.sql.transaction import SqlBatch
+from effectlog.store.rows import NewRun, RunEnd
 
 __all__ = ["log", "store"]
 
@@ -142,10 +143,22 @@ async def test_other_arguments_get_no_result(log):
         await pay("A", 2)
 
 
-async def test_a_store_that_tells_no_end_is_read(log):
-    with mock.patch.object(SqlBatch, "ends", return_value=[]) as ends:
-        assert [await pay("A"), await pay("A"), await outer("one", "A")] == ["paid A"] * 3
-    assert (ends.call_count, executed) == (2, ["A"])
+@durable_task(key="{size}")
+async def report(size: int) -> str:
+    executed.append("report")
+    return "x" * size
+
+
+async def test_a_large_result_is_read_outside_the_transaction(log):
+    await report(70_000)
+    with mock.patch.object(Engine, "end_of", autospec=True, side_effect=Engine.end_of) as end_of:
+        assert len(await report(70_000)) == 70_000
+    assert (end_of.call_count, executed) == (1, ["report"])
+
+
+@pytest.mark.parametrize("state", [RunState.FAILED, RunState.CANCELLED, RunState.HELD])
+def test_an_end_that_may_change_is_taken_from_no_store(state):
+    assert found_success(c.Created(("run",), False, "{}", RunEnd(state))) is None
 
 
 @pytest.mark.parametrize("by_id", [False, True])

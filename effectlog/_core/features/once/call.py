@@ -30,7 +30,7 @@ from effectlog._core.runs.run import if_purged, note_replay, note_undo, results_
 from effectlog._core.runs.run_here import (
     LOOK_INTERVAL,
     claimable_in,
-    final_end,
+    found_success,
     restart_of,
     trace_joined,
     warn_if_written,
@@ -125,7 +125,7 @@ class OnceCall(_ExecutingWait):
 
     _run: Run[Any]
     _found: RunEnd | None = None
-    """The run's end, if the transaction that found the key has told it."""
+    """The run's end, if the transaction that found the key has told that it succeeded."""
 
     def __init__(
         self,
@@ -258,7 +258,7 @@ class OnceCall(_ExecutingWait):
             self._run = run = self._enqueuer.handle(spec, command, outcome, attempt)
             assert isinstance(outcome, c.Created)  # noqa: S101 - ``handle`` raises otherwise
             self.run_ids, self.if_purged = (run.id,), if_purged([run])
-            self._found = final_end(outcome, spec)
+            self._found = found_success(outcome)
             self.work(self.run_ids)
             producer.made([run.id], created=run.created)
             if not run.created:
