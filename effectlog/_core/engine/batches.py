@@ -382,6 +382,10 @@ def _is_news(command: Command, outcome: Outcome) -> bool:
     if type(command) is c.FinishEffect:
         in_time = type(outcome) is c.EffectStored and not outcome.late and outcome.effect.resolved_by is None
         return not (in_time and command.outcome is c.RequestOutcome.COMPLETED)
+    if type(command) is c.Mark:
+        return command.fence is None  # An attempt's own mark resumes no run.
+    if type(outcome) is c.Created:
+        return outcome.end is None  # A repeat of an ended run changes nothing.
     return type(command) not in (c.StartEffect, c.Renew, c.Claim)
 
 

@@ -96,6 +96,26 @@ async def test_once_inside_a_task_reads_no_run_that_has_succeeded(log):
     assert executed == ["A"]
 
 
+async def test_a_repeat_makes_no_worker_poll_outside_or_inside(log):
+    engine, news = log.run_service.engine, []
+
+    async def news_of(call) -> int:
+        await engine.commit(c.Claim("owner", "worker", 30.0, (), 1))  # Earlier batches have notified by now.
+        news.clear()
+        await call()
+        await engine.commit(c.Claim("owner", "worker", 30.0, (), 1))
+        return len(news)
+
+    @durable_task
+    async def inside() -> int:
+        return await news_of(lambda: pay("A"))
+
+    # Not by ``listen``, which would also report changes that the store finds by polling.
+    with mock.patch.object(engine.changes, "_listeners", [news.append]):
+        assert await news_of(lambda: pay("A")) > 0
+        assert [await news_of(lambda: pay("A")), await log.run(inside)] == [0, 0]
+
+
 async def test_repeats_in_one_batch_get_each_its_own_end(log):
     await pay("A")
     await pay("B")
