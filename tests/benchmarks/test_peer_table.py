@@ -74,6 +74,12 @@ def test_the_limit_commits_two_records_an_effect_in_hundreds(tmp_path: Path) -> 
     assert states == [("completed", 1000)]
 
 
+@pytest.mark.parametrize(("row", "trips"), [("plain_new", 7), ("plain_repeat", 3)])
+def test_a_plain_calls_round_trips_are_counted(postgres_database: str, row: str, trips: int) -> None:
+    rate = ours.PEER.rows[row](postgres_database, 20)
+    assert trips <= rate.trips < 2 * trips  # Heartbeats and notifications add some.
+
+
 def test_an_absent_server_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("EFFECTLOG_BENCH_RESTATE", str(tmp_path / "absent"))
     assert "npm install" in restate_peer.PEER.missing[-1]

@@ -170,6 +170,17 @@ def test_a_key_function_runs_on_the_callers_thread(opened: EffectLog) -> None:
     assert keys(opened) == ["one", "two"]
 
 
+def test_a_plain_call_computes_its_concurrency_key_on_the_callers_thread(opened: EffectLog) -> None:
+    request = threading.local()
+
+    @durable_task(key="one", concurrency_key=lambda: request.tenant)
+    def for_tenant() -> str:
+        return "done"
+
+    request.tenant = "ann"
+    assert for_tenant() == "done"
+
+
 @pytest.mark.parametrize("method", ["above", "below", "static"])
 def test_a_method_is_called_through_its_class_or_an_instance(opened: EffectLog, method: str) -> None:
     assert getattr(Shop, method)("A") == getattr(Shop(), method)("A") == "Shopch_A"
