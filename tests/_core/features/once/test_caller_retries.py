@@ -130,20 +130,20 @@ async def test_enqueue_never_restarts(log: EffectLog) -> None:
 async def test_of_concurrent_repeats_one_restarts(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> None:
     await fail(order, DOWN())
     engine, barrier, refused = log.run_service.engine, asyncio.Barrier(5), []
-    commit = engine.commit
+    submit = engine.submit
     gate.append(asyncio.Event())
 
     async def together(*commands: Any, **options: Any) -> Any:
         if not isinstance(commands[0], c.RetryRun):
-            return await commit(*commands, **options)
+            return await submit(*commands, **options)
         await barrier.wait()
-        outcomes = await commit(*commands, **options)
+        outcomes = await submit(*commands, **options)
         refused.append(isinstance(outcomes[0], c.Refused))
         if len(refused) == 5:
             gate[0].set()
         return outcomes
 
-    monkeypatch.setattr(engine, "commit", together)
+    monkeypatch.setattr(engine, "submit", lambda *args, **kw: asyncio.create_task(together(*args, **kw)))
     errors.append(DOWN("second"))
     assert {str(one) for one in await asyncio.gather(*(fail(order) for _ in range(5)))} == {"second"}
     assert (sum(refused), sent) == (4, ["charge", "mail", "mail"])
