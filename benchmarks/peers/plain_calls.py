@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import resource
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
@@ -56,6 +55,8 @@ def _prepared(call: Callable[[str], object], name: str, calls: int, *, repeat: b
 
 def _switches() -> int:
     """How often a thread of this process has waited: for another thread, the disk or the server."""
+    import resource  # noqa: PLC0415 - Windows lacks it, and the tests of the tables import this module
+
     return resource.getrusage(resource.RUSAGE_SELF).ru_nvcsw
 
 
