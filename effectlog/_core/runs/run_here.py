@@ -87,7 +87,7 @@ class RunHere:
         self._waited = False
         """Whether this call has seen a run that had not ended."""
         self._end: RunEnd | None = None
-        """The run's end, if one of this call's own commits has told it."""
+        """The run's end, if one of this call's own commits returned it."""
 
     async def result(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Execute the run, unless another worker claims it. Return or raise what ``Run.result`` does.

@@ -137,7 +137,7 @@ class Batch(SqlBatch):
         super().__init__(WorkingSet(now=0.0, lease_now=0.0, lease_clock=LEASE_CLOCK))
         self.wrote = False
         self.has_standby: bool | None = None
-        """Whether commits wait for a standby, if one of the batch's reads has told."""
+        """Whether commits wait for a standby. None until the batch has read that setting."""
         self._hints: dict[str, Hint] = {}
         self._new: dict[str, tuple[Columns, Columns]] = {}
         """The row and the payload of each of the current claim's candidates that has had no attempt yet."""

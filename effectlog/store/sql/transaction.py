@@ -50,7 +50,7 @@ class SqlBatch(ABC):
         self._made: dict[str, NewRun] = {}
         """The runs that this batch has inserted, so that a claim needn't read them back."""
         self._found: dict[str, str] = {}
-        """For each run that was not made because its key had one: that run, whose end the caller wants."""
+        """Maps a repeated call's unused run id to the id of the run that already has its key."""
 
     async def apply(self, commands: Sequence[c.Command]) -> list[c.Outcome]:
         """Apply the commands in order. The caller begins and ends the transaction."""

@@ -125,7 +125,7 @@ class OnceCall(_ExecutingWait):
 
     _run: Run[Any]
     _found: RunEnd | None = None
-    """The run's end, if the transaction that found the key has told that it succeeded."""
+    """The run's end, if the transaction that found the key reported a success."""
 
     def __init__(
         self,
