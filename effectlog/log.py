@@ -21,7 +21,7 @@ from effectlog._base.model import RunState
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import check_name, decode_cursor, seconds, whole
 from effectlog._core import telemetry
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import signals_last
 from effectlog._core.context import attempt_or_none, derived_key, derived_keys, log_for_once, open_logs
 from effectlog._core.decorators.registry import checked_queues, registered

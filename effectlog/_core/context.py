@@ -48,13 +48,14 @@ class RunningAttempt(Protocol):
     fence: Fence
     chain: Chain
     """The attempt's ordered writes. A run that the attempt creates must not be committed before them."""
-    lease_until: float
+    lease: Any
+    """The attempt's ``Lease``, which a higher layer defines."""
     view: CurrentAttempt
     runtime: Any
     """The ``Runtime`` of the attempt's log. Typed as ``Any`` because a higher layer defines the class."""
 
     @property
-    def waits(self) -> BoundCalls: ...
+    def body(self) -> RunningBody: ...
 
     @property
     def run_id(self) -> str: ...
@@ -73,12 +74,12 @@ class RunningAttempt(Protocol):
         ...
 
 
-class BoundCalls(Protocol):
+class RunningBody(Protocol):
     """What an attempt tracks about its body's calls."""
 
     bound_calls: int
     """The active calls of ``CurrentAttempt.bind`` functions. A run is not parked during such a call."""
-    body: Any
+    runner: Any
     """The asyncio task that runs the body, or the ident of the body's thread."""
     derived: set[str] | None
     """The keys that ``derived_key`` has given the body."""
@@ -164,7 +165,7 @@ class CurrentAttempt:
         def bound(*args: P.args, **kwargs: P.kwargs) -> R:
             _count_bound_calls(attempt, 1)
             try:
-                if attempt is None or attempt.waits.body == threading.get_ident():
+                if attempt is None or attempt.body.runner == threading.get_ident():
                     return context.copy().run(function, *args, **kwargs)
                 with entered(hooks.around_thread):
                     return context.copy().run(function, *args, **kwargs)
@@ -180,7 +181,7 @@ _counting = threading.Lock()
 def _count_bound_calls(attempt: RunningAttempt | None, change: int) -> None:
     if attempt is not None:
         with _counting:
-            attempt.waits.bound_calls += change
+            attempt.body.bound_calls += change
 
 
 place: contextvars.ContextVar[RunningAttempt | Request | None] = contextvars.ContextVar(
@@ -290,7 +291,7 @@ def derived_keys() -> set[str]:
     """
     here = place.get()
     assert here is not None  # noqa: S101 - as for ``derived_key``
-    owner = here if isinstance(here, Request) else here.waits
+    owner = here if isinstance(here, Request) else here.body
     with _counting:
         if owner.derived is None:
             owner.derived = set()

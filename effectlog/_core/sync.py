@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 from effectlog._base.internals.callers import users_line, waiting_at
 from effectlog._compat.class_names import shown_in
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.engine.engine import PendingFutures, refuse_green_threads
 from effectlog._core.runs.callers_thread import BlockedCaller, blocked

@@ -21,12 +21,12 @@ from effectlog._base.error_info import as_run_failed, text_of, type_name
 from effectlog._base.model import MarkKind, Policy
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec
 from effectlog._core.decorators.waits import fact
 from effectlog._core.decorators.watcher import current_watcher
-from effectlog._core.effects.journal import CallState
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals.ask import ask_first
 from effectlog._core.features.approvals.declared import Approval
 from effectlog.errors import (
@@ -291,7 +291,7 @@ class AgentRun:
         if _numbered(f"{self.key}/model", self.step + 1) in attempt.journal:
             return "An earlier attempt passed this step without it, so a later call may have done its work."
         for found in self._earlier:
-            if found[2] == tool and int(found[1]) < self.step and found[0] not in attempt.called:
+            if found[2] == tool and int(found[1]) < self.step and found[0] not in attempt.calls.called:
                 return f"An earlier attempt made the call {found[0]}, which this attempt has skipped."
         return self._inherited
 
@@ -310,7 +310,7 @@ class AgentRun:
     def _refuse_replacement(self, attempt: Attempt) -> None:
         """Raise if an earlier attempt called tools for an input that this attempt hasn't given the agent."""
         begun = {f"{run.key}{_USES_TOOLS}" for run in list(agents_of(attempt).runs.values())}
-        for mark in attempt.waits.not_reached(MarkKind.FACT):
+        for mark in attempt.marks.not_reached(MarkKind.FACT):
             if mark.key.startswith(self._agent) and mark.key.endswith(_USES_TOOLS) and mark.key not in begun:
                 raise EffectConflict(
                     f"agent {self._agent[:-1]!r} of run {attempt.run_id} got another prompt or id than in an "

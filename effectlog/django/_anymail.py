@@ -6,7 +6,8 @@ from typing import Any
 
 from effectlog._base.internals.of_clients import is_a, raised_in
 from effectlog._base.model import MarkKind
-from effectlog._core.attempt.attempt import Attempt, post_mark
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.writes import post_mark
 from effectlog.clients.failures import NOT_SENT
 from effectlog.destinations.responses import read_answer
 from effectlog.errors import CodecUnavailable, EncodingError
@@ -42,13 +43,13 @@ def keep_status(attempt: Attempt, key: str, status: Any) -> None:
         mark = attempt.run_id, MarkKind.DOUBT, _mark_key(attempt, key)
         data = attempt.runtime.stored(rows, "the status takes", path="anymail_status")
         post_mark(attempt, c.Mark(*mark, value=data, fence=attempt.fence))
-        attempt.waits.learn(MarkRow(*mark, data, 0.0))
+        attempt.marks.learn(MarkRow(*mark, data, 0.0))
 
 
 def recorded_status(attempt: Attempt, key: str, addresses: list[str]) -> Any:
     """Return the recorded status. It is "unknown" if an operator or version 0.1 settled the mail."""
     anymail, rows = import_module("anymail.message"), [(address, None, "unknown") for address in addresses]
-    if mark := attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(attempt, key))):
+    if mark := attempt.marks.rows.get((MarkKind.DOUBT, _mark_key(attempt, key))):
         rows = attempt.runtime.codec.decode(mark.value or b"")
     status = anymail.AnymailStatus()
     if rows:

@@ -174,7 +174,9 @@ class OpenTransaction:
         if here or (named and named.intersection(self._with_awaited(run_id))):
             self._release("waits for a lock that its caller's transaction holds")
         for attempt, connection in here:
-            if not attempt.under_way:  # An effect would be left in doubt. It goes on once the lock is free.
+            if (
+                not attempt.calls.under_way
+            ):  # An effect would be left in doubt. It goes on once the lock is free.
                 with suppress(Exception):
                     connection.cancel()
 
@@ -190,5 +192,5 @@ class OpenTransaction:
         self._problem = problem
         self.close()
         for attempt in self.attempts:
-            attempt.not_before = max(attempt.not_before, time.monotonic() + delay)
+            attempt.errors.not_before = max(attempt.errors.not_before, time.monotonic() + delay)
             attempt.release_when_quiet()

@@ -191,7 +191,7 @@ def test_a_type_import_or_a_late_import_that_climbs_is_caught(texts: dict[str, s
 
 def test_a_circle_of_type_imports_is_caught(texts: dict[str, str]) -> None:
     planted = "\nif TYPE_CHECKING:\n    from effectlog._core.effects import call\n"
-    name = "effectlog._core.effects.journal"
+    name = "effectlog._core.effects.replay"
     assert circles(texts | {name: texts[name] + planted}) != []
 
 

@@ -39,7 +39,7 @@ class EarlierRecords:
         self._lock = threading.RLock()
         self._old_keys: dict[str, str] = {}
         self._used: set[str] = set()
-        """The records that have a call. ``Attempt.called`` lacks async calls until they are awaited."""
+        """The records that have a call. ``Calls.called`` lacks async calls until they are awaited."""
         self._indexes: dict[str, _Index] = {}
         self._named = cache(effects_named)
         self._warned: set[tuple[str, str]] = set()

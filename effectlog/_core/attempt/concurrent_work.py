@@ -14,7 +14,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from effectlog._base.internals.of_asyncio import ENDS_LOOP, TIME_LIMITS, called_by, context_of
-from effectlog._core.attempt.calls import contained, retrieve_exception, running_loop
+from effectlog._core.attempt.body import contained, retrieve_exception, running_loop
+from effectlog._core.attempt.stop import MustReplay
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectLogControl
 
@@ -57,17 +58,17 @@ class Parking:
 
     def blocked_by(self) -> str:
         """Return why the run can't be parked now, or an empty string if it can."""
-        waits = self._attempt.waits
-        if self._own_calls and not waits.in_body:
+        body = self._attempt.body
+        if self._own_calls and not body.is_caller:
             return self._blocked_beside()
-        if self._attempt.under_way > self._own_calls:
+        if self._attempt.calls.under_way > self._own_calls:
             return "an effect is under way"
-        if waits.bound_calls:
+        if body.bound_calls:
             return "a bound call is under way"
-        if not waits.in_body:
+        if not body.is_caller:
             return "it waits beside the body"
         others = _tasks_beside(self._attempt, running_loop())
-        callers = [task for task in others if waits.has_called(task)]
+        callers = [task for task in others if body.has_called(task)]
         if callers or (others and time.monotonic() - self._since < LEAVE_BEHIND_AFTER):
             return f"task {(callers or others)[0].get_name()} is at work"
         return ""
@@ -90,10 +91,10 @@ class Parking:
 def others_progressing(attempt: Attempt) -> bool:
     """Whether the attempt has work in progress that is not blocked by its waiting calls."""
     callers = attempt.resting.callers()
-    if attempt.under_way > len(callers):
+    if attempt.calls.under_way > len(callers):
         return not is_stuck(attempt)
     idle = _idle_for(attempt)
-    if idle < _POOL_DELAY and not attempt.waits.in_body:
+    if idle < _POOL_DELAY and not attempt.body.is_caller:
         return True
     return idle < STALLED_AFTER and _others_at_work(attempt, callers)
 
@@ -105,16 +106,16 @@ def is_stuck(attempt: Attempt) -> bool:
 
 def _idle_for(attempt: Attempt) -> float:
     """Return the seconds since an effect call of the attempt last started or ended."""
-    return (time.monotonic() - attempt.moved_at) / attempt.runtime.patience
+    return (time.monotonic() - attempt.calls.moved_at) / attempt.runtime.patience
 
 
 def _others_at_work(attempt: Attempt, callers: list[asyncio.Task[Any] | None]) -> bool:
-    if attempt.waits.bound_calls > callers.count(None):
+    if attempt.body.bound_calls > callers.count(None):
         return True
     known = attempt.resting.at_work()
     if known is not None and not known.done() and known not in callers:
         return True  # Avoid a scan: every waiting call polls this, and a loop may have thousands of tasks.
-    body = attempt.waits.body
+    body = attempt.body.runner
     loop = body.get_loop() if isinstance(body, asyncio.Task) else running_loop()
     at_rest = set(callers)
     found = next((task for task in _tasks_beside(attempt, loop) if task not in at_rest), None)
@@ -128,7 +129,7 @@ def _tasks_beside(attempt: Attempt, loop: asyncio.AbstractEventLoop | None) -> l
     if loop is None:
         return []
     here: object = attempt
-    body = attempt.waits.body_here
+    body = attempt.body.runner_here
     return [
         task for task in asyncio.all_tasks(loop) if task is not body and context_of(task).get(place) == here
     ]
@@ -160,7 +161,7 @@ async def until_quiet(attempt: Attempt) -> None:
             await asyncio.wait([asyncio.wrap_future(other)], timeout=1.0)
         except asyncio.CancelledError:
             cancelled += 1
-            if attempt.interrupted or cancelled > 1:  # The attempt or a closing loop cancelled it.
+            if attempt.body.interrupted or cancelled > 1:  # The attempt or a closing loop cancelled it.
                 raise
 
 
@@ -169,7 +170,7 @@ def _active_calls(attempt: Attempt) -> Iterator[Future[None]]:
 
     A request may need a lock that the caller holds. During shutdown, the worker limits the wait instead.
     """
-    while (other := attempt.any_call) and (attempt.drained or not is_stuck(attempt)):
+    while (other := attempt.calls.any_call) and (attempt.calls.drained or not is_stuck(attempt)):
         yield other.over()
 
 
@@ -205,26 +206,26 @@ async def result_of(attempt: Attempt, key: str, call: Callable[[], Awaitable[Any
     that the request uses. A caller that was cancelled by a timeout does not wait.
     """
     loop, function = asyncio.get_running_loop(), contained(call, "effect")
-    on_own_loop = isinstance(attempt.waits.body, int)
+    on_own_loop = isinstance(attempt.body.runner, int)
     request = _OutlivesMain(attempt, key, function, loop) if on_own_loop else loop.create_task(function)
-    attempt.own_request(key, request)
+    attempt.calls.own_request(key, request)
     over = Waiter()
     request.add_done_callback(over.request_done)
     try:
         await over
     except asyncio.CancelledError as cancelled:
-        if attempt.interrupted:
+        if attempt.body.interrupted:
             request.cancel()
         elif request.done() and not request.cancelled() and request.exception() is None:
             if (instead := instead_of(attempt, cancelled, over)) is None:
                 defer(cancelled)
                 return request.result()
-            attempt.leave_behind(key)
+            attempt.calls.leave_behind(key)
             raise CallerLeft(request, instead) from None
         if not over.in_time_limit:
             await _until_returned(attempt, key, request)
-        if not attempt.interrupted:
-            attempt.leave_behind(key)
+        if not attempt.body.interrupted:
+            attempt.calls.leave_behind(key)
             raise CallerLeft(request, cancelled) from None
         if (caller := asyncio.current_task()) is not None:
             caller.add_done_callback(retrieve_exception)  # Whoever cancelled it expects no other error.
@@ -272,18 +273,18 @@ class Waiter(asyncio.Future[None]):
 
 def _due_at(attempt: Attempt, key: str) -> float:
     """Return a request's monotonic deadline, from its ``timeout=`` or else one lease period from now."""
-    return attempt.due_at(key, time.monotonic() + attempt.runtime.lease)
+    return attempt.calls.due_at(key, time.monotonic() + attempt.runtime.lease)
 
 
 async def _until_returned(attempt: Attempt, key: str, request: asyncio.Task[Any]) -> None:
     """Wait until the request returns or reaches its deadline, even if the caller is cancelled again."""
     due_at = _due_at(attempt, key)
     with shielded_from_anyio():
-        while not request.done() and (attempt.interrupted or time.monotonic() < due_at):
+        while not request.done() and (attempt.body.interrupted or time.monotonic() < due_at):
             try:
                 await asyncio.wait({request}, timeout=0.1)
             except asyncio.CancelledError:
-                if attempt.interrupted:
+                if attempt.body.interrupted:
                     request.cancel()
 
 
@@ -306,10 +307,10 @@ _deferred: ContextVar[tuple[asyncio.Task[Any], int] | None] = ContextVar("effect
 
 def instead_of(attempt: Attempt, cancelled: asyncio.CancelledError, waiter: Waiter) -> BaseException | None:
     """Return what to raise in a caller whose call has returned, or None if it gets its result first."""
-    if attempt.interrupted or attempt.body_is_over:
+    if attempt.body.interrupted or attempt.body_is_over:
         return cancelled  # No effect starts any more.
     # A timeout around a task group cancels the body, which passes that on.
-    by_body = waiter.passed_on_by is not None and waiter.passed_on_by is attempt.waits.body_here
+    by_body = waiter.passed_on_by is not None and waiter.passed_on_by is attempt.body.runner_here
     timed_out = by_body or (waiter.in_time_limit and waiter.passed_on_by is None)
     return release_for_replay(attempt) if timed_out else None
 
@@ -322,7 +323,7 @@ def release_for_replay(attempt: Attempt) -> EffectLogControl:
         attempt.run_id,
         extra=attempt.extra,
     )
-    attempt.refuse("")  # Without a reason, the run is due again at once.
+    attempt.refuse(MustReplay())
     return attempt.signal()
 
 

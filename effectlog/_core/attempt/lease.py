@@ -1,15 +1,25 @@
-"""How long an owner trusts its lease, and how it detects that its process was suspended."""
+"""How long an owner trusts its lease, and how it detects that its process was suspended.
+
+Only the owner's heartbeat writes a ``Lease``, on the engine's thread. Any thread may read it.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
+from msgspec import Struct
+
+from effectlog._core.attempt.stop import Lost
 from effectlog.clock import SystemClock
+from effectlog.errors import EffectLogError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
+
+    from effectlog._core.engine.engine import Engine
 
 
 _ON = "; another worker resumes the run"
@@ -20,28 +30,58 @@ def trusted_until(sent: float, lease: float) -> float:
     return sent + lease - min(0.1 * lease, 1.0)
 
 
-def why_lost(lease: float, *, paused_for: float, in_time: bool, store: str) -> str:
-    """Return the part of an error message that explains why the lease was lost.
+class LeaseOwner(Protocol):
+    """The part of the worker's ``Owner`` that an attempt uses."""
 
-    Args:
-        lease: the length of the lease in seconds.
-        paused_for: seconds for which the process was suspended during the attempt.
-        in_time: whether the lease was lost before it had expired by the owner's clock.
-        store: why the store could not renew the lease, if known.
-    """
-    span = f"the lease of {lease:g} s"
-    if paused_for:
-        return f"the process was suspended for {paused_for:.1f} s, and others wait only for {span}{_ON}"
-    if in_time:
-        return (
-            f"the run was cancelled or retried by force, or its worker was presumed dead, within {span}; "
-            "'effectlog show' reports what happened to the run"
-        )
-    if store:
-        return f"{span} ran out because the store did not renew it ({store}){_ON}"
-    return (
-        f"the process was stopped, or its loop or the interpreter lock was held for longer than {span}{_ON}"
-    )
+    name: str
+
+    def beat(self) -> None: ...
+    def store_trouble(self) -> str: ...
+    async def notice_pause(self) -> None: ...
+
+
+class Lease(Struct):
+    """One attempt's claim on its run."""
+
+    owner: LeaseOwner
+    _engine: Engine
+    until: float
+    """Monotonic time at which the owner stops trusting the lease. Each renewal extends it."""
+    paused_for: float = 0.0
+    """Seconds the process was suspended during the attempt."""
+    pause_credit: float = 0.0
+    """The part of ``paused_for`` that timers have seen."""
+
+    async def pause_credit_by_now(self) -> float:
+        """Return ``pause_credit``, updated to include a suspension that has only just ended."""
+        with contextlib.suppress(EffectLogError):
+            await self._engine.read(self.owner.notice_pause())
+        return self.pause_credit
+
+    def pause_credit_blocking(self) -> float:
+        with contextlib.suppress(EffectLogError):
+            self._engine.call(self.owner.notice_pause()).result()
+        return self.pause_credit
+
+    def lost(self, detail: str) -> Lost:
+        """Return the stop for a loss at this moment, and count it if the store has an outage."""
+        in_time, trouble = time.monotonic() < self.until, self.owner.store_trouble()
+        in_outage = bool(trouble) and self._engine.outage.count_lost_run(trouble)
+        return Lost(detail, in_time, trouble, in_outage)
+
+    def why_lost(self, lost: Lost, seconds: float) -> str:
+        """Return the part of an error message that explains why a lease of this length was lost."""
+        span, paused_for = f"the lease of {seconds:g} s", self.paused_for
+        if paused_for:
+            return f"the process was suspended for {paused_for:.1f} s, and others wait only for {span}{_ON}"
+        if lost.in_time:
+            return (
+                f"the run was cancelled or retried by force, or its worker was presumed dead, within {span}; "
+                "'effectlog show' reports what happened to the run"
+            )
+        if lost.store_trouble:
+            return f"{span} ran out because the store did not renew it ({lost.store_trouble}){_ON}"
+        return f"the process was stopped, or its loop or the interpreter lock was held for longer than {span}{_ON}"
 
 
 # --- Process suspensions ------------------------------------------------------------------------------------

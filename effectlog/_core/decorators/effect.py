@@ -245,10 +245,10 @@ class _Caller:
                 check_nested(self.spec, here.spec, here.attempt)
             return wrapped(*args, **kwargs)  # A nested effect call is part of the outer effect.
         attempt: Any = here  # A higher layer defines its class.
-        if attempt.stand_ins:
-            attempt.refuse_stand_ins((args, kwargs))
+        if attempt.journal.stand_ins:
+            attempt.journal.refuse_stand_ins((args, kwargs))
         call = self._bind(wrapped, instance, args, kwargs)
-        if (earlier := attempt.earlier) is not None:
+        if (earlier := attempt.journal.earlier) is not None:
             call = earlier.as_recorded(call, attempt.journal)
         if (watcher := current_watcher.get()) is not None:
             call = watcher.before_effect(call)

@@ -17,6 +17,7 @@ from effectlog._base.contract import Verdict
 from effectlog._base.error_info import describe
 from effectlog._base.model import Policy
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.stop import Postponed
 from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
 from effectlog._core.effects import doubt_policy
@@ -36,7 +37,7 @@ if TYPE_CHECKING:
     from effectlog._base.model import ErrorInfo
     from effectlog._core.context import Request
     from effectlog._core.decorators.spec import EffectSpec
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
 
 logger = logging.getLogger("effectlog")
 
@@ -95,12 +96,12 @@ async def after_error(
         new_key = _has_used_its_key_up(state, error, verdict)
         state.finish(c.RequestOutcome.NOT_APPLIED, error, new_operation=new_key)
         if probed and is_honoured(state) and not state.attempt.task.by_caller:
-            state.attempt.waits.failed_probes += (error,)
+            state.attempt.errors.failed_probes += (error,)
     else:
         hold = _may_have_lost_its_key(state, error, request)
         state.finish(c.RequestOutcome.UNKNOWN, _with_cure(state, error, after_write=after_write), hold=hold)
-    slowed = note_slow_down(state, error) or any(error is one for one in state.attempt.waits.failed_probes)
-    if state.attempt.is_left_behind(state.call.key):
+    slowed = note_slow_down(state, error) or any(error is one for one in state.attempt.errors.failed_probes)
+    if state.attempt.calls.is_left_behind(state.call.key):
         raise error
     await _before_next_try(state, error, slowed=slowed)
     return False, None
@@ -210,7 +211,7 @@ def _fits(state: CallState, value: Any) -> bool:
 async def _after_in_flight(state: CallState, error: BaseException) -> None:
     """Wait while the destination executes another request with this key. Uses up no attempt or retry."""
     state.finish(c.RequestOutcome.UNKNOWN, error)
-    if state.attempt.is_left_behind(state.call.key):
+    if state.attempt.calls.is_left_behind(state.call.key):
         raise error
     destination = state.spec.destination
     assert destination is not None  # noqa: S101 - its classifier gave the verdict
@@ -229,7 +230,7 @@ async def _after_in_flight(state: CallState, error: BaseException) -> None:
     state.in_flight_since = state.in_flight_since or now
     if now + pause - state.in_flight_since > IN_FLIGHT_BUDGET:
         reason = f"effect {state.call.key!r} is still in flight at {destination.name}: {error}"
-        state.attempt.release_when_quiet(reason, back_in=pause)
+        state.attempt.release_when_quiet(Postponed(reason, back_in=pause))
         raise state.attempt.signal() from error
     await Sleep(state.attempt, pause)
 
@@ -279,5 +280,5 @@ def _requested_delay(state: CallState, error: BaseException) -> float:
     """Return the retry delay in seconds that the destination requested. It still applies after a release."""
     requested = retry_delay_of(error)
     if requested:
-        state.attempt.not_before = max(state.attempt.not_before, time.monotonic() + requested)
+        state.attempt.errors.not_before = max(state.attempt.errors.not_before, time.monotonic() + requested)
     return requested

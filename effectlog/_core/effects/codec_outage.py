@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
+from effectlog._core.attempt.stop import NoCodec
 from effectlog._core.context import attempt_or_none, in_task_body
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog.codec import Codec, JsonCodec
@@ -22,8 +23,7 @@ UNAVAILABLE = (WithoutCodec, CodecUnavailable)
 
 
 def _stopped(attempt: Attempt, error: BaseException) -> WithoutCodec:
-    attempt.lacks_codec = True
-    attempt.refuse(str(error))
+    attempt.refuse(NoCodec(str(error)))
     return WithoutCodec(str(error), run_id=attempt.run_id)
 
 
@@ -59,9 +59,9 @@ async def patiently(attempt: Attempt, key: str, encode: Callable[[], T]) -> T:
             return encode()
         except UNAVAILABLE as error:
             stopped, waited = _stopped(attempt, error), time.monotonic() - began
-            if waited >= attempt.runtime.lease or attempt.interrupted:
+            if waited >= attempt.runtime.lease or attempt.body.interrupted:
                 raise stopped from None
-        attempt.begin_request(key, None)  # The effect's ``timeout=`` has ended with its request.
+        attempt.calls.begin_request(key, None)  # The effect's ``timeout=`` has ended with its request.
         await _Pause(min(0.05 + waited, 0.5))
 
 

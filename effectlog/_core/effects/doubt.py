@@ -16,13 +16,14 @@ from effectlog._base.model import BODY_MARKS, UNFIT_ANSWER, Applied, ErrorInfo, 
 from effectlog._base.printable import shell_word
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
-from effectlog._core.attempt.attempt import StopReason, post_mark
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
+from effectlog._core.attempt.stop import Held, Parked, Unable
+from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.read_errors import retry_delay_of
 from effectlog._core.effects.doubt_policy import DEFAULT_SETTLE, look_up_again
-from effectlog._core.effects.journal import as_answered
 from effectlog._core.effects.parking import PARK_AFTER, park
+from effectlog._core.effects.replay import as_answered
 from effectlog._core.effects.sync_or_async import (
     CallLookUp,
     Commit,
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
     from effectlog.errors import EffectLogControl
     from effectlog.store.rows import EffectRow
 
@@ -85,13 +86,13 @@ async def stay_in_doubt(
     attempt, end, left = state.attempt, time.monotonic() + seconds, seconds
     parking = Parking(attempt, own_calls=1)
     attempt.resting.open(effect.key, end, rests=True, binds=state.binds)
-    while left > 0 and attempt.stop_reason is None:
+    while left > 0 and attempt.stop is None:
         park_for(state, effect, left, why, parking)
         await Sleep(attempt, min(left, _DOUBT_POLL))
         left = end - time.monotonic()
         if left > 0 and await reread_effect(state, effect):
             return
-    if attempt.stop_reason in (StopReason.HELD, StopReason.WAITING):
+    if isinstance(attempt.stop, Held | Parked):
         remember(state, effect)
 
 
@@ -112,14 +113,14 @@ def park_for(
     key, until = state.attempt.resting.first()  # Another effect may be looked up sooner.
     if (left := until - time.monotonic()) > PARK_AFTER:
         remember(state, effect)
-        state.attempt.waits.why = why
+        state.attempt.resting.error = why
         park(state.attempt, c.Wait(MarkKind.DOUBT, key, delay=left), parking)
 
 
 async def reread_effect(state: CallState, effect: EffectRow) -> bool:
     """Reread the effect and return whether it changed: an operator or an earlier owner may update it."""
     with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
-        state.attempt.learn(await Reread(state.attempt, effect.key))
+        state.attempt.journal.learn(await Reread(state.attempt, effect.key))
     return state.effect is None or state.effect.version != effect.version
 
 
@@ -130,11 +131,11 @@ def remember(state: CallState, effect: EffectRow) -> None:
     """Record each of the doubt's timestamps once, in the same batch that parks the run."""
     attempt = state.attempt
     settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
-    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    left = attempt.journal.settle_left(effect, settle, also_own=True, known=state.sent_since)
     state.sent_since = time.monotonic() + left - settle
     for name, attribute in _KEPT.items():
         key, moment = _mark_key(attempt, effect, name), getattr(state, attribute)
-        if moment is not None and (MarkKind.DOUBT, key) not in attempt.waits.marks:
+        if moment is not None and (MarkKind.DOUBT, key) not in attempt.marks.rows:
             ago, clock = time.monotonic() - moment, attempt.engine.store.clock
             value = _encode(_Moment(store_now(attempt) - ago, clock.boot() - ago, clock.identity))
             post_mark(attempt, c.Mark(attempt.run_id, MarkKind.DOUBT, key, value=value, fence=attempt.fence))
@@ -143,7 +144,7 @@ def remember(state: CallState, effect: EffectRow) -> None:
 def recall(state: CallState, effect: EffectRow) -> None:
     """Load the timestamps that earlier attempts recorded for the same doubt."""
     for name, attribute in _KEPT.items():
-        mark = state.attempt.waits.marks.get((MarkKind.DOUBT, _mark_key(state.attempt, effect, name)))
+        mark = state.attempt.marks.rows.get((MarkKind.DOUBT, _mark_key(state.attempt, effect, name)))
         if mark is not None and getattr(state, attribute) is None:
             moment = _moment(mark.value or b"")
             setattr(state, attribute, time.monotonic() - _ago(state.attempt, moment))
@@ -153,7 +154,7 @@ def look_ups_requested(attempt: Attempt, effect: EffectRow) -> int:
     """Return how many times an operator has requested a new look-up of this effect."""
     return sum(
         kind is MarkKind.DOUBT and key.startswith(LOOK_AGAIN_PREFIX) and key.split(":", 2)[2] == effect.key
-        for kind, key in attempt.waits.marks
+        for kind, key in attempt.marks.rows
     )
 
 
@@ -250,7 +251,7 @@ def _requested_delay(retry_after: Any, look_up: Callable[..., Any] | None) -> fl
 async def _miss_conditions(state: CallState, effect: EffectRow) -> _Proof:
     attempt = state.attempt
     settle = state.settle(effect, otherwise=DEFAULT_SETTLE)
-    left = attempt.settle_left(effect, settle, also_own=True, known=state.sent_since)
+    left = attempt.journal.settle_left(effect, settle, also_own=True, known=state.sent_since)
     others = frozenset(
         earlier.owner for earlier in attempt.run.attempts if earlier.number in effect.executing
     )
@@ -347,10 +348,10 @@ async def _settle(
         ),
     )
     if isinstance(outcome, c.EffectStored):
-        state.attempt.learn(outcome.effect)
+        state.attempt.journal.learn(outcome.effect)
     elif isinstance(outcome, c.Refused):
         # The stored row wins, even if this attempt had predicted a later version.
-        state.attempt.relearn(state.call.key, outcome.effect)
+        state.attempt.journal.relearn(state.call.key, outcome.effect)
     if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.NOT_OWNER:
         raise state.attempt.lose()
 
@@ -375,15 +376,24 @@ async def rest(state: CallState, why: str, is_answered: Callable[[], bool]) -> N
     if await _is_answered_in_place(state, is_answered):
         attempt.resting.open(key)
         return
-    if attempt.stop_reason is None:
+    if attempt.stop is None:
         attempt.leave_resting(f"effect {key!r} {why}")
     raise _signal(state, why)
+
+
+async def rest_in_doubt(state: CallState, reason: str) -> None:
+    """Like ``rest``, until a decision changes the row of the held effect."""
+    attempt, key, seen = state.attempt, state.call.key, state.effect
+    attempt.resting.doubts[key] = reason
+    attempt.observer.held(key, reason)
+    await rest(state, f"is in doubt and waits for a decision: {reason}", lambda: state.effect != seen)
+    attempt.resting.close(key)
 
 
 async def _is_answered_in_place(state: CallState, is_answered: Callable[[], bool]) -> bool:
     """Poll for the answer. Return False once other work stops progressing or the attempt ends."""
     attempt = state.attempt
-    while attempt.stop_reason is None and await _may_stay(state):
+    while attempt.stop is None and await _may_stay(state):
         await Sleep(attempt, _REST_POLL)
         if attempt.resting.is_time_to_look():
             with contextlib.suppress(StoreError):  # Safe: the store checks again before any request.
@@ -398,9 +408,9 @@ async def _may_stay(state: CallState) -> bool:
     attempt = state.attempt
     if not state.spec.is_async and running_loop() is not None:
         return False
-    if not attempt.waits.in_body and not others_progressing(attempt):
+    if not attempt.body.is_caller and not others_progressing(attempt):
         await Sleep(attempt, _BODY_WAKES)  # The last other task may have just raised, which fails the run.
-    body = attempt.waits.body
+    body = attempt.body.runner
     return (isinstance(body, asyncio.Task) and body.done()) or others_progressing(attempt)
 
 
@@ -418,11 +428,11 @@ def leave(state: CallState) -> NoReturn:
             attempt.resting.open(effect.key)
         else:
             remember(state, effect)
-            attempt.waits.why = state.look_up_error
+            attempt.resting.error = state.look_up_error
             pause = now + look_up_again(state.look_ups + 1, since=waited)
             requested = attempt.resting.until(effect.key)
             attempt.resting.open(effect.key, requested if requested > now else pause)
-    if attempt.stop_reason is None:
+    if attempt.stop is None:
         attempt.leave_resting(f"the caller of effect {state.call.key!r} was cancelled")
     raise _signal(state, "waits for an answer, and its caller was cancelled")
 
@@ -430,7 +440,7 @@ def leave(state: CallState) -> NoReturn:
 def _signal(state: CallState, why: str) -> EffectLogControl:
     """Return the control signal for a call that ends without an answer."""
     attempt, key = state.attempt, state.call.key
-    if attempt.stop_reason is not StopReason.HELD:
+    if not isinstance(attempt.stop, Held):
         return attempt.signal()
     return EffectHeld(f"effect {key!r} of run {attempt.run_id} {why}", effect_key=key)
 
@@ -450,10 +460,10 @@ async def take_back_unfit(state: CallState, effect: EffectRow) -> bool:
     try:
         return await _take_back(state, effect, problem)
     except asyncio.CancelledError:
-        if state.attempt.interrupted:
+        if state.attempt.body.interrupted:
             raise
         # A caller that catches a timeout could run a fallback and, for example, pay twice.
-        state.attempt.refuse(f"effect {effect.key!r} is in doubt again, and its caller was cancelled")
+        state.attempt.refuse(Unable(f"effect {effect.key!r} is in doubt again, and its caller was cancelled"))
         raise state.attempt.signal() from None
 
 
@@ -479,9 +489,9 @@ async def _take_back(state: CallState, effect: EffectRow, problem: str) -> bool:
         state.attempt, c.ReopenEffect(state.attempt.fence, effect.key, effect.version, error)
     )
     if isinstance(outcome, c.EffectStored):
-        state.attempt.learn(outcome.effect)
+        state.attempt.journal.learn(outcome.effect)
     elif isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.CHANGED:
-        state.attempt.relearn(effect.key, outcome.effect)
+        state.attempt.journal.relearn(effect.key, outcome.effect)
     else:
         raise state.attempt.lose()
     return True
@@ -509,8 +519,8 @@ def _misfit(state: CallState, effect: EffectRow) -> str | None:
 def _followed(attempt: Attempt, effect: EffectRow) -> bool:
     """Whether the journal has records newer than the answer that this attempt has not reached yet."""
     answered = effect.finished_at or 0.0
-    effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.called]
-    marks = attempt.waits.not_reached(*BODY_MARKS)
+    effects = [other for key, other in list(attempt.journal.items()) if key not in attempt.calls.called]
+    marks = attempt.marks.not_reached(*BODY_MARKS)
     return any(other.started_at >= answered for other in effects) or any(
         mark.at >= answered for mark in marks
     )

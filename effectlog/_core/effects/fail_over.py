@@ -20,8 +20,8 @@ from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.handlers import in_except_block
 from effectlog._base.model import EffectState, MarkKind, RunState
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.attempt import post_mark
 from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.attempt.writes import post_mark
 from effectlog._core.clients.failures import GROUPS, groups_of
 from effectlog._core.context import in_task_body
 from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
@@ -35,7 +35,7 @@ from effectlog.store import commands as c
 
 if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
     from effectlog.store.rows import EffectRow, MarkRow, StoredRun
 
 logger = logging.getLogger("effectlog")
@@ -94,12 +94,12 @@ _MARGIN, _LONGEST_WAIT = 0.1, 600.0
 def load_refusals(attempt: Attempt) -> None:
     """Prepare the attempt to replay what earlier attempts have recorded."""
     if recorded := recorded_refusals(attempt.run):
-        attempt.refusals = Refusals(attempt, recorded)
+        attempt.errors.refusals = Refusals(attempt, recorded)
 
 
 def is_replayed_next(attempt: Attempt, key: str) -> bool:
     """Whether the effect's next call gets a recorded refusal."""
-    return attempt.refusals is not None and bool(attempt.refusals.to_replay.get(key))
+    return attempt.errors.refusals is not None and bool(attempt.errors.refusals.to_replay.get(key))
 
 
 def note_error(call: CallState, error: Exception) -> object:
@@ -109,16 +109,16 @@ def note_error(call: CallState, error: Exception) -> object:
     exists, and no longer, so that a caught error doesn't keep the files or connections of its frames open.
     """
     attempt = call.attempt
-    if attempt.stop_reason is not None:
+    if attempt.stop is not None:
         return None
     with _creating:
-        attempt.refusals = refusals = attempt.refusals or Refusals(attempt, {})
+        attempt.errors.refusals = refusals = attempt.errors.refusals or Refusals(attempt, {})
     return refusals.note_error(call, error, None)
 
 
 def note_step(attempt: Attempt, what: str) -> list[c.Mark]:
     """Submit the new refusals ahead of a run or a wait that may replace them. Return their marks."""
-    refusals: Refusals | None = attempt.refusals
+    refusals: Refusals | None = attempt.errors.refusals
     return refusals.note_step(what, None) if refusals is not None and in_task_body() else []
 
 
@@ -161,11 +161,11 @@ class Refusals:
         attempt, key, effect = self._attempt, call.call.key, call.effect
         settled = effect is not None and effect.settled_for_good
         self._reached.add(what := f"{_EFFECT}{key!r}")
-        if not (call.spec.after_doubt or (settled and key in attempt.called)):
+        if not (call.spec.after_doubt or (settled and key in attempt.calls.called)):
             self.note_step(what, key)
         if effect is None or key not in self.to_replay or (mark := await self._next_mark(effect)) is None:
             return
-        attempt.called.add(key)
+        attempt.calls.called.add(key)
         attempt.observer.replayed(effect)
         error = as_raised(mark.value, attempt.runtime.codec, effect.error)
         vars(error)["__notes__"] = [
@@ -203,7 +203,7 @@ class Refusals:
         with self._lock:
             if call.not_applied:
                 self._new.setdefault(key, []).append(fields)
-            failure = Failure(next(self._numbers), key, self._attempt.waits.in_way_of_body, mark is not None)
+            failure = Failure(next(self._numbers), key, self._attempt.body.is_main_caller, mark is not None)
             self._first.setdefault(key, failure)
             self._last_at = failure.at
             if type(error) is TimeoutError and not failure.in_body:
@@ -227,7 +227,7 @@ class Refusals:
                 Step(
                     next(self._numbers),
                     key,
-                    attempt.waits.in_way_of_body,
+                    attempt.body.is_main_caller,
                     handles,
                     self._last_at if passes else None,
                 )
@@ -250,7 +250,7 @@ class Refusals:
             attempt.run_id, MarkKind.DOUBT, name, value, by=event, evidence=step, fence=attempt.fence
         )
         # The step may write nothing that would wait for the mark, as in a replay or after an early signal.
-        attempt.waits.unconfirmed = receipt = Receipt(
+        attempt.journal.unconfirmed = receipt = Receipt(
             "a step after a not_applied= error", attempt.task.function
         )
         post_mark(attempt, mark, receipt)
@@ -289,7 +289,7 @@ class Refusals:
     def _is_interruption(self, error: BaseException) -> bool:
         """Whether the task didn't choose the error, although no effect has raised it."""
         if isinstance(error, TimeoutError):
-            return bool(self._attempt.given_up or self._attempt.under_way)
+            return bool(self._attempt.calls.given_up or self._attempt.calls.under_way)
         if isinstance(error, AttributeError):  # The handler may have read what a replayed error lacks.
             handled = self._failure_of(error.__context__)
             return handled is not None and handled.replayed
@@ -301,7 +301,7 @@ class Refusals:
         applied = {key for key, effect in attempt.journal.items() if effect.state is not EffectState.FAILED}
         # The latest attempt that has taken a step which this one didn't reach. A run or a signal counts too.
         further = max(
-            [attempt.journal[key].attempt for key in applied - attempt.called]
+            [attempt.journal[key].attempt for key in applied - attempt.calls.called]
             + [_place(mark)[0] for marks in self.to_replay.values() for mark in marks if _turned_away(mark)],
             default=0,
         )
@@ -319,7 +319,7 @@ class Refusals:
             if step.key is None or step.key in applied
         ]
         decision = decide(refusals, steps, self._ending)
-        attempt.waits.failures.clear()  # A mark would record them, although the body has only let them pass.
+        attempt.marks.failures.clear()  # A mark would record them, although the body has only let them pass.
         for key in decision.resend:
             del self._recorded[key]
             self._mark(key, "lifted")
@@ -331,7 +331,7 @@ class Refusals:
         risky = [key for key in decision.risky if not attempt.journal[key].settled_for_good]
         keys = [*risky, *(step.key for step in self._steps)]
         # Django's mail can declare none of the cures, and one mail seldom replaces another.
-        only_mails = all(key in attempt.journal and attempt.journal[key].name == MAIL for key in keys)
+        only_mails = all(key and key in attempt.journal and attempt.journal[key].name == MAIL for key in keys)
         if risky and not only_mails and not (failed and attempt.task.undoes):
             _warn(attempt, _RESEND, risky[0])
         for key in self._recorded if failed else ():
@@ -370,6 +370,6 @@ def _warn(attempt: Attempt, template: str, key: str, step: str | None = None) ->
     message = template.format(run=attempt.run_id, task=attempt.task.name, key=key, step=step)
     extra = attempt.extra | {"effect_key": key}
     if attempt.runtime.is_first(template, attempt.task.name):
-        warn(message, None if attempt.waits.in_body else attempt.task.function, **extra)
+        warn(message, None if attempt.body.is_caller else attempt.task.function, **extra)
     else:
         logger.warning("effectlog: %s", message, extra=extra)

@@ -15,7 +15,7 @@ from effectlog._base.error_info import with_causes
 from effectlog._base.internals.handlers import handled_by_task, handled_by_thread, in_except_block
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import release_for_replay
 
 if TYPE_CHECKING:
@@ -35,15 +35,17 @@ def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
     if (handled := handled_error(attempt)) is None:
         _move_on(attempt, me)
         return
-    of_body = me == attempt.waits.body or sys.exception() is None
+    of_body = me == attempt.body.runner or sys.exception() is None
     if (own := attempt.journal.get(call.key)) is not None and own.settled_for_good:
         return
     errors = with_causes(handled)
     timed_out = any(isinstance(error, TimeoutError) for error in errors)
-    for key, other in list(attempt.unanswered.items()):
+    for key, other in list(attempt.calls.unanswered.items()):
         # Nothing links a timeout to the call that it ended, but a sibling's call in flight is unrelated.
         given_up = (
-            timed_out and other.error is None and (key in attempt.given_up or of_body or other.caller == me)
+            timed_out
+            and other.error is None
+            and (key in attempt.calls.given_up or of_body or other.caller == me)
         )
         if key == call.key or not (given_up or any(error is other.error for error in errors)):
             continue
@@ -59,11 +61,11 @@ def check_fallback(attempt: Attempt, call: EffectCall, me: object) -> None:
 
 def _move_on(attempt: Attempt, me: object) -> None:
     """Forget the calls that this caller has given up, because its next timeout is about something else."""
-    for key in attempt.given_up.copy():
-        other = attempt.unanswered.get(key)
-        if other is None or me in (other.caller, attempt.waits.body):
-            attempt.given_up.discard(key)
-            attempt.unanswered.pop(key, None)
+    for key in attempt.calls.given_up.copy():
+        other = attempt.calls.unanswered.get(key)
+        if other is None or me in (other.caller, attempt.body.runner):
+            attempt.calls.given_up.discard(key)
+            attempt.calls.unanswered.pop(key, None)
 
 
 def _is_in_doubt(attempt: Attempt, key: str) -> bool:
@@ -87,12 +89,12 @@ def _warn(attempt: Attempt, call: EffectCall, key: str, other: Unanswered) -> No
 def handled_error(attempt: Attempt) -> BaseException | None:
     """Return the exception that the caller is handling, or else the body's: a handler may use a thread."""
     handled = sys.exception()
-    return _handled_by_body(attempt) if handled is None and caller() != attempt.waits.body else handled
+    return _handled_by_body(attempt) if handled is None and caller() != attempt.body.runner else handled
 
 
 def _handled_by_body(attempt: Attempt) -> BaseException | None:
     """Return the exception that the task's body is handling, on another thread or while it awaits."""
-    body = attempt.waits.body
+    body = attempt.body.runner
     if isinstance(body, asyncio.Task) and asyncio.current_task(body.get_loop()) is not body:
         return handled_by_task(body)
-    return handled_by_thread(body if isinstance(body, int) else attempt.waits.loop_thread)
+    return handled_by_thread(body if isinstance(body, int) else attempt.body.loop_thread)

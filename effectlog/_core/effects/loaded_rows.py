@@ -43,7 +43,7 @@ class Loaded(Operation[T]):
                 if rows := rows_in(self.value):
                     await off_loop(load, rows)
         except asyncio.CancelledError:
-            if attempt.interrupted or attempt.body_is_over:
+            if attempt.body.interrupted or attempt.body_is_over:
                 raise
             raise release_for_replay(attempt) from None  # The caller must not run a fallback.
         return self.value

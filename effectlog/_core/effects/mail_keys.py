@@ -16,7 +16,8 @@ from weakref import WeakKeyDictionary
 
 from effectlog._base.model import EffectState, MarkKind
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.attempt import Attempt, post_mark
+from effectlog._core.attempt.stop import Unable
+from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import derived_key
 from effectlog._core.keys import SEALED_BY, OtherSecretError
 from effectlog.errors import EffectLogWarning
@@ -25,6 +26,7 @@ from effectlog.store import commands as c
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from effectlog._core.attempt.attempt import Attempt
     from effectlog.store.rows import EffectRow
 
 MAIL = "effectlog.mail"
@@ -85,7 +87,7 @@ def _sealed(attempt: Attempt, names: set[str], content: str) -> list[str]:
     try:
         older = [seals.like({SEALED_BY: name}, bare, attempt.run_id) for name in sorted(names)]
     except OtherSecretError as error:
-        attempt.refuse(f"a mail can't be compared with its record: {error}")
+        attempt.refuse(Unable(f"a mail can't be compared with its record: {error}"))
         raise attempt.signal() from error
     return ["/".join(sealed.values()) for sealed in (seals.seal(bare, attempt.run_id), *older)]
 
@@ -118,7 +120,7 @@ def with_mail_key(
 ) -> int:
     """Call ``send`` with a mail's key and sealed fingerprint. If it raises, a repeat gets the same key."""
     with _lock:
-        mails = _of_attempt[attempt.waits] = _of_attempt.get(attempt.waits) or _Mails(attempt)
+        mails = _of_attempt[attempt.marks] = _of_attempt.get(attempt.marks) or _Mails(attempt)
     same = _sealed(attempt, mails.seals, content)
     if name is not None:
         key, tries = f"mail:{name}", 1

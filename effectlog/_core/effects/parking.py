@@ -7,7 +7,8 @@ import time
 from typing import TYPE_CHECKING, NoReturn
 
 from effectlog._base.model import Policy
-from effectlog._core.attempt.attempt import StopReason, record_failures
+from effectlog._core.attempt.stop import Parked
+from effectlog._core.attempt.writes import record_failures
 from effectlog._core.effects.doubt_policy import horizon_left, stored_contract
 from effectlog.errors import ConfigurationError, RunWaiting
 
@@ -33,7 +34,7 @@ def refuse_beside(attempt: Attempt, what: str, length: float | None) -> None:
     Checking first makes a test whose signals arrive early fail just as production would. Early signals are
     stored, so waiting for two in sequence is as fast as waiting for both concurrently.
     """
-    if (length is None or length > LONGEST_BESIDE) and not attempt.waits.in_body:
+    if (length is None or length > LONGEST_BESIDE) and not attempt.body.is_caller:
         raise ConfigurationError(
             f"{what} in task {attempt.task.name} would wait beside the body (in a gather, a task group, "
             "wait_for or a thread), so the run would keep occupying the worker. Wait in the body itself: "
@@ -66,7 +67,7 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
     attempt.check_open()
     if not wait.runs:
         record_failures(attempt)
-    if (records := len(attempt.journal) + len(attempt.waits.marks)) >= LONG_JOURNAL:
+    if (records := len(attempt.journal) + len(attempt.marks.rows)) >= LONG_JOURNAL:
         attempt.warn(
             "long journal",
             f"run {attempt.run_id} of {attempt.task.name} has {records} records, which are all replayed "
@@ -81,10 +82,9 @@ def park(attempt: Attempt, wait: c.Wait, parking: Parking, until: float = 0.0) -
             ", ".join(left),
             extra=attempt.extra,
         )
-    attempt.end(StopReason.WAITING, f"it waits for {wait.kind} {wait.key!r}")
-    if attempt.stop_reason is not StopReason.WAITING:
+    attempt.end(Parked(f"it waits for {wait.kind} {wait.key!r}", wait=wait))
+    if not isinstance(attempt.stop, Parked):
         raise attempt.signal()
-    attempt.waits.parked = wait
     raise RunWaiting(
         f"run {attempt.run_id}, attempt {attempt.fence.attempt} waits for {wait.kind} {wait.key!r}; no "
         "worker executes it meanwhile",

@@ -37,7 +37,7 @@ class Recorded(Operation[bool]):
         while self.is_pending():
             # Hundreds of threads that poll would keep the interpreter lock from the thread that commits.
             only_slow = self.polls > 1 and self.transaction is None
-            left = self.attempt.lease_until - time.monotonic()
+            left = self.attempt.lease.until - time.monotonic()
             self.receipt.block(min(_SLOW_POLL, left) if only_slow else 0.0)
         return False
 
@@ -57,7 +57,7 @@ class Recorded(Operation[bool]):
     def is_pending(self) -> bool:
         """Whether the caller must keep waiting. Raises a control signal if it must not get the result."""
         attempt, receipt = self.attempt, self.receipt
-        if attempt.lost or time.monotonic() >= attempt.lease_until:
+        if attempt.lost or time.monotonic() >= attempt.lease.until:
             raise attempt.lose()
         if not receipt.over:
             return not self._is_locked_here()
@@ -99,7 +99,7 @@ class Recorded(Operation[bool]):
 
 async def confirm(attempt: Attempt) -> None:
     """Wait for the records that no caller has waited for."""
-    if (receipt := attempt.waits.unconfirmed) is not None:
+    if (receipt := attempt.journal.unconfirmed) is not None:
         await Recorded(attempt, receipt)
-        if attempt.waits.unconfirmed is receipt:
-            attempt.waits.unconfirmed = None
+        if attempt.journal.unconfirmed is receipt:
+            attempt.journal.unconfirmed = None

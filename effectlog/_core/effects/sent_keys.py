@@ -15,7 +15,7 @@ from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch
 
 if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
     from effectlog.store.rows import EffectRow
 
 _NOTE = "keys_per_account_in"
@@ -106,12 +106,12 @@ def check_error(state: CallState, *, keyed: bool, resent: bool) -> None:
     if resent:
         check_resend(state)
     elif not keyed:
-        state.attempt.unkeyed[state.call.key] = state
+        state.attempt.errors.unkeyed[state.call.key] = state
 
 
 def check_next_attempt(attempt: Attempt) -> None:
     """Warn as an attempt ends that another will follow, because another process may make the resend."""
-    for state in list(attempt.unkeyed.values()):
+    for state in list(attempt.errors.unkeyed.values()):
         if state.effect is not None and state.effect.unsettled:
             check_resend(state)
 

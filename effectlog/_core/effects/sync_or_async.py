@@ -19,9 +19,9 @@ from msgspec import Struct
 from effectlog._base.internals.callers import stop_of_users
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt import concurrent_work
-from effectlog._core.attempt.attempt import record_failures
-from effectlog._core.attempt.calls import InFlight, retrieve_exception, running_loop
+from effectlog._core.attempt.body import retrieve_exception, running_loop
 from effectlog._core.attempt.concurrent_work import CallerLeft, result_of, shielded_from_anyio
+from effectlog._core.attempt.writes import record_failures
 from effectlog._core.context import Request, place
 from effectlog.errors import EffectConflict, EffectLogControl
 from effectlog.store import commands as c
@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from effectlog._core.attempt.attempt import Attempt
+    from effectlog._core.attempt.calls import InFlight
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow, MarkRow
 
@@ -116,7 +117,7 @@ async def run_async(attempt: Attempt, start: Callable[[], Steps], begun: Operati
                 else:
                     value = await operation.wait()
             except CallerLeft as left:
-                attempt.finish_in_background(run_async(attempt, lambda: steps, Begun(left.request)))
+                attempt.calls.finish_in_background(run_async(attempt, lambda: steps, Begun(left.request)))
                 raise left.cancelled from None
             except BaseException as error:
                 cancelled = None
@@ -143,7 +144,7 @@ async def _finish_shielded(
                 await asyncio.wait({task})
             except asyncio.CancelledError as error:
                 cancelled = error
-                if attempt.interrupted:
+                if attempt.body.interrupted:
                     task.cancel()
     return task.result(), cancelled
 
@@ -160,12 +161,12 @@ class Commit(Operation[c.Outcome]):
     def block(self) -> c.Outcome:
         attempt = self.attempt
         record_failures(attempt)
-        return attempt.engine.commit_sync(self.command, until=attempt.lease_until, chain=attempt.chain)[0]
+        return attempt.engine.commit_sync(self.command, until=attempt.lease.until, chain=attempt.chain)[0]
 
     async def wait(self) -> c.Outcome:
         attempt = self.attempt
         record_failures(attempt)
-        return (await attempt.engine.submit(self.command, until=attempt.lease_until, chain=attempt.chain))[0]
+        return (await attempt.engine.submit(self.command, until=attempt.lease.until, chain=attempt.chain))[0]
 
 
 class ShieldedCommit(Commit):
@@ -187,7 +188,7 @@ class Sleep(Operation[None]):
         deadline = time.monotonic() + self.seconds
         # Poll instead of awaiting an asyncio event, because any thread may end the attempt.
         attempt = self.attempt
-        while (left := deadline - time.monotonic()) > 0 and attempt.stop_reason is None:  # noqa: ASYNC110
+        while (left := deadline - time.monotonic()) > 0 and attempt.stop is None:  # noqa: ASYNC110
             await asyncio.sleep(min(left, 0.1))
 
 
@@ -243,7 +244,7 @@ class Invoke(UserCode):
             self._report_overrun(time.monotonic() - began)
 
     def wait(self) -> Awaitable[Any]:
-        if self.attempt.waits.in_body:
+        if self.attempt.body.is_caller:
             return self.call()
         return result_of(self.attempt, self.request.key, self.call)
 
@@ -274,7 +275,7 @@ class Invoke(UserCode):
     def _report_overrun(self, took: float) -> None:
         if self.timeout is None or took <= self.timeout:
             return
-        if self.attempt.pause_credit_blocking() >= took - self.timeout:
+        if self.attempt.lease.pause_credit_blocking() >= took - self.timeout:
             return  # The process was suspended.
         warn(
             f"sync effect {self.name} took {took:.3f} s with timeout={self.timeout:g}; sync code can't be "
@@ -397,9 +398,9 @@ class ReadRun(Read[None]):
         stored = await store.get(self.attempt.run_id)
         if stored is not None:
             for effect in stored.effects:
-                self.attempt.learn(effect)
+                self.attempt.journal.learn(effect)
             for mark in stored.marks:
-                self.attempt.waits.learn(mark)
+                self.attempt.marks.learn(mark)
 
 
 class ReadMarks(Read["list[MarkRow]"]):

@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Any, cast
 from effectlog._base.error_info import describe
 from effectlog._base.model import EffectState
 from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.writes import note_committed
 from effectlog._core.effects.after_error import after_error
-from effectlog._core.effects.journal import awaitable_error
+from effectlog._core.effects.call_state import awaitable_error
 from effectlog._core.effects.sync_or_async import Commit, UserCode
 from effectlog.errors import ConfigurationError, StoreError, StoreTrouble
 from effectlog.store import commands as c
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from effectlog._core.decorators.spec import EffectSpec
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
     from effectlog._core.effects.sync_or_async import Invoke
     from effectlog.store.protocol import Store
     from effectlog.store.rows import EffectRow
@@ -79,12 +80,12 @@ class InvokeWithin(UserCode):
         invoke, attempt, timeout = self.invoke, self.state.attempt, self.invoke.timeout
         if timeout is None or not hasattr(opened, "interrupt"):
             return contextlib.nullcontext()
-        began, credit = time.monotonic(), attempt.pause_credit
+        began, credit = time.monotonic(), attempt.lease.pause_credit
 
         def reason() -> TimeoutError | None:
             took = time.monotonic() - began
             # Time for which the process was suspended doesn't count.
-            if took <= timeout or took - (attempt.pause_credit_blocking() - credit) <= timeout:
+            if took <= timeout or took - (attempt.lease.pause_credit_blocking() - credit) <= timeout:
                 return None
             invoke.timeout = None  # The error reports the overrun, so no warning is needed.
             return invoke.timed_out(took, timeout)
@@ -122,7 +123,7 @@ class InvokeWithin(UserCode):
 
     def _committed(self, opened: Any, command: c.FinishEffect, effect: EffectRow) -> None:
         attempt, name = self.state.attempt, self.state.spec.name
-        attempt.committed(command, effect)
+        note_committed(attempt, command, effect)
         if getattr(opened, "restarted", False) and attempt.runtime.is_first("restarted", name):
             warn(
                 f"transactional effect {name} ended its transaction and began another (run {attempt.run_id}), "
@@ -172,7 +173,7 @@ async def _check_commit(state: CallState, error: StoreError) -> tuple[bool, Any]
     outcome = await Commit(state.attempt, command)
     if not isinstance(outcome, c.EffectStored):
         raise error
-    state.attempt.learn(outcome.effect)
+    state.attempt.journal.learn(outcome.effect)
     if outcome.effect.state is not EffectState.COMPLETED:
         error.reason, state.not_applied = StoreTrouble.TRANSACTION_LOST, True
         raise error

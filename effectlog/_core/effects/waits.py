@@ -14,16 +14,16 @@ from effectlog._base.internals.callers import users_line
 from effectlog._base.model import BODY_MARKS, MarkKind
 from effectlog._base.printable import shell_word
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.attempt import post_mark, stopped_by
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.concurrent_work import Parking, take_cancellation
 from effectlog._core.attempt.receipt import Receipt
+from effectlog._core.attempt.writes import post_mark, stopped_by
 from effectlog._core.decorators.spec import EndsCall, FactCall, SignalCall, SleepCall
 from effectlog._core.effects.fail_over import note_step
-from effectlog._core.effects.journal import release_if_unknown
 from effectlog._core.effects.loaded_rows import loaded
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park, refuse_beside
 from effectlog._core.effects.recorded import Recorded, confirm
+from effectlog._core.effects.replay import release_if_unknown
 from effectlog._core.effects.sync_or_async import Commit, ReadMarks, Sleep, run_async, run_blocking
 from effectlog._core.features.children.wait import wait_for_ends
 from effectlog.codec import convert, for_first_caller
@@ -45,7 +45,7 @@ def make(attempt: Attempt, call: WaitCall) -> Any:
     if not call.is_async:
         return run_blocking(attempt, _perform(attempt, call))
     coroutine = run_async(attempt, lambda: _perform(attempt, call))
-    attempt.unawaited[id(call)] = (_spelled(call), coroutine)
+    attempt.body.unawaited[id(call)] = (_spelled(call), coroutine)
     return coroutine
 
 
@@ -58,8 +58,8 @@ def _spelled(call: WaitCall) -> str:
 
 
 async def _perform(attempt: Attempt, call: WaitCall) -> Any:
-    attempt.unawaited.pop(id(call), None)
-    attempt.waits.note_caller()
+    attempt.body.unawaited.pop(id(call), None)
+    attempt.body.note_caller()
     attempt.check_open()
     if isinstance(call, FactCall):
         return await _fact(attempt, call)
@@ -81,7 +81,7 @@ async def _perform(attempt: Attempt, call: WaitCall) -> Any:
 
 def _claim_once(attempt: Attempt, kind: MarkKind, key: str, what: str) -> MarkRow | None:
     """Return the mark, if there is one. Raises ConfigurationError for a key that was used before."""
-    if attempt.waits.has_reached(kind, key):
+    if attempt.marks.has_reached(kind, key):
         problem = (
             f"{what}: key {key!r} was used before in this attempt, and would return the same result; "
             "give each wait and each fact of a run a key of its own"
@@ -89,12 +89,12 @@ def _claim_once(attempt: Attempt, kind: MarkKind, key: str, what: str) -> MarkRo
         # A loop's ``except Exception`` would swallow the error, and skip every item but the first.
         if attempt.runtime.is_first("repeated key", attempt.task.name, kind):
             # In a gather, the stack has no line of the user's.
-            about = None if attempt.waits.in_body else attempt.task.function
+            about = None if attempt.body.is_caller else attempt.task.function
             message = f"run {attempt.run_id} of task {attempt.task.name} gets an error from {problem}"
             warn(message, about, **attempt.extra)
         raise ConfigurationError(problem)
-    attempt.waits.note_reached(kind, key)
-    return attempt.waits.marks.get((kind, key))
+    attempt.marks.note_reached(kind, key)
+    return attempt.marks.rows.get((kind, key))
 
 
 async def _fact(attempt: Attempt, call: FactCall) -> Any:
@@ -108,15 +108,15 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
                 f"{call.what}: its function returned an awaitable; code that has to be awaited uses an "
                 "outside system, so make it an effect"
             )
-        data = attempt.runtime.stored(attempt.refuse_stand_ins(value), "the fact takes", path="fact")
+        data = attempt.runtime.stored(attempt.journal.refuse_stand_ins(value), "the fact takes", path="fact")
         new = c.Mark(attempt.run_id, MarkKind.FACT, call.key, value=data, fence=attempt.fence)
         file, number = line = users_line()
         receipt = Receipt(f"the fact at {file}:{number}", line)
         post_mark(attempt, new, receipt)
-        if isinstance(attempt.waits.body, int) or running_loop() is None:
+        if isinstance(attempt.body.runner, int) or running_loop() is None:
             await Recorded(attempt, receipt)
         else:
-            attempt.waits.unconfirmed = receipt  # Waiting here would block the worker's loop.
+            attempt.journal.unconfirmed = receipt  # Waiting here would block the worker's loop.
         return for_first_caller(value, attempt.runtime.codec.decode(data))
     try:
         return await loaded(attempt, attempt.runtime.codec.decode(mark.value or b""))
@@ -128,8 +128,8 @@ async def _fact(attempt: Attempt, call: FactCall) -> Any:
 def _learn(attempt: Attempt, outcome: c.Outcome) -> MarkRow:
     """Return the mark that the store has after a commit. An existing mark with the same key is kept."""
     if isinstance(outcome, c.MarkStored):
-        attempt.waits.learn(outcome.mark)
-        attempt.waits.recorded = True
+        attempt.marks.learn(outcome.mark)
+        attempt.marks.recorded = True
         return outcome.mark
     raise stopped_by(attempt, outcome)
 
@@ -157,7 +157,7 @@ async def _sleep(attempt: Attempt, call: SleepCall) -> None:
     parking = Parking(attempt)
     if timer is None and not parking.blocked_by() and _length(attempt, call) > PARK_AFTER:
         post_mark(attempt, wanted)  # Committed in the same batch that parks the run.
-        attempt.waits.recorded = True
+        attempt.marks.recorded = True
         park(attempt, c.Wait(MarkKind.TIMER, call.key), parking, store_now(attempt) + _length(attempt, call))
     if timer is None:
         timer = _learn(attempt, await Commit(attempt, wanted))
@@ -193,13 +193,13 @@ class _SignalWait:
 
     def __init__(self, attempt: Attempt, call: SignalCall) -> None:
         self._attempt = attempt
-        self._waits = attempt.waits
+        self._marks = attempt.marks
         self._call = call
         self._end = FOREVER
 
     async def run(self) -> Any:
         call, parking = self._call, Parking(self._attempt)
-        self._waits.note_reached(MarkKind.SIGNAL, call.key)
+        self._marks.note_reached(MarkKind.SIGNAL, call.key)
         if call.deadline is not None:
             await self._begin(call.deadline)
         looked = False
@@ -215,12 +215,12 @@ class _SignalWait:
                 await Sleep(self._attempt, max(0.01, min(left, _POLL)))
             # Read before parking: the signal may already have arrived during a long effect.
             for mark in await ReadMarks(self._attempt):
-                self._waits.learn(mark)
+                self._marks.learn(mark)
             looked = True
 
     async def _begin(self, deadline: str) -> None:
         timer = _claim_once(self._attempt, MarkKind.TIMER, deadline, self._call.what)
-        self._waits.note_reached(MarkKind.OVER, deadline)
+        self._marks.note_reached(MarkKind.OVER, deadline)
         if timer is None:
             wanted = _timer(self._attempt, deadline, self._call.delay, self._call.until)
             timer = _learn(self._attempt, await Commit(self._attempt, wanted))
@@ -229,10 +229,10 @@ class _SignalWait:
     async def _decided(self) -> tuple[bool, Any]:
         """Return (finished, value). The value is the signal's, or None if the deadline passed first."""
         deadline = self._call.deadline
-        signal = self._waits.marks.get((MarkKind.SIGNAL, self._call.key))
+        signal = self._marks.rows.get((MarkKind.SIGNAL, self._call.key))
         if deadline is None:
             return (False, None) if signal is None else (True, self._value(signal))
-        if (MarkKind.OVER, deadline) in self._waits.marks:
+        if (MarkKind.OVER, deadline) in self._marks.rows:
             return True, None
         if signal is not None and signal.at <= self._end:
             return True, self._value(signal)
@@ -245,7 +245,7 @@ class _SignalWait:
         if isinstance(outcome, c.Refused) and outcome.reason is c.Refusal.EARLY:
             return False, None  # The deadline has passed by the local clock, but not by the store's.
         if isinstance(outcome, c.Refused) and outcome.mark is not None:
-            self._waits.learn(outcome.mark)
+            self._marks.learn(outcome.mark)
             return True, self._value(outcome.mark)
         _learn(self._attempt, outcome)
         return True, None
@@ -265,8 +265,8 @@ class _SignalWait:
         If the journal has records that this attempt hasn't reached, earlier code may have used the signal.
         """
         attempt, key = self._attempt, self._call.key
-        later = self._waits.not_reached(*BODY_MARKS)
-        stays = bool(later) or not attempt.journal.keys() <= attempt.called
+        later = self._marks.not_reached(*BODY_MARKS)
+        stays = bool(later) or not attempt.journal.keys() <= attempt.calls.called
         send = f"send another with 'effectlog send {attempt.run_id} {shell_word(key)} JSON --by YOU', or "
         unfit = DecodingError(
             f"{name_of_signal(key)}of run {attempt.run_id} was sent by {mark.by} with a value that "
@@ -276,5 +276,5 @@ class _SignalWait:
             type_name=error.type_name,
         )
         if not stays:
-            self._waits.unfit = unfit
+            attempt.errors.unfit_signal = unfit
         return unfit

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from effectlog._base.printable import shown
 from effectlog._base.validation import encoded_within
 from effectlog._core import carried, telemetry
-from effectlog._core.attempt.attempt import record_failures, stopped_by
+from effectlog._core.attempt.writes import record_failures, stopped_by
 from effectlog._core.context import Request, attempt_or_none, place
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import (

@@ -94,6 +94,6 @@ def backs_off(attempt: Attempt) -> bool:
     """Whether an effect is between two requests. Its own ``retry=`` waits inside the attempt."""
     number = attempt.fence.attempt
     requested = [effect for effect in list(attempt.journal.values()) if effect.attempt == number]
-    if not attempt.under_way or any(number in effect.executing for effect in requested):
+    if not attempt.calls.under_way or any(number in effect.executing for effect in requested):
         return False
     return not all(effect.settled_for_good for effect in requested)

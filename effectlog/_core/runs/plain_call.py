@@ -58,7 +58,7 @@ class PlainCall:
         if self._spec.is_async:
             coroutine = self._make_async()
             if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
-                attempt.unawaited[id(self)] = (self._what, coroutine)
+                attempt.body.unawaited[id(self)] = (self._what, coroutine)
             return coroutine
         self._check_caller()
         try:
@@ -69,7 +69,7 @@ class PlainCall:
 
     async def _make_async(self) -> Any:
         if (attempt := cast("Attempt | None", attempt_or_none())) is not None:
-            attempt.unawaited.pop(id(self), None)
+            attempt.body.unawaited.pop(id(self), None)
         await orm_rows.off_loop(self._check_caller)
         try:
             stored = await self._once()
@@ -149,4 +149,5 @@ def _stand_in(error: DecodingError) -> StandIn:
     )
     if attempt is None:
         return StandIn(f"run {run_id}", used)
-    return attempt.stand_ins.setdefault(run_id, StandIn(f"run {run_id}", lambda: attempt.misuse(used())))
+    stand_in = StandIn(f"run {run_id}", lambda: attempt.misuse(used()))
+    return attempt.journal.stand_ins.setdefault(run_id, stand_in)

@@ -19,15 +19,15 @@ from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
 from effectlog._compat.class_names import shown_in
 from effectlog._compat.earlier_paths import loaded
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.spec import EndsCall
 from effectlog._core.decorators.waits import attempt_to_wait_in
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
-from effectlog._core.effects.journal import release_if_unknown
 from effectlog._core.effects.loaded_rows import Loaded
 from effectlog._core.effects.mail_keys import MAIL
+from effectlog._core.effects.replay import release_if_unknown
 from effectlog._core.features.children.tree import aftermath_of, cancel_tree
 from effectlog._core.features.undo.request import (
     begin_undo,

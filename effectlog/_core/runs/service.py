@@ -13,7 +13,7 @@ from effectlog._base.model import RunRecord, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import is_storable
 from effectlog._core import telemetry
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Cancelled, Lost
 from effectlog._core.runs.records import folded, longest_word, run_record
 from effectlog._core.runs.resolve import check_settled, effect_of, named_effect, settle_command
 from effectlog._core.runs.send import not_found, signal_command, state_after
@@ -149,9 +149,9 @@ class RunService:
         if not isinstance(outcome, c.RunMoved):
             raise not_found(run_id)
         if outcome.changed:
-            stop_reason = StopReason.CANCELLED if outcome.state is RunState.RUNNING else StopReason.LOST
+            stop = Cancelled() if outcome.state is RunState.RUNNING else Lost()
             for attempt in here:
-                attempt.end(stop_reason)
+                attempt.end(stop)
         return outcome
 
     async def retry(self, run_id: str, *, force: bool = False) -> None:
@@ -164,7 +164,7 @@ class RunService:
         outcome = await self._move(c.RetryRun(run_id, force))
         if isinstance(outcome, c.RunMoved):
             for attempt in here:
-                attempt.end(StopReason.LOST)
+                attempt.end(Lost())
             return
         if not isinstance(outcome, c.Refused) or outcome.reason is c.Refusal.NOT_FOUND:
             raise not_found(run_id)

@@ -151,7 +151,7 @@ class Within:
         return []
 
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:
-        await self._engine.commit(command, until=attempt.lease_until, chain=attempt.chain)
+        await self._engine.commit(command, until=attempt.lease.until, chain=attempt.chain)
 
     async def read(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Read from the store on behalf of ``enqueue`` and ``emit``."""
@@ -174,4 +174,4 @@ class BlockingWithin(Within):
         return self._engine.call(coroutine).result()
 
     async def _commit(self, attempt: RunningAttempt, command: c.Command) -> None:
-        self._engine.commit_sync(command, until=attempt.lease_until, chain=attempt.chain)
+        self._engine.commit_sync(command, until=attempt.lease.until, chain=attempt.chain)

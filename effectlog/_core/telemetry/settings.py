@@ -144,9 +144,14 @@ class ObservedAttempt(Protocol):
     task: TaskSpec
     fence: c.Fence
     view: CurrentAttempt
-    journal: dict[str, EffectRow]
-    reason: str
-    """The reason why the attempt no longer accepts new work."""
+
+    @property
+    def journal(self) -> dict[str, EffectRow]: ...
+
+    @property
+    def stop(self) -> object:
+        """Why the attempt accepts no new work. ``str`` describes it."""
+        ...
 
     @property
     def run_id(self) -> str: ...

@@ -242,7 +242,7 @@ class Recorder(Observer):
         if not self._attempt.lost:
             self._fail("unrecorded", "the attempt's end could not be recorded")
             return "unrecorded"
-        self._fail("effectlog.LeaseLost", self._attempt.reason)
+        self._fail("effectlog.LeaseLost", str(self._attempt.stop))
         if self._meters is not None:
             self._meters.count("lease.losses", task=self._attempt.task.name)
         return "lost"

@@ -153,7 +153,7 @@ class ClaimLoop:
     def began_within(self, run_id: str, seconds: float) -> bool:
         """Whether the worker began to execute this run that recently, and still does. Thread-safe."""
         attempt = self._executor.owner.attempt_of(run_id)
-        if attempt is None or attempt.stop_reason is not None:
+        if attempt is None or attempt.stop is not None:
             return False
         return time.monotonic() - attempt.began < seconds
 

@@ -17,11 +17,12 @@ from effectlog._base.user_warnings import warn
 from effectlog._core import carried, telemetry
 from effectlog._core import context as here
 from effectlog._core.attempt import around
-from effectlog._core.attempt.attempt import Attempt, StopReason
-from effectlog._core.attempt.lease import trusted_until
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.lease import Lease, trusted_until
+from effectlog._core.attempt.stop import Lost, Over, Released, Stop, TimedOut
 from effectlog._core.child_processes import publish_task_status
 from effectlog._core.decorators.task import call_arguments
-from effectlog._core.effects import call, sent_keys
+from effectlog._core.effects import dispatch, sent_keys
 from effectlog._core.effects.fail_over import load_refusals
 from effectlog._core.engine.run_ends import end_by
 from effectlog._core.engine.store_outage import is_unavailable
@@ -94,7 +95,7 @@ class AttemptExecutor:
         """The exception raised by the body or by the executor, kept for logging."""
         self._hand_over: Callable[[], None] | None = None
         """Gives the body's value or error to a plain call, once the run's end is recorded."""
-        attempt.interrupt = self._interrupt_soon
+        attempt.body.interrupt = self._interrupt_soon
 
     async def run(self) -> RunEnd | None:
         """Execute the attempt and record its end. Return the run's end, if this attempt has ended the run.
@@ -122,9 +123,9 @@ class AttemptExecutor:
             # A custom codec or effectlog itself failed. End the attempt now rather than at lease expiry.
             self._error = error
             command = broken(self.attempt, error)
-        for _, coroutine in self.attempt.unawaited.values():
+        for _, coroutine in self.attempt.body.unawaited.values():
             coroutine.close()
-        self.attempt.unawaited.clear()
+        self.attempt.body.unawaited.clear()
         if command is None:
             self._log_lost()
             return None
@@ -162,8 +163,8 @@ class AttemptExecutor:
         waiting = first_caller.expected(attempt)
         body = await self._execute(args, kwargs, values)
         self._error = body.error
-        if attempt.refusals is not None:
-            attempt.refusals.note_end(body.error)
+        if attempt.errors.refusals is not None:
+            attempt.errors.refusals.note_end(body.error)
         if isinstance(body.error, Exception):
             for caller in attempt.callers:
                 caller.note_error(body.error)
@@ -173,32 +174,32 @@ class AttemptExecutor:
         await self._report_overrun(time.monotonic() - began)
         if body.error is None and attempt.resting.others_bind(None):
             attempt.leave_resting("its body ended while a call was still waiting for a decision")
-        attempt.end(StopReason.OVER)
+        attempt.end(Over())
         await self._until_quiet()
-        if body.error is None and attempt.stop_reason is StopReason.OVER:
+        if body.error is None and attempt.body_is_over:
             report_left_behind(attempt)
             report_unclaimed(attempt)
             report_caught_doubts(attempt)
-            if attempt.refusals is not None:
+            if attempt.errors.refusals is not None:
                 report_caught_refusals(attempt)
             if attempt.run.idempotency_key is not None:
                 report_false(attempt, body.value)
-            if attempt.waits.marks:
+            if attempt.marks.rows:
                 report_unused_marks(attempt)
                 report_unused_signals(attempt)
         return end_of(attempt, body)
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:
-        if self.attempt.stop_reason is not None:
+        if self.attempt.stop is not None:
             return BodyResult(error=self.attempt.signal(), disturbed=True)  # Stopped before the body began.
         attempt, context = self.attempt, carried.context_with(values)
         context.run(here.place.set, attempt)
         body = partial(attempt.task.function, *args, **kwargs)
         if is_undo_task(attempt.task):  # It enters ``around=`` for each undo, on that undo's thread.
-            self.body = self._loop.create_task(attempt.waits.run_body(body), context=context)
+            self.body = self._loop.create_task(attempt.body.run(body), context=context)
         elif attempt.task.is_async:
             surrounded = partial(around.call_async, attempt, body, (args, kwargs, values))
-            self.body = self._loop.create_task(attempt.waits.run_body(surrounded), context=context)
+            self.body = self._loop.create_task(attempt.body.run(surrounded), context=context)
         else:
             self.body = self._start_thread(
                 partial(context.run, around.call, attempt, body, (args, kwargs, values))
@@ -223,7 +224,7 @@ class AttemptExecutor:
                 done.set_result(value)
 
         def main() -> None:
-            self.attempt.waits.body = threading.get_ident()
+            self.attempt.body.runner = threading.get_ident()
             value, error = None, None
             try:
                 with here.entered(here.hooks.around_thread):
@@ -250,7 +251,7 @@ class AttemptExecutor:
                     await self._over
                 except asyncio.CancelledError:
                     # The caller was cancelled. Release the run, but only after the body has stopped.
-                    self.attempt.end(StopReason.RELEASED)
+                    self.attempt.end(Released())
                     if self.threaded:
                         self.body.add_done_callback(self._outlived)
                         raise
@@ -269,48 +270,46 @@ class AttemptExecutor:
 
     def _time_out(self) -> None:
         if self.body is not None and not self.body.done():
-            self.attempt.end(StopReason.TIMED_OUT)
+            self.attempt.end(TimedOut())
 
     def _body_end(self) -> BodyResult:
         assert self.body is not None  # noqa: S101 - as above
         try:
             value = self.body.result()
         except BaseException as error:
-            disturbed = self._disturbed or self.attempt.refused or is_control(error)
+            disturbed = self._disturbed or self.attempt.body.refused or is_control(error)
             return BodyResult(error=error, disturbed=disturbed)
         if inspect.isawaitable(value):
             if inspect.iscoroutine(value):
                 value.close()
             problem = "is a sync function and returned an awaitable; declare it with 'async def'"
             return BodyResult(error=ConfigurationError(f"task {self.attempt.task.name} {problem}"))
-        return BodyResult(value=value, disturbed=self._disturbed or self.attempt.refused)
+        return BodyResult(value=value, disturbed=self._disturbed or self.attempt.body.refused)
 
-    def _interrupt_soon(self, stop_reason: StopReason) -> None:
+    def _interrupt_soon(self, stop: Stop) -> None:
         """Schedule the body's interruption from any thread."""
         try:
-            self._loop.call_soon_threadsafe(self._interrupt, stop_reason)
+            self._loop.call_soon_threadsafe(self._interrupt, stop)
         except RuntimeError:
             logger.debug("effectlog: the loop of an attempt is closed", exc_info=True)
 
-    def _interrupt(self, stop_reason: StopReason) -> None:
+    def _interrupt(self, stop: Stop) -> None:
         body = self.body
-        # These stop reasons raise a control exception in the body, so its other work may finish first.
-        gentle = stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.UNABLE)
+        # The other stops raise a control exception in the body, so its other work may finish first.
+        gentle = not (stop.interrupts or isinstance(stop, Lost))
         if body is None or body.done():
             return
         if gentle and self._lingers is None:
             self._lingers = self._loop.call_later(LINGERS_AFTER, self._report_lingering)
         if gentle or not isinstance(body, asyncio.Task):
             return
-        if stop_reason is StopReason.LOST and not self.attempt.when_quiet(
-            lambda: self._interrupt_soon(stop_reason)
-        ):
+        if isinstance(stop, Lost) and not self.attempt.calls.when_quiet(lambda: self._interrupt_soon(stop)):
             return  # Let the request finish: its response may be the only evidence of its outcome.
         self._disturbed = True
-        body.cancel(f"effectlog: {stop_reason}")
+        body.cancel(f"effectlog: {stop.summary}")
 
     def _report_lingering(self) -> None:
-        if self.attempt.under_way:  # The body may only be waiting for an effect call to finish.
+        if self.attempt.calls.under_way:  # The body may only be waiting for an effect call to finish.
             self._lingers = self._loop.call_later(LINGERS_AFTER, self._report_lingering)
             return
         logger.warning(
@@ -319,7 +318,7 @@ class AttemptExecutor:
             self.attempt.task.name,
             LINGERS_AFTER,
             self.attempt.run_id,
-            self.attempt.reason,
+            str(self.attempt.stop),
             extra=self.attempt.extra,
         )
 
@@ -329,7 +328,7 @@ class AttemptExecutor:
             return
         # Async code gets a moment for its own clean-up.
         allowed = timeout + self.attempt.resting.paused_seconds + (OVERRUN_GRACE if self._disturbed else 0.0)
-        if took - await self.attempt.pause_credit_by_now() <= allowed:
+        if took - await self.attempt.lease.pause_credit_by_now() <= allowed:
             return
         message = (
             f"task {self.attempt.task.name} took {took:.3f} s with timeout={timeout:g}: code that doesn't "
@@ -343,11 +342,13 @@ class AttemptExecutor:
         Each request gets its ``timeout``, or one lease period if it has none.
         """
         at_most = time.monotonic() + self.attempt.runtime.lease
-        while self.attempt.under_way and self.attempt.stop_reason is not StopReason.LOST:
-            if self.attempt.interrupted or time.monotonic() > self.attempt.requests_due_at(at_most):
-                self.attempt.cancel_requests()  # Requests of asyncio tasks that outlived the body.
+        while self.attempt.calls.under_way and not self.attempt.lost:
+            if self.attempt.body.interrupted or time.monotonic() > self.attempt.calls.requests_due_at(
+                at_most
+            ):
+                self.attempt.calls.cancel_requests()  # Requests of asyncio tasks that outlived the body.
             quiet = self._loop.create_future()
-            if self.attempt.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
+            if self.attempt.calls.when_quiet(lambda quiet=quiet: self._notify_quiet(quiet)):  # type: ignore[misc]
                 return
             await asyncio.wait({quiet}, timeout=0.1)
 
@@ -359,7 +360,7 @@ class AttemptExecutor:
     async def _record(self, command: c.EndAttempt) -> RunEnd | None:
         try:
             (outcome,) = await self.attempt.engine.commit(
-                command, until=self.attempt.lease_until, insist=True, chain=self.attempt.chain
+                command, until=self.attempt.lease.until, insist=True, chain=self.attempt.chain
             )
         except EffectLogError as error:
             counted = is_unavailable(error) and self.attempt.engine.outage.count_lost_run(error)
@@ -374,7 +375,7 @@ class AttemptExecutor:
             )
             return None
         if isinstance(outcome, c.Refused):
-            self.attempt.end(StopReason.LOST)
+            self.attempt.end(Lost())
             self._log_lost()
             return None
         self.attempt.observer.ended(command, outcome)
@@ -390,7 +391,8 @@ class AttemptExecutor:
         return None
 
     def _log_lost(self) -> None:
-        level = logging.DEBUG if self.attempt.lost_to_store else logging.WARNING
+        stop = self.attempt.stop
+        level = logging.DEBUG if isinstance(stop, Lost) and stop.in_outage else logging.WARNING
         logger.log(level, "effectlog: %s", self.attempt.signal(), extra=self.attempt.extra)
 
 
@@ -468,10 +470,8 @@ class RunningAttempts:
             self._runtime,
             run,
             here.hooks.task_of_run(task, run, self._runtime.codec),
-            owner=self.owner,
-            others=self._others,
-            lease_until=trusted_until(sent, self._runtime.lease),
-            make_call=call.make,
+            lease=Lease(self.owner, self._engine, trusted_until(sent, self._runtime.lease)),
+            make_call=dispatch.make,
             host=self,
             callers=callers,
         )
@@ -494,9 +494,6 @@ class RunningAttempts:
         running = self.start(run, task, sent, *callers)
         self._guests.add(running)
         return self._executions[running].attempt, running
-
-    def _others(self) -> int:
-        return len(self._executions) - 1
 
     def _ended(self, running: asyncio.Task[RunEnd | None]) -> None:
         execution = self._executions.pop(running)
@@ -544,7 +541,7 @@ class RunningAttempts:
         only after this process exits or the lease expires.
         """
         for attempt in self.attempts:
-            attempt.end(StopReason.RELEASED)
+            attempt.end(Released())
         if await self.wait(STOP_GRACE):
             return True
         self.owner.leaves_code_behind = True

@@ -19,8 +19,8 @@ from weakref import WeakSet
 from effectlog._base.internals.forks import on_fork
 from effectlog._base.printable import counted
 from effectlog._base.validation import seconds
-from effectlog._core.attempt.attempt import StopReason
 from effectlog._core.attempt.lease import INTERVAL, PauseDetector, trusted_until
+from effectlog._core.attempt.stop import Cancelled, Lost, Over
 from effectlog._core.engine.store_outage import is_unavailable
 from effectlog.errors import ConfigurationError, EffectLogError
 from effectlog.store import commands as c
@@ -135,7 +135,7 @@ class Owner:
         self._attempts[attempt.run_id] = attempt
 
     def remove(self, attempt: Attempt) -> None:
-        if attempt.lease_until <= time.monotonic():  # The attempt may notice this before the heartbeat does.
+        if attempt.lease.until <= time.monotonic():  # The attempt may notice this before the heartbeat does.
             self._note_lapse(attempt.fence)
         if self._attempts.get(attempt.run_id) is attempt:
             del self._attempts[attempt.run_id]
@@ -202,8 +202,8 @@ class Owner:
         self._suspension, self._suspension_until = seconds, time.monotonic() + self.lease
         attempts = list(self._attempts.values())
         for attempt in attempts:
-            attempt.pause_credit += pause_credit
-            attempt.paused_for += seconds
+            attempt.lease.pause_credit += pause_credit
+            attempt.lease.paused_for += seconds
         if attempts:
             logger.warning(
                 "effectlog: the process of %s was suspended for %.1f s while it had %s under way: it or "
@@ -237,9 +237,9 @@ class Owner:
     def _end_expired(self, now: float) -> None:
         """Stop attempts whose lease expired. Inside ``_keep``, the loop variable would leak an attempt."""
         for attempt in list(self._attempts.values()):
-            if attempt.lease_until <= now:
+            if attempt.lease.until <= now:
                 self._note_lapse(attempt.fence)
-                attempt.end(StopReason.LOST)
+                attempt.end(Lost())
 
     async def _renew(self) -> None:
         attempts = dict(self._attempts)
@@ -262,14 +262,14 @@ class Owner:
         for run_id, attempt in attempts.items():
             if run_id in outcome.lost:
                 # An attempt that ended while the renewal was in flight has not lost its run.
-                if self._attempts.get(run_id) is attempt and attempt.stop_reason is not StopReason.OVER:
-                    attempt.end(StopReason.LOST)
+                if self._attempts.get(run_id) is attempt and not isinstance(attempt.stop, Over):
+                    attempt.end(Lost())
                 continue
             if run_id in outcome.blocked:
                 continue  # Another transaction has locked the run, so it is neither renewed nor lost.
-            attempt.lease_until = trusted_until(sent, self.lease)
+            attempt.lease.until = trusted_until(sent, self.lease)
             if run_id in outcome.cancelling:
-                attempt.end(StopReason.CANCELLED)
+                attempt.end(Cancelled())
 
     def _beat_soon(self) -> None:
         if self._loop is not None and self._beat_now is not None:

@@ -13,7 +13,7 @@ import math
 import time
 import traceback
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeGuard
+from typing import TYPE_CHECKING, Any, TypeGuard, assert_never
 
 from msgspec import Struct, structs
 
@@ -36,11 +36,27 @@ from effectlog._base.model import (
 )
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import (
+    Cancelled,
+    Held,
+    Lost,
+    MustReplay,
+    NoCodec,
+    Over,
+    Parked,
+    Postponed,
+    Released,
+    Releasing,
+    Stop,
+    TimedOut,
+    Unable,
+    UnreadableHere,
+    UsedStandIn,
+)
 from effectlog._core.clients.read_errors import retry_delay_of, slow_down_delay_of
 from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
-from effectlog._core.effects.journal import released
+from effectlog._core.effects.replay import released
 from effectlog._core.effects.waits import store_now
 from effectlog._core.engine.stand_back import StandBack
 from effectlog._core.features.undo.task import undo_run
@@ -100,87 +116,109 @@ class BodyResult(Struct, frozen=True):
 
 
 def end_of(attempt: Attempt, body: BodyResult) -> c.EndAttempt | None:
-    """Return the command that ends this attempt, or None if the attempt has lost its run."""
-    stop_reason = attempt.stop_reason
-    if stop_reason is StopReason.LOST:
-        return None
-    if attempt.stand_ins and stop_reason is StopReason.OVER and body.error is not None:
-        try:
-            attempt.refuse_stand_ins(body.error.args)
-        except EncodingError as used:
-            attempt.misused = used
-    if attempt.misused is not None:
-        used_at = "" if body.error is None else describe(body.error).traceback
-        info = replace(describe(attempt.misused), traceback=used_at)
-        return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
-    if _is_held(attempt):
-        holds, asks = dict(attempt.resting.doubts), tuple(sorted(attempt.resting.questions))
-        reasons = _hold_reasons(holds | dict.fromkeys(asks, "it waits for an approval"))
-        return _end(
-            attempt,
-            AttemptOutcome.HELD,
-            RunState.HELD,
-            holds=tuple(holds),
-            asks=asks,
-            error=reasons,
-            delay=attempt.waits.look_up_in,
-        )
-    if stop_reason is StopReason.WAITING and attempt.waits.parked is not None:
-        return _end(
-            attempt,
-            AttemptOutcome.WAITED,
-            RunState.WAITING,
-            wait=attempt.waits.parked,
-            error=attempt.waits.why,
-            got_on=attempt.waits.recorded or _recorded_effects(attempt),
-        )
-    left = [] if body.error is None else list(_leaves(body.error))
-    if (shut_out := shut_out_by(attempt, left)) is not None:
-        if not lock_ends_with_body(attempt, [shut_out, *left]):
+    """Return the command that ends this attempt, or None if the attempt has lost its run.
+
+    The order of the cases matters: the first ones hold even if the body has returned a result.
+    """
+    match stop := attempt.stop:
+        case Lost():
+            return None
+        case UsedStandIn():
+            return _after_misuse(attempt, stop.error, body)
+        case Over() if misuse := _stand_in_raised(attempt, body):
+            return _after_misuse(attempt, misuse, body)
+        case Held() if attempt.resting.undecided:
+            return _held(attempt, stop.look_up_in)
+        case Parked() | TimedOut() if attempt.resting.undecided:
+            return _held(attempt)
+        case Parked():
+            return _parked(attempt, stop.wait)
+        case _ if shut_out := _shut_out_by(attempt, body):
+            return _after_shut_out(attempt, shut_out, body)
+        case Over() | None:
+            return _end_by_body(attempt, body)
+        case _ if body.error is None and not body.disturbed:  # It finished without noticing the stop.
+            return _end_by_body(attempt, body)
+        case Cancelled():
+            return _end(attempt, AttemptOutcome.CANCELLED, RunState.CANCELLED)
+        case TimedOut():
+            return _timed_out(attempt)
+        case Held():  # The call that stopped the attempt has had its answer since.
             return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
-        blocked = replace(describe(shut_out), type=SHUT_OUT)
-        if attempt.run.ended_in_a_row(SHUT_OUT):
-            return _after_error(attempt, blocked, AttemptOutcome.ERROR, give_up=False)
-        # Don't blame the task the first time: another caller's transaction may have just ended.
-        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=blocked)
-    undisturbed = body.error is None and not body.disturbed
-    if stop_reason in (None, StopReason.OVER) or undisturbed:
-        return _end_by_body(attempt, body)
-    reason = ErrorInfo("effectlog.AttemptOver", storable(attempt.reason))
-    if stop_reason is StopReason.CANCELLED:
-        return _end(attempt, AttemptOutcome.CANCELLED, RunState.CANCELLED)
-    if stop_reason in (StopReason.RELEASED, StopReason.RELEASING, StopReason.UNABLE):
-        if stop_reason is StopReason.UNABLE and attempt.lacks_codec:
-            return _without_codec(attempt, attempt.reason)
-        if stop_reason is StopReason.UNABLE and attempt.unreadable_here:
-            reason = ErrorInfo(UNREADABLE_HERE, reason.message)
-        delay = 0.0 if attempt.reason == str(stop_reason) else max(GIVE_BACK_DELAY, attempt.back_in)
-        delay = max(delay, attempt.not_before - time.monotonic())
-        error = reason if delay else None
-        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
-    if stop_reason is StopReason.HELD:  # The call that closed the attempt has had its answer since.
-        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
+        case NoCodec():
+            return _without_codec(attempt, stop)
+        case UnreadableHere():
+            return _released(attempt, stop, max(GIVE_BACK_DELAY, stop.back_in), UNREADABLE_HERE)
+        case Postponed():
+            return _released(attempt, stop, max(GIVE_BACK_DELAY, stop.back_in))
+        case Releasing() | Released() | MustReplay():
+            return _released(attempt, stop, 0.0)
+        case Unable():
+            return _released(attempt, stop, GIVE_BACK_DELAY)
+        case _:
+            assert_never(stop)
+
+
+def _stand_in_raised(attempt: Attempt, body: BodyResult) -> EncodingError | None:
+    """Return the error for a stand-in that has left the body as an exception's argument."""
+    if attempt.journal.stand_ins and body.error is not None:
+        try:
+            attempt.journal.refuse_stand_ins(body.error.args)
+        except EncodingError as misuse:
+            return misuse
+    return None
+
+
+def _after_misuse(attempt: Attempt, misuse: EncodingError, body: BodyResult) -> c.EndAttempt:
+    used_at = "" if body.error is None else describe(body.error).traceback
+    info = replace(describe(misuse), traceback=used_at)
+    return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
+
+
+def _held(attempt: Attempt, look_up_in: float = 0.0) -> c.EndAttempt:
+    """Hold the run for its open doubts and questions. Any error from the body came later."""
+    holds, asks = dict(attempt.resting.doubts), tuple(sorted(attempt.resting.questions))
+    why = _hold_reasons(holds | dict.fromkeys(asks, "it waits for an approval"))
+    return _end(
+        attempt,
+        AttemptOutcome.HELD,
+        RunState.HELD,
+        holds=tuple(holds),
+        asks=asks,
+        error=why,
+        delay=look_up_in,
+    )
+
+
+def _parked(attempt: Attempt, wait: c.Wait) -> c.EndAttempt:
+    error, got_on = attempt.resting.error, attempt.marks.recorded or _recorded_effects(attempt)
+    return _end(attempt, AttemptOutcome.WAITED, RunState.WAITING, wait=wait, error=error, got_on=got_on)
+
+
+def _timed_out(attempt: Attempt) -> c.EndAttempt:
     message = f"attempt {attempt.fence.attempt} took longer than timeout={attempt.task.timeout:g} s"
-    if attempt.paused_for:
-        message += f", apart from {attempt.paused_for:.1f} s for which its process was suspended"
-    timeout = ErrorInfo("TimeoutError", message)
-    return _after_error(attempt, timeout, AttemptOutcome.TIMED_OUT, give_up=False)
+    if paused_for := attempt.lease.paused_for:
+        message += f", apart from {paused_for:.1f} s for which its process was suspended"
+    return _after_error(attempt, ErrorInfo("TimeoutError", message), AttemptOutcome.TIMED_OUT, give_up=False)
+
+
+def _released(
+    attempt: Attempt, stop: Stop, delay: float, kind: str = "effectlog.AttemptOver"
+) -> c.EndAttempt:
+    """Release the run without using up a try. If it has to wait, an error of this ``kind`` says why."""
+    delay = max(delay, attempt.errors.not_before - time.monotonic())
+    error = ErrorInfo(kind, storable(str(stop))) if delay else None
+    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
 
 
 def _without_codec(attempt: Attempt, why: object) -> c.EndAttempt:
     """Release the run, for longer each time, up to about half a minute."""
     pause = min(2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), 30)
     stand_back = attempt.runtime.without_codec.setdefault(attempt.task.name, StandBack())
-    delay = stand_back.release(time.time(), max(pause, attempt.not_before - time.monotonic()))
+    delay = stand_back.release(time.time(), max(pause, attempt.errors.not_before - time.monotonic()))
     message = f"the codec is unavailable: {why}; the run resumes in a worker whose codec works"
     error = ErrorInfo(UNREADABLE_HERE, storable(message[:MESSAGE_LIMIT]))
     return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)
-
-
-def _is_held(attempt: Attempt) -> bool:
-    """Whether an unfinished call needs a person's decision. If so, any error from the body came later."""
-    left = attempt.resting.doubts or attempt.resting.questions
-    return bool(left) and attempt.stop_reason in (StopReason.HELD, StopReason.WAITING, StopReason.TIMED_OUT)
 
 
 def _recorded_effects(attempt: Attempt) -> bool:
@@ -193,14 +231,14 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
     error = body.error or _forgotten_effects(attempt)
     if error is None:
         return _success(attempt, body.value)
-    if attempt.refusals is None or body.error is None:
+    if attempt.errors.refusals is None or body.error is None:
         return _end_by_error(attempt, error)
-    decision = attempt.refusals.lift()
+    decision = attempt.errors.refusals.lift()
     if decision.uses_try or _gives_up(attempt, error):
         end = _end_by_error(attempt, error)
     else:  # The error is an old one, and its destination may be back.
         end = _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error))
-    attempt.refusals.report(decision, end)
+    attempt.errors.refusals.report(decision, end)
     return end
 
 
@@ -209,10 +247,10 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
         return _without_codec(attempt, error)  # An effect's function used the log.
     if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
         return _after_store_trouble(attempt, error)
-    if attempt.waits.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
+    if attempt.errors.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
         # The next attempt waits for the destination's rate limit like any other caller.
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=describe(error), delay=pause)
-    if (unfit := attempt.waits.unfit) is not None and unfit is error:
+    if (unfit := attempt.errors.unfit_signal) is not None and unfit is error:
         # A retry would read the same unusable signal, but an operator can send a new value.
         info = replace(describe(unfit), type=UNFIT_SIGNAL)
         return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=True)
@@ -235,9 +273,9 @@ def _gives_up(attempt: Attempt, error: BaseException) -> bool:
 
 def _only_probed(attempt: Attempt, error: BaseException) -> bool:
     """Whether the error comes from a probe that was not applied, and no person has to decide."""
-    if not attempt.waits.failed_probes or _waits_for_a_person(attempt):
+    if not attempt.errors.failed_probes or _waits_for_a_person(attempt):
         return False
-    return any(cause is probe for cause in with_causes(error) for probe in attempt.waits.failed_probes)
+    return any(cause is probe for cause in with_causes(error) for probe in attempt.errors.failed_probes)
 
 
 def _waits_for_a_person(attempt: Attempt) -> bool:
@@ -266,7 +304,7 @@ def _would_recur(error: BaseException) -> bool:
 
 def _forgotten_effects(attempt: Attempt) -> ConfigurationError | None:
     # A coroutine that was closed, or cancelled before it started, was not forgotten.
-    calls = list(attempt.unawaited.values())
+    calls = list(attempt.body.unawaited.values())
     names = sorted({name for name, call in calls if inspect.getcoroutinestate(call) == inspect.CORO_CREATED})
     if not names:
         return None
@@ -288,12 +326,11 @@ def _how_to_wait(name: str, task: TaskSpec) -> str:
 
 def _success(attempt: Attempt, value: Any) -> c.EndAttempt:
     try:
-        if attempt.stand_ins:
-            attempt.refuse_stand_ins(value)
+        attempt.journal.refuse_stand_ins(value)
         what = f"the result of task {attempt.task.name} takes"
         data = attempt.runtime.stored(value, what, path="result")
     except EncodingError as error:
-        if attempt.task.key is None or error is attempt.misused or error.effect_key is not None:
+        if attempt.task.key is None or error.effect_key is not None:
             # Running again would replay every effect and fail here again.
             return _after_error(attempt, describe(error), AttemptOutcome.ERROR, give_up=True)
         data = _note_unstored(attempt, str(error))
@@ -327,7 +364,7 @@ def _after_error(
             return _without_codec(attempt, unavailable)
         return _end(attempt, outcome, RunState.FAILED, error=error, on_dead=on_dead)
     delay = retry.delay_after(errors, not_within)
-    side_by_side = attempt.waits.side_by_side and len(attempt.called) > 1
+    side_by_side = attempt.body.side_by_side and len(attempt.calls.called) > 1
     return _end(attempt, outcome, RunState.PENDING, error=error, delay=delay, side_by_side=side_by_side)
 
 
@@ -434,14 +471,14 @@ def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Cod
 
 def is_control(error: BaseException | None) -> bool:
     """Whether the exception is an ``EffectLogControl``, or is a group that contains one."""
-    return error is not None and any(isinstance(leaf, EffectLogControl) for leaf in _leaves(error))
+    return any(isinstance(leaf, EffectLogControl) for leaf in _leaves(error))
 
 
-def _leaves(error: BaseException) -> Iterator[BaseException]:
+def _leaves(error: BaseException | None) -> Iterator[BaseException]:
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
             yield from _leaves(inner)
-    else:
+    elif error is not None:
         yield error
 
 
@@ -450,16 +487,26 @@ def _leaves(error: BaseException) -> Iterator[BaseException]:
 # again, the body held the lock. If the store is still locked, other code holds the lock.
 
 
-def shut_out_by(attempt: Attempt, left: Sequence[BaseException]) -> StoreError | None:
-    """Return the error of a call blocked by a transaction in this process. ``left``: the body's errors."""
-    return attempt.shut_out or next(filter(_is_shut_out, left), None)
+def _shut_out_by(attempt: Attempt, body: BodyResult) -> StoreError | None:
+    """Return the error of a call that a transaction in this process has blocked."""
+    return attempt.errors.shut_out or next(filter(_is_shut_out, _leaves(body.error)), None)
+
+
+def _after_shut_out(attempt: Attempt, shut_out: StoreError, body: BodyResult) -> c.EndAttempt:
+    if not _lock_ends_with_body(attempt, [shut_out, *_leaves(body.error)]):
+        return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
+    blocked = replace(describe(shut_out), type=SHUT_OUT)
+    if attempt.run.ended_in_a_row(SHUT_OUT):
+        return _after_error(attempt, blocked, AttemptOutcome.ERROR, give_up=False)
+    # Don't blame the task the first time: another caller's transaction may have just ended.
+    return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=blocked)
 
 
 def _is_shut_out(error: BaseException) -> TypeGuard[StoreError]:
     return isinstance(error, StoreError) and error.reason is StoreTrouble.LOCKED_HERE
 
 
-def lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
+def _lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> bool:
     """Free any connection that the body left open. Return whether the store is writable again."""
     for error in errors:
         traceback.clear_frames(error.__traceback__)  # The frames keep the body's connection alive.
@@ -543,10 +590,10 @@ def _under_way_at(run: StoredRun, moment: float) -> int:
 
 def report_left_behind(attempt: Attempt) -> None:
     """Warn about effects that were never sent because the body ended without waiting for them."""
-    if attempt.cut_off:
+    if attempt.body.cut_off:
         warn(
             f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) ended before "
-            f"effect {', '.join(sorted(attempt.cut_off))} could begin, so nothing was sent; wait for or "
+            f"effect {', '.join(sorted(attempt.body.cut_off))} could begin, so nothing was sent; wait for or "
             "cancel the task or thread that calls the effect",
             attempt.task.function,
             **attempt.extra,
@@ -574,7 +621,7 @@ def report_caught_refusals(attempt: Attempt) -> None:
     for effect in reversed(list(attempt.journal.values())):
         followed |= effect.state is EffectState.COMPLETED
         unsent = effect.state is EffectState.FAILED and not effect.final and effect.requests
-        if not unsent or effect.key not in attempt.called:
+        if not unsent or effect.key not in attempt.calls.called:
             continue
         problem = (
             f"run {attempt.run_id} of task {attempt.task.name} returned although effect {effect.key!r} was not "
@@ -610,7 +657,7 @@ def report_false(attempt: Attempt, value: object) -> None:
 
 def report_unused_marks(attempt: Attempt) -> None:
     """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
-    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.waits.not_reached(MarkKind.TIMER, MarkKind.FACT)]
+    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.marks.not_reached(MarkKind.TIMER, MarkKind.FACT)]
     if left:
         warn(
             f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not ask "
@@ -623,7 +670,7 @@ def report_unused_marks(attempt: Attempt) -> None:
 
 def report_unused_signals(attempt: Attempt) -> None:
     """Warn about signals that the run never waited for, so that a mistyped key is noticed."""
-    for mark in attempt.waits.not_reached(MarkKind.SIGNAL):
+    for mark in attempt.marks.not_reached(MarkKind.SIGNAL):
         logger.warning(
             "effectlog: run %s of %s has ended and never asked for signal %r, which %s sent",
             attempt.run_id,
@@ -640,7 +687,7 @@ def report_unclaimed(attempt: Attempt) -> None:
         effect
         for key, effect in attempt.journal.items()
         # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
-        if key not in attempt.called and (effect.final or effect.state is not EffectState.FAILED)
+        if key not in attempt.calls.called and (effect.final or effect.state is not EffectState.FAILED)
     ]
     if not left:
         return
@@ -734,7 +781,7 @@ def report_end(
 
 def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
     """Log an error that the body raised after its attempt had ended, because no record shows it."""
-    for leaf in () if error is None else _leaves(error):
+    for leaf in _leaves(error):
         # A control signal or a cancellation among its causes means that the end itself provoked it.
         if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
             info = describe(leaf)

@@ -133,7 +133,7 @@ class Drain:
 
 def _busy(running: RunningAttempts) -> list[Attempt]:
     """Return the attempts that are in a request or in another phase of an effect call."""
-    return [attempt for attempt in running.attempts if attempt.under_way]
+    return [attempt for attempt in running.attempts if attempt.calls.under_way]
 
 
 async def _finish_requests(
@@ -142,7 +142,7 @@ async def _finish_requests(
     """Wait until every effect call has finished or run out of time."""
     at_most = math.inf if patience is None else time.monotonic() + patience
     while busy := _busy(running):
-        due_at = max(attempt.requests_due_at(at_most) for attempt in busy)
+        due_at = max(attempt.calls.requests_due_at(at_most) for attempt in busy)
         if patience is not None and time.monotonic() > due_at + STOP_GRACE:
             return
         await asyncio.wait({finished}, timeout=_LOOK)

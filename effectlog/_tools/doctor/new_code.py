@@ -11,7 +11,7 @@ from effectlog._base.model import MarkKind, RunState
 from effectlog._base.printable import counted, shell_word
 from effectlog._core.decorators.registry import effects_named, registered
 from effectlog._core.decorators.task import call_arguments
-from effectlog._core.effects.journal import as_answered
+from effectlog._core.effects.replay import as_answered
 from effectlog._core.keys import differing, shown
 from effectlog._core.runs.moved_tasks import may_have_moved
 from effectlog.codec import Codec, declared, decode_to_show, misfit

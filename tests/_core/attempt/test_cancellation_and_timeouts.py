@@ -386,7 +386,7 @@ def cancel_before_its_first_step(function: str) -> list[str]:
 
     def create(loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
         task = asyncio.Task(coroutine, loop=loop, **options)
-        if coroutine.__name__ in left:
+        if coroutine.__qualname__ in left:
             left.clear()
             task.cancel()
         return task
@@ -410,7 +410,7 @@ async def books_beside_the_body() -> None:
     await asyncio.gather(book())
 
 
-@pytest.mark.parametrize("function", ["run_body", "contained"], ids=["body", "request"])
+@pytest.mark.parametrize("function", ["Body.run", "contained"], ids=["body", "request"])
 async def test_what_is_cancelled_before_it_begins_is_not_warned_of(
     log: EffectLog, recwarn: pytest.WarningsRecorder, function: str
 ) -> None:
@@ -435,7 +435,7 @@ async def test_an_undo_that_is_cancelled_before_it_begins_is_not_warned_of(
     async with log.worker(tasks=[books_and_fails]):
         with pytest.raises(RunFailed):
             await run.result(10)
-        left = cancel_before_its_first_step("run_body")
+        left = cancel_before_its_first_step("Body.run")
         await (await run.undo(by="ann")).result(10)
     gc.collect()
     assert not left

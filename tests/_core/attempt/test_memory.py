@@ -390,4 +390,4 @@ async def test_a_connection_that_it_opened_keeps_no_more_than_its_name(log: Effe
     async with log.worker():
         await (await log.enqueue(opens_a_connection, Cargo(""))).result()
     (attempt,) = (kept for kept in connections.pop().values() if isinstance(kept, Attempt))
-    assert (attempt.run.args, attempt.journal, attempt.waits.body) == (b"", {}, None)
+    assert (attempt.run.args, attempt.journal, attempt.body.runner) == (b"", {}, None)

@@ -9,7 +9,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Any
 
 from effectlog import EffectLog, Retry, current_attempt, durable_task, effect
-from effectlog._core.attempt import attempt
+from effectlog._core.attempt import journal
 from effectlog._core.context import attempt_or_none
 from effectlog.store.working_set import WorkingSet
 
@@ -71,9 +71,9 @@ async def foresees() -> None:
 async def test_the_shared_working_set_keeps_nothing_of_an_attempt(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(attempt, "_foresight", attempt._Foresight())  # Planted faults have used this one.
+    monkeypatch.setattr(journal, "_foresight", journal._Foresight())  # Planted faults have used this one.
     await log.run(foresees)
-    rows = attempt._foresight._rows
+    rows = journal._foresight._rows
     assert rows.now > 0
     assert rows == WorkingSet(now=rows.now, lease_now=0.0, lease_clock="")
 
@@ -82,7 +82,7 @@ async def test_the_shared_working_set_keeps_nothing_of_an_attempt(
 async def asks_where_it_is() -> list[bool]:
     async def in_body() -> bool:
         running: Any = attempt_or_none()
-        return bool(running.waits.in_body)
+        return bool(running.body.is_caller)
 
     return [await in_body(), await asyncio.wait_for(in_body(), None)]
 

@@ -31,7 +31,7 @@ from effectlog import (
 )
 from effectlog._base.model import UNREADABLE_HERE
 from effectlog._core.decorators.registry import _tasks
-from effectlog._core.effects import journal
+from effectlog._core.effects import replay
 from effectlog._core.worker import outcome
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ got: list[Any] = []
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr(journal, "_FIRST_PAUSE", 0.02)
+    monkeypatch.setattr(replay, "_FIRST_PAUSE", 0.02)
     monkeypatch.setattr(outcome, "GIVE_BACK_DELAY", 0.0)
     requests.clear()
     got.clear()

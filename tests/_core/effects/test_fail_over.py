@@ -786,7 +786,7 @@ async def test_an_effect_that_an_earlier_build_has_applied_since_is_not_replaced
 ) -> None:
     def pay() -> str:
         if current_attempt().number == 2:
-            attempt_or_none().refusals = None  # As in 0.2.
+            attempt_or_none().errors.refusals = None  # As in 0.2.
         with suppress(ConnectionRefusedError):
             return (send("a"), providers.interrupt("paid"))[0]
         with suppress(ConnectionRefusedError):

@@ -19,7 +19,7 @@ from effectlog import (
     current_attempt,
     durable_task,
 )
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Lost
 from effectlog._core.worker.lease_renewal import attempts_at
 
 QUICK = Retry(delay=0.0, jitter=0.0)
@@ -112,14 +112,14 @@ async def test_a_fenced_out_attempt_makes_no_child(log: EffectLog) -> None:
         await waiting.wait()
         # By way of the store alone, so that the attempt does not know of it.
         (attempt,) = attempts_at(run.id)
-        attempt.interrupt = lambda _: None
+        attempt.body.interrupt = lambda _: None
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("effectlog._core.worker.lease_renewal.attempts_at", lambda _: [])
             await other.run_service.retry(run.id, force=True)
         go.set()
         await run.result(10)
     assert len(signals) == 1
-    assert attempt.stop_reason is StopReason.LOST
+    assert isinstance(attempt.stop, Lost)
     assert [record.task for record in await log.list_runs()] == ["fenced parent"]
 
 

@@ -3,23 +3,43 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from effectlog import EffectFailed, JsonCodec, LeaseLost, Retry, StoreError
-from effectlog._base.model import AttemptOutcome, RunState
-from effectlog._core.attempt.attempt import StopReason
-from effectlog._core.attempt.calls import Resting, Waits
+from effectlog._base.model import UNREADABLE_HERE, AttemptOutcome, MarkKind, RunState
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.lease import Lease
+from effectlog._core.attempt.stop import (
+    Cancelled,
+    Held,
+    Lost,
+    MustReplay,
+    NoCodec,
+    Over,
+    Parked,
+    Postponed,
+    Released,
+    Releasing,
+    Stop,
+    TimedOut,
+    Unable,
+    UnreadableHere,
+)
+from effectlog._core.effects.dispatch import make
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.keys import Seals
 from effectlog._core.worker.outcome import BodyResult, end_of
-from effectlog.store.commands import EndAttempt, Fence
+from effectlog.clock import SystemClock
+from effectlog.store import commands as c
 from effectlog.store.rows import RunRow, StoredRun
 
-OVER, LOST, CANCELLED, RELEASED = StopReason.OVER, StopReason.LOST, StopReason.CANCELLED, StopReason.RELEASED
-TIMED_OUT, HELD, UNABLE = StopReason.TIMED_OUT, StopReason.HELD, StopReason.UNABLE
+OVER, LOST, CANCELLED, RELEASED = Over(), Lost(), Cancelled(), Released()
+TIMED_OUT, HELD, UNABLE = TimedOut(), Held(), Unable()
 OUTCOME = AttemptOutcome
 
 
@@ -38,45 +58,28 @@ class Task:
 class Engine:
     """Its store has raised every StoreError here."""
 
+    store = SimpleNamespace(clock=SystemClock())
+
     def owns_error(self, error: BaseException) -> bool:
         return isinstance(error, StoreError)
 
 
-@dataclass
-class State:
-    """What the decision reads of an attempt."""
+class Owner:
+    name = "worker"
 
-    stop_reason: StopReason | None
-    errors: int = 0
-    task: Task = field(default_factory=Task)
-    resting: Resting = field(default_factory=Resting)
-    waits: Waits = field(default_factory=lambda: Waits([]))
-    unawaited: dict[int, Any] = field(default_factory=dict)
-    back_in: float = 0.0
-    not_before: float = 0.0
-    unreadable_here: bool = False
-    lacks_codec: bool = False
-    shut_out: StoreError | None = None
-    misused: None = None
-    refusals: None = None
-    stand_ins: tuple[()] = ()
-    paused_for: float = 0.0
-    fence: Fence = field(default_factory=lambda: Fence("run", 1))
-    engine: Any = field(default_factory=Engine)
-    runtime: Runtime = field(init=False)
-    run: StoredRun = field(init=False)
-    reason: str = field(init=False)
-
-    def __post_init__(self) -> None:
-        row = RunRow("run", "a task", RunState.RUNNING, 0.0, errors=self.errors)
-        self.run = StoredRun(row, b"{}", 0.0)
-        self.runtime = Runtime(self.engine, JsonCodec(), Seals(), 100, lease=30.0, heartbeat=10.0)
-        self.reason = str(self.stop_reason)
+    def store_trouble(self) -> str:
+        return ""
 
 
-def decided(state: State, body: BodyResult) -> EndAttempt | None:
-    attempt: Any = state
-    return end_of(attempt, body)
+def stopped(*stops: Stop, errors: int = 0, task: Any = None) -> Attempt:
+    """An attempt that has met these stops, in this order."""
+    engine: Any = Engine()
+    run = StoredRun(RunRow("run", "a task", RunState.RUNNING, 0.0, attempt=1, errors=errors), b"{}", 0.0)
+    runtime = Runtime(engine, JsonCodec(), Seals(), 100, lease=30.0, heartbeat=10.0)
+    attempt = Attempt(runtime, run, task or Task(), lease=Lease(Owner(), engine, math.inf), make_call=make)
+    for stop in stops:
+        attempt.end(stop)
+    return attempt
 
 
 BROKEN = ValueError("the task's own")
@@ -85,7 +88,7 @@ STORE = StoreError("the database is away", run_id="run")
 
 
 @pytest.mark.parametrize(
-    ("stop_reason", "body", "outcome", "state"),
+    ("stop", "body", "outcome", "state"),
     [
         (OVER, BodyResult(value=1), OUTCOME.SUCCEEDED, RunState.SUCCEEDED),
         (OVER, BodyResult(error=BROKEN), OUTCOME.ERROR, RunState.PENDING),
@@ -117,9 +120,9 @@ STORE = StoreError("the database is away", run_id="run")
     ],
 )
 def test_each_end_has_one_record(
-    stop_reason: StopReason, body: BodyResult, outcome: AttemptOutcome, state: RunState
+    stop: Stop, body: BodyResult, outcome: AttemptOutcome, state: RunState
 ) -> None:
-    command = decided(State(stop_reason), body)
+    command = end_of(stopped(stop), body)
     assert command is not None
     assert (command.outcome, command.state) == (outcome, state)
 
@@ -128,19 +131,19 @@ def test_each_end_has_one_record(
     "body", [BodyResult(value=1), BodyResult(error=BROKEN), BodyResult(error=SIGNAL, disturbed=True)]
 )
 def test_who_lost_the_run_has_nothing_to_say(body: BodyResult) -> None:
-    assert decided(State(LOST), body) is None
+    assert end_of(stopped(LOST), body) is None
 
 
-@pytest.mark.parametrize("stop_reason", [HELD, TIMED_OUT])
+@pytest.mark.parametrize("stop", [HELD, TIMED_OUT])
 @pytest.mark.parametrize(
     "body", [BodyResult(value=1), BodyResult(error=BROKEN), BodyResult(error=SIGNAL, disturbed=True)]
 )
 def test_an_effect_that_waits_for_a_decision_comes_before_what_left_the_body(
-    stop_reason: StopReason, body: BodyResult
+    stop: Stop, body: BodyResult
 ) -> None:
-    state = State(stop_reason)
-    state.resting.doubts["charge:7"] = "its policy is to hold"
-    command = decided(state, body)
+    attempt = stopped(stop)
+    attempt.resting.doubts["charge:7"] = "its policy is to hold"
+    command = end_of(attempt, body)
     assert command is not None
     assert (command.outcome, command.state) == (OUTCOME.HELD, RunState.HELD)
     assert command.holds == ("charge:7",)
@@ -159,15 +162,55 @@ def test_an_effect_that_waits_for_a_decision_comes_before_what_left_the_body(
     ],
 )
 def test_the_declared_retry_says_whether_it_was_the_last(retry: Retry, errors: int, state: RunState) -> None:
-    command = decided(State(OVER, errors, Task(retry=retry)), BodyResult(error=BROKEN))
+    command = end_of(stopped(OVER, errors=errors, task=Task(retry=retry)), BodyResult(error=BROKEN))
     assert command is not None
     assert command.state is state
 
 
 def test_a_result_that_can_not_be_kept_is_a_failure_and_no_success() -> None:
     for value in (object(), "x" * 1000):
-        command = decided(State(OVER), BodyResult(value=value))
+        command = end_of(stopped(OVER), BodyResult(value=value))
         assert command is not None
         assert command.state is RunState.FAILED
         assert command.error is not None
         assert command.error.type.endswith("EncodingError")
+
+
+STOPPED = BodyResult(error=SIGNAL, disturbed=True)
+PARKED = Parked(wait=c.Wait(MarkKind.TIMER, "first"))
+
+
+@pytest.mark.parametrize(
+    ("stop", "delay", "error"),
+    [
+        (Releasing(), 0, None),
+        (RELEASED, 0, None),
+        (Released("with a text"), 0, None),
+        (MustReplay(), 0, None),
+        (HELD, 0, None),  # Its call has had its answer since.
+        (UNABLE, 5, "effectlog.AttemptOver"),
+        (Postponed("busy", back_in=1), 5, "effectlog.AttemptOver"),
+        (Postponed("busy", back_in=60), 60, "effectlog.AttemptOver"),
+        (UnreadableHere("unknown class", back_in=20), 20, UNREADABLE_HERE),
+    ],
+)
+def test_the_kind_of_stop_decides_when_a_run_returns(stop: Stop, delay: float, error: str | None) -> None:
+    command = end_of(stopped(stop), STOPPED)
+    assert (command.outcome, command.state) == (OUTCOME.RELEASED, RunState.PENDING)
+    assert (command.delay, command.error and command.error.type) == (delay, error)
+
+
+@pytest.mark.parametrize("first", [OVER, CANCELLED, TIMED_OUT, PARKED, HELD, RELEASED, UNABLE])
+def test_only_a_lost_lease_replaces_the_first_stop(first: Stop) -> None:
+    later = NoCodec("later"), Parked(wait=c.Wait(MarkKind.TIMER, "later")), Releasing(), Cancelled("later")
+    attempt = stopped(first, *later)
+    assert attempt.stop is first
+    assert attempt.body.interrupted  # The cancellation still reaches the body.
+    attempt.end(Lost("first"))
+    attempt.end(Lost("later"))
+    assert attempt.stop == Lost("first", in_time=True)
+
+
+def test_a_release_that_waits_for_requests_gives_way_to_any_stop_but_the_end_of_the_body() -> None:
+    assert stopped(Releasing(), OVER).stop == Releasing()
+    assert end_of(stopped(Releasing(), PARKED), STOPPED).wait is PARKED.wait

@@ -18,11 +18,11 @@ LEASE = 30.0
 @durable_task(name="tells how long it trusts its lease")
 async def trusts() -> tuple[float, float]:
     attempt = attempt_or_none()
-    claimed = attempt.lease_until
-    attempt.owner.beat()
-    while attempt.lease_until == claimed:
+    claimed = attempt.lease.until
+    attempt.lease.owner.beat()
+    while attempt.lease.until == claimed:
         await asyncio.sleep(0.001)
-    return claimed, attempt.lease_until
+    return claimed, attempt.lease.until
 
 
 @pytest.mark.parametrize("kind", [FailingStore, FailingAwaited], ids=["thread", "loop"])

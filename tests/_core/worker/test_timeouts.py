@@ -68,7 +68,7 @@ def sync_body() -> str:
 @durable_task(name="sync body with a late effect", timeout=0.1, retry=ONCE)
 def late_effect() -> str:
     time.sleep(0.3)
-    while attempt_or_none().stop_reason is None:  # The timer fires on the loop, which may be late.
+    while attempt_or_none().stop is None:  # The timer fires on the loop, which may be late.
         time.sleep(0.005)
     return sync_effect()
 
@@ -135,7 +135,7 @@ async def test_an_effect_waits_for_a_renewal_where_its_timeout_does_not_fit_the_
     async def needs_time() -> None:
         attempt = attempt_or_none()
         assert attempt is not None
-        left.append(attempt.lease_until - time.monotonic())
+        left.append(attempt.lease.until - time.monotonic())
 
     @durable_task(name="late in its lease")
     async def late() -> None:

@@ -10,7 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind
-from effectlog._core.attempt.attempt import stopped_by
+from effectlog._core.attempt.stop import Unable
+from effectlog._core.attempt.writes import stopped_by
 from effectlog._core.effects.doubt import rest
 from effectlog._core.effects.doubt_policy import named
 from effectlog._core.effects.sync_or_async import ShieldedCommit
@@ -24,7 +25,7 @@ from effectlog.store.rows import Question
 from effectlog.store.rules.approvals import SHOWN, differing, newest, question_of, verdict_of
 
 if TYPE_CHECKING:
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
     from effectlog.store.rows import MarkRow
 
 
@@ -37,7 +38,9 @@ async def ask_first(call: CallState) -> None:
     try:
         call.question = _question(call)
     except OtherSecretError as error:
-        call.attempt.refuse(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
+        call.attempt.refuse(
+            Unable(f"effect {call.call.key!r} can't be compared with what was approved: {error}")
+        )
         raise call.attempt.signal() from error
     if call.question is None:
         return
@@ -47,13 +50,13 @@ async def ask_first(call: CallState) -> None:
         if asked is not None and SHOWN in differing(question_of(asked), call.question):
             call.hold("a value that its approval showed has changed since, so it is not sent again")
         return  # An effect in doubt was approved before its first request. Its doubt policy applies now.
-    if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.waits.marks:
+    if asked is None or (MarkKind.ANSWER, asked.key) not in attempt.marks.rows:
         # An answered call waits for no person, so it must not stop a body that goes on beside it.
         attempt.resting.open(key)
         attempt.resting.questions.add(key)
     while isinstance(outcome := await _ask(call, call.question), c.MarkStored):
         attempt.resting.questions.add(key)
-        attempt.waits.learn(outcome.mark)
+        attempt.marks.learn(outcome.mark)
         await rest(call, "waits for an approval", partial(_is_over, call, outcome.mark))
     attempt.resting.close(key)  # The question is answered, and nothing has been sent yet.
     if isinstance(outcome, c.Refused):
@@ -65,13 +68,15 @@ async def _ask(call: CallState, question: Question) -> c.Outcome:
     try:
         return await ShieldedCommit(attempt, c.Ask(attempt.fence, key, question))
     except StoreError as error:
-        attempt.refuse(f"effect {key!r} needs an approval, but the question could not be stored: {error}")
+        attempt.refuse(
+            Unable(f"effect {key!r} needs an approval, but the question could not be stored: {error}")
+        )
         raise
 
 
 def _is_over(call: CallState, asked: MarkRow) -> bool:
     """Whether the question is answered, void or expired. The next ``Ask`` command returns which."""
-    marks, until = call.attempt.waits.marks, question_of(asked).until
+    marks, until = call.attempt.marks.rows, question_of(asked).until
     expired = until is not None and until <= store_now(call.attempt)
     return expired or any((kind, asked.key) in marks for kind in (MarkKind.ANSWER, MarkKind.VOID))
 
@@ -93,7 +98,7 @@ def check_unchanged(call: CallState, question: Question) -> None:
 
 
 def _last_question(call: CallState) -> MarkRow | None:
-    marks = call.attempt.waits.marks
+    marks = call.attempt.marks.rows
     return newest(lambda mark_key: marks.get((MarkKind.QUESTION, mark_key)), call.call.key)
 
 

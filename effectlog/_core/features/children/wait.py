@@ -15,9 +15,10 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 from msgspec import json
 
 from effectlog._base.model import MarkKind, RunRecord, RunState
-from effectlog._core.attempt.attempt import StopReason, post_mark, record_failures
-from effectlog._core.attempt.calls import Awaited
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
+from effectlog._core.attempt.resting import Awaited
+from effectlog._core.attempt.stop import Held, Parked, Unable
+from effectlog._core.attempt.writes import post_mark, record_failures
 from effectlog._core.effects.parking import PARK_AFTER, blocked, park
 from effectlog._core.effects.sync_or_async import Read, Sleep
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound, RunWaiting, StoreError
@@ -50,7 +51,7 @@ async def wait_for_ends(attempt: Attempt, call: EndsCall) -> list[RunEnd]:
     """Wait until all of the runs have ended and return their outcomes. Park the run meanwhile if possible."""
     wait = RunWait(attempt, call.what, call.run_ids)
     wait.if_purged = call.if_purged
-    return await (wait.ends_in_body() if attempt.waits.in_body else wait.ends())
+    return await (wait.ends_in_body() if attempt.body.is_caller else wait.ends())
 
 
 class RunWait:
@@ -78,10 +79,10 @@ class RunWait:
         return _known(self.attempt, self.what, await ReadEnds(self.attempt, run_ids, self.if_purged))
 
     def _left(self) -> tuple[str, ...]:
-        return tuple(one for one in dict.fromkeys(self.run_ids) if self.attempt.waits.end_of(one) is None)
+        return tuple(one for one in dict.fromkeys(self.run_ids) if self.attempt.marks.end_of(one) is None)
 
     def _ends(self) -> list[RunEnd]:
-        return [cast("RunEnd", self.attempt.waits.end_of(run_id)) for run_id in self.run_ids]
+        return [cast("RunEnd", self.attempt.marks.end_of(run_id)) for run_id in self.run_ids]
 
     async def ends_in_body(self) -> list[RunEnd]:
         """Wait like a sleep or a signal does: park the run as soon as it has no other work."""
@@ -96,7 +97,7 @@ class RunWait:
                 await Sleep(attempt, _LOOK)
             else:
                 look_in = await self._check_ring(left)
-                park(attempt, attempt.waits.for_runs([Awaited(left, (), look_in)]), parking)
+                park(attempt, attempt.marks.for_runs([Awaited(left, (), look_in)]), parking)
         return self._ends()
 
     # --- at rest -------------------------------------------------------------------------------
@@ -107,21 +108,21 @@ class RunWait:
         The call never raises an error that would let its caller run a fallback while the runs go on.
         """
         attempt = self.attempt
-        self._key, _ = attempt.enter_wait(self.what)
+        self._key, _ = attempt.calls.enter_wait(self.what)
         try:
             await self.begin()
             await self._rest()
             return self._ends()
         except asyncio.CancelledError:
-            if attempt.interrupted or not self.run_ids:
+            if attempt.body.interrupted or not self.run_ids:
                 raise
             await self._leave()
         except StoreError as error:
-            attempt.refuse(f"{self.what} could not reach the store: {error}")
+            attempt.refuse(Unable(f"{self.what} could not reach the store: {error}"))
             raise
         finally:
             attempt.resting.leave(self._key)
-            attempt.leave(self._key)
+            attempt.calls.leave(self._key)
 
     def work(self, run_ids: tuple[str, ...]) -> None:
         """Note that the call isn't idle. If the body goes on without it, the run parks for these runs."""
@@ -153,7 +154,7 @@ class RunWait:
     async def learn(self, ended: Mapping[str, RunEnd]) -> None:
         """Learn the outcomes. If the attempt is parking, record failures too, or the next might as well."""
         _learn(self.attempt, ended)
-        if self.attempt.stop_reason in (StopReason.WAITING, StopReason.HELD):
+        if isinstance(self.attempt.stop, Parked | Held):
             record_failures(self.attempt)
 
     def _is_idle(self) -> bool:
@@ -177,9 +178,9 @@ class RunWait:
 
     def _close(self, why: str) -> NoReturn:
         attempt = self.attempt
-        if attempt.stop_reason is None:
+        if attempt.stop is None:
             attempt.leave_resting(why)
-        if attempt.stop_reason is not StopReason.WAITING:
+        if not isinstance(attempt.stop, Parked):
             raise attempt.signal()
         where = f"run {attempt.run_id}, attempt {attempt.fence.attempt}"
         raise RunWaiting(f"{where}: {why}; no worker executes it meanwhile", run_id=attempt.run_id)
@@ -203,19 +204,19 @@ class RunWait:
 def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
     """Remember how the runs ended. Once an outcome is recorded, every later attempt sees the same one."""
     for run_id, end in ends.items():
-        if attempt.waits.end_of(run_id) is not None:
+        if attempt.marks.end_of(run_id) is not None:
             continue  # A concurrent call has seen it end.
         failure = None if end.state is RunState.SUCCEEDED and not end.purged else json.encode(end).decode()
         value = (end.result or b"null") if failure is None else None
         mark = c.Mark(
             attempt.run_id, MarkKind.RESULT, run_id, value=value, evidence=failure, fence=attempt.fence
         )
-        attempt.waits.learn(MarkRow(attempt.run_id, mark.kind, run_id, value, 0.0, evidence=failure))
+        attempt.marks.learn(MarkRow(attempt.run_id, mark.kind, run_id, value, 0.0, evidence=failure))
         if failure is None or end.purged:  # No retry can change either.
             post_mark(attempt, mark)
-            attempt.waits.recorded = True
+            attempt.marks.recorded = True
         else:
-            attempt.waits.failures.append(mark)
+            attempt.marks.failures.append(mark)
 
 
 def has_acted_on(record: RunRecord, run_ids: Collection[str]) -> bool:

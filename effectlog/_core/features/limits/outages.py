@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Over, TimedOut
 from effectlog._core.clients.read_errors import is_down
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import StoreClosed
@@ -23,7 +23,7 @@ from effectlog.store.optional_reads import check_pauses
 if TYPE_CHECKING:
     from effectlog._base.contract import Destination
     from effectlog._core.context import Request
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
 
 logger = logging.getLogger("effectlog")
 
@@ -105,7 +105,7 @@ def note_response(state: CallState, request: Request, error: BaseException | Non
 def _shows_outage(state: CallState, request: Request, error: BaseException) -> bool | None:
     if not isinstance(error, Exception):
         # The task's timeout= or the body's own gave up on it. A shutdown or an operator proves nothing.
-        gave_up = state.attempt.stop_reason in (None, StopReason.OVER, StopReason.TIMED_OUT)
+        gave_up = isinstance(state.attempt.stop, Over | TimedOut | None)
         return (gave_up and isinstance(error, CancelledError)) or None
     return is_down(error, seen=request.status)
 
@@ -114,7 +114,7 @@ def _report(state: CallState, name: str, *, down: bool) -> None:
     note = c.NoteOutage(name, down)
     commands = [note] if down else [note, c.DealPlaces(name, resumed=True)]
     with suppress(StoreClosed):  # A sync request may outlast its log.
-        state.attempt.engine.post(*commands, until=state.attempt.lease_until, resolve=partial(_log, note))
+        state.attempt.engine.post(*commands, until=state.attempt.lease.until, resolve=partial(_log, note))
 
 
 def _log(note: c.NoteOutage, outcomes: list[c.Outcome] | None, _error: BaseException | None) -> None:

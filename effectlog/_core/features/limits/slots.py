@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from effectlog._base.model import MarkKind
 from effectlog._base.user_warnings import warn
-from effectlog._core.attempt.calls import running_task
+from effectlog._core.attempt.body import running_task
 from effectlog._core.attempt.concurrent_work import Parking
 from effectlog._core.clients.read_errors import slow_down_delay_of
 from effectlog._core.decorators.registry import rank_of, registered
@@ -25,7 +25,7 @@ from effectlog.store.rules.rate_limits import AGAIN
 if TYPE_CHECKING:
     from effectlog._base.contract import Destination, Rate
     from effectlog._core.attempt.attempt import Attempt
-    from effectlog._core.effects.journal import CallState
+    from effectlog._core.effects.call_state import CallState
 
 _SINCE = time.time()
 """Roughly when this process opened its stores. If processes disagree on a rate, the newer process wins."""
@@ -77,7 +77,7 @@ async def wait_for_slot(state: CallState, turn: c.Turn) -> None:
                 _warn_of_order(attempt, contract, turn)
                 park(attempt, wait, parking)
             await Sleep(attempt, min(end - now, _CHECK_OTHERS if turn.stopped else PARK_AFTER))
-            if turn.stopped and attempt.under_way <= idle:
+            if turn.stopped and attempt.calls.under_way <= idle:
                 attempt.resting.count_pause(now)
             attempt.check_open()
     finally:
@@ -174,11 +174,11 @@ def note_slow_down(state: CallState, error: BaseException) -> bool:
     if not concerns_all:
         return False
     attempt.engine.post(
-        c.SlowDownAll(contract.limit_name, pause), until=attempt.lease_until, resolve=lambda *_: None
+        c.SlowDownAll(contract.limit_name, pause), until=attempt.lease.until, resolve=lambda *_: None
     )
     if not is_honoured(state):
         return False
-    attempt.waits.slowed = True
+    attempt.errors.slowed = True
     return True
 
 

@@ -13,8 +13,8 @@ from effectlog._base.error_info import is_final
 from effectlog._base.model import AttemptOutcome, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
-from effectlog._core.attempt.attempt import post_mark
-from effectlog._core.attempt.calls import running_loop
+from effectlog._core.attempt.body import running_loop
+from effectlog._core.attempt.writes import post_mark
 from effectlog._core.context import CallersTransaction, hooks
 from effectlog._core.decorators.task import options_of, spec_of
 from effectlog._core.decorators.watcher import current_watcher
@@ -87,7 +87,7 @@ class _ExecutingWait(RunWait):
 
     async def begin(self) -> None:
         (run_id,) = self.run_ids
-        if self.attempt.waits.end_of(run_id) is None:
+        if self.attempt.marks.end_of(run_id) is None:
             self.work(self.run_ids)
             if self._unattended:  # The body may park the run before the first look, in every attempt.
                 _, self._guest = await Take(self.attempt, self._spec, run_id, (), self._callers)
@@ -145,8 +145,8 @@ class OnceCall(_ExecutingWait):
                 "it part of this run"
             )
         self._facts = [fact_key(name, key) for name in self._spec.names]
-        if attempt.stand_ins:
-            attempt.refuse_stand_ins((args, kwargs))
+        if attempt.journal.stand_ins:
+            attempt.journal.refuse_stand_ins((args, kwargs))
         self._enqueuer = enqueuer
         self._call = task, args, kwargs
 
@@ -155,26 +155,29 @@ class OnceCall(_ExecutingWait):
         if not is_async:
             return run_blocking(self.attempt, self._result())
         coroutine = run_async(self.attempt, self._result)
-        self.attempt.unawaited[id(self)] = (self.what, coroutine)  # Removed when the coroutine is awaited.
+        self.attempt.body.unawaited[id(self)] = (
+            self.what,
+            coroutine,
+        )  # Removed when the coroutine is awaited.
         return coroutine
 
     async def _result(self) -> Any:
-        self.attempt.unawaited.pop(id(self), None)
-        self.attempt.waits.note_caller()
+        self.attempt.body.unawaited.pop(id(self), None)
+        self.attempt.body.note_caller()
         self.attempt.check_open()
         note_step(self.attempt, f"a run of {self._spec.name}")
         (end,) = await self.ends()
         if not self._waited:
-            note_replay(self._run, self._spec, acted_on=not self.attempt.waits.is_unrecorded(self._run.id))
+            note_replay(self._run, self._spec, acted_on=not self.attempt.marks.is_unrecorded(self._run.id))
         await self._await_undo()
         return await loaded(self.attempt, results_of([self._run], [end])[0])
 
     async def _await_undo(self) -> None:
         """Wait for the failed run's undo, so that the caller's next step doesn't overtake it."""
         attempt = self.attempt
-        fact = attempt.waits.marks.get((MarkKind.FACT, undo_fact_key(self._run.id)))
+        fact = attempt.marks.rows.get((MarkKind.FACT, undo_fact_key(self._run.id)))
         if fact is not None:
-            attempt.waits.note_reached(MarkKind.FACT, fact.key)
+            attempt.marks.note_reached(MarkKind.FACT, fact.key)
             undo = attempt.runtime.codec.decode(fact.value or b"")
             wait = _ExecutingWait(attempt, self.what, (undo,), self._service, undo_task(self._spec))
             (end,) = await wait.ends()
@@ -193,7 +196,7 @@ class OnceCall(_ExecutingWait):
 
     async def begin(self) -> None:
         attempt = self.attempt
-        marks = (attempt.waits.marks.get((MarkKind.FACT, key)) for key in self._facts)
+        marks = (attempt.marks.rows.get((MarkKind.FACT, key)) for key in self._facts)
         fact = next(filter(None, marks), None)
         if fact is None:
             if (watcher := current_watcher.get()) is not None:
@@ -206,8 +209,8 @@ class OnceCall(_ExecutingWait):
         previous = _previous(attempt)
         self._waited = bool(fact.at) and previous is not None and previous.outcome in _PARKED
         # The caller tries again: in a loop, or after the calling run has failed with this run's error.
-        insists = attempt.waits.has_reached(MarkKind.FACT, fact.key)
-        attempt.waits.note_reached(MarkKind.FACT, fact.key)
+        insists = attempt.marks.has_reached(MarkKind.FACT, fact.key)
+        attempt.marks.note_reached(MarkKind.FACT, fact.key)
         run_id, fingerprints = read_fact(fact, attempt.runtime.codec)
         command = self._enqueuer.command(*self._call, None, None)
         self._run = self._enqueuer.handle(
@@ -221,7 +224,7 @@ class OnceCall(_ExecutingWait):
             self._warn_if_kept()
 
     def _warn_if_kept(self) -> None:
-        attempt, end = self.attempt, self.attempt.waits.end_of(self._run.id)
+        attempt, end = self.attempt, self.attempt.marks.end_of(self._run.id)
         if end is None or end.state is not RunState.FAILED or is_final(end.error):
             return
         if attempt.runtime.is_first("kept failure", attempt.task.name, self._spec.name):
@@ -239,9 +242,9 @@ class OnceCall(_ExecutingWait):
         if not self._spec.by_caller or self._waited or self._guest is not None:
             return
         # A retry loop of the body calls again. A concurrent call must keep the failure that it has just read.
-        if attempt.under_way == 1 and attempt.waits.is_unrecorded(run.id):
-            attempt.waits.forget_failure(run.id)
-        if attempt.waits.end_of(run.id) is None:
+        if attempt.calls.under_way == 1 and attempt.marks.is_unrecorded(run.id):
+            attempt.marks.forget_failure(run.id)
+        if attempt.marks.end_of(run.id) is None:
             self.work(self.run_ids)
             if restart := await _FindRestart(attempt, self._service, run, self._spec):
                 attempt.check_open()
@@ -272,8 +275,8 @@ class OnceCall(_ExecutingWait):
         attempt = self.attempt
         data = attempt.runtime.codec.encode(value)
         post_mark(attempt, c.Mark(attempt.run_id, MarkKind.FACT, key, value=data, fence=attempt.fence))
-        attempt.waits.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
-        attempt.waits.note_reached(MarkKind.FACT, key)
+        attempt.marks.learn(MarkRow(attempt.run_id, MarkKind.FACT, key, data, 0.0))
+        attempt.marks.note_reached(MarkKind.FACT, key)
 
 
 def _previous(attempt: Attempt) -> AttemptRow | None:

@@ -11,7 +11,8 @@ import time
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from effectlog._core.attempt.attempt import StopReason, record_failures
+from effectlog._core.attempt.stop import Released
+from effectlog._core.attempt.writes import record_failures
 from effectlog._core.effects.sync_or_async import Operation
 from effectlog._core.worker.execute_attempt import STOP_GRACE
 from effectlog.store import commands as c
@@ -63,7 +64,7 @@ class Take(Operation[Taken]):
             record_failures(attempt)
         taken: Future[Taken] = Future()
         taken.set_running_or_notify_cancel()
-        key, call = attempt.enter_wait(f"run of {self.task.name}")
+        key, call = attempt.calls.enter_wait(f"run of {self.task.name}")
 
         def start() -> None:
             hosting = asyncio.create_task(self._host(taken, call))
@@ -72,7 +73,7 @@ class Take(Operation[Taken]):
 
         def end(hosting: asyncio.Task[None]) -> None:
             _hosting.discard(hosting)
-            attempt.leave(key)
+            attempt.calls.leave(key)
             if not taken.done():  # The claim failed, or the loop is being closed.
                 taken.set_exception(attempt.signal() if hosting.cancelled() else hosting.exception())
 
@@ -84,7 +85,7 @@ class Take(Operation[Taken]):
         host: RunningAttempts = caller.host
         sent, claim = time.monotonic(), host.claim_of(self.run_id, self.task)
         *outcomes, claimed = await caller.engine.commit(
-            *self.before, claim, until=caller.lease_until, chain=caller.chain
+            *self.before, claim, until=caller.lease.until, chain=caller.chain
         )
         if not isinstance(claimed, c.Claimed) or not claimed.runs:
             taken.set_result(Taken(outcomes, None))
@@ -106,15 +107,15 @@ async def _see_off(caller: Attempt, guest: Attempt, running: asyncio.Task[Any]) 
         while not running.done() and condition():
             await asyncio.wait({running}, timeout=_POLL)
 
-    await run_while(lambda: caller.stop_reason is None)
+    await run_while(lambda: caller.stop is None)
     limit = time.monotonic() + caller.runtime.lease
-    await run_while(lambda: guest.stop_reason is None and time.monotonic() < limit)
+    await run_while(lambda: guest.stop is None and time.monotonic() < limit)
     if running.done():
         return
     guest.release_when_quiet()
     limit = time.monotonic() + caller.runtime.lease
     # A draining worker sets its own limit.
-    await run_while(lambda: guest.drained or time.monotonic() < guest.requests_due_at(limit))
+    await run_while(lambda: guest.calls.drained or time.monotonic() < guest.calls.requests_due_at(limit))
     if not running.done():
-        guest.end(StopReason.RELEASED)
+        guest.end(Released())
         await asyncio.wait({running}, timeout=STOP_GRACE)

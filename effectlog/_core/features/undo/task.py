@@ -25,7 +25,7 @@ from effectlog._core.attempt.changed_keys import EarlierRecords
 from effectlog._core.context import attempt_or_none
 from effectlog._core.decorators.registry import declared_effects
 from effectlog._core.decorators.spec import Annotation, EffectCall, EffectSpec, TaskSpec
-from effectlog._core.effects.journal import next_step, recorded_result, released
+from effectlog._core.effects.replay import next_step, recorded_result, released
 from effectlog._core.features.approvals.declared import Approval
 from effectlog._core.features.once.marks import joined_runs
 from effectlog._core.features.undo.declared import undos
@@ -216,7 +216,7 @@ async def _undo_one(attempt: Attempt, effect: EffectRow, call: EffectCall | None
             if not _is_completed(attempt, key):  # Nobody needs its result, even if it can't be stored.
                 _stop_once(attempt, effect, error)
                 return "failed"
-    attempt.called.add(key)
+    attempt.calls.called.add(key)
     return "undone"
 
 

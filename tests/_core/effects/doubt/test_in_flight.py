@@ -127,7 +127,7 @@ async def test_what_takes_too_long_is_given_back_and_goes_on_later(
 
 @effect(key="beside")
 async def beside() -> None:
-    while attempt_or_none().stop_reason is None:
+    while attempt_or_none().stop is None:
         await asyncio.sleep(0.002)
     await asyncio.sleep(0.05)  # What interrupts it does so at once.
 

@@ -346,10 +346,10 @@ async def test_the_run_goes_back_after_its_request_when_the_caller_ends(log: Eff
         outer, guest = sorted(worker._executor.attempts, key=lambda attempt: attempt.began)
         ending = asyncio.ensure_future(worker.drain(0) if end == "drain" else asyncio.sleep(0))
         if end == "timeout":
-            outer.interrupt.__self__._time_out()
+            outer.body.interrupt.__self__._time_out()
         elif end != "drain":
             await run.cancel(force=end == "force")
-        while guest.stop_reason is None:
+        while guest.stop is None:
             await asyncio.sleep(0.01)
         free.set()
         await ending

@@ -17,30 +17,30 @@ class Beside:
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
-        attempt.waits.body = 0  # Another thread.
-        attempt.waits.bound_calls = 1
-        attempt.enter(_OTHER, None)
+        attempt.body.runner = 0  # Another thread.
+        attempt.body.bound_calls = 1
+        attempt.calls.enter(_OTHER, None)
         self.at_work = True
 
     def get_on(self) -> None:
         """One of the others is over, and the next has begun."""
         if self.at_work:
-            self._attempt.leave(_OTHER)
-            self._attempt.enter(_OTHER, None)
+            self._attempt.calls.leave(_OTHER)
+            self._attempt.calls.enter(_OTHER, None)
 
     def look(self) -> None:
         """Let the time until the next look pass, for what rests alone: else no state would come back."""
-        self._attempt.moved_at -= LOOK
+        self._attempt.calls.moved_at -= LOOK
         self._attempt.resting._looked_at -= LOOK
 
     def end(self) -> None:
         """Nothing else gets on from now on."""
         self.at_work = False
-        self._attempt.leave(_OTHER)
+        self._attempt.calls.leave(_OTHER)
 
     def state(self, now: float) -> Any:
         """What tells two owners apart."""
         calls = self._attempt.resting._calls.items()
         open_calls = tuple((key, max(0.0, call.until - now), call.rests) for key, call in calls)
-        moved = 0.0 if self.at_work else now - self._attempt.moved_at
+        moved = 0.0 if self.at_work else now - self._attempt.calls.moved_at
         return self.at_work, tuple(self._attempt.resting.questions), open_calls, min(moved, LOOK)

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from typing import Any
 
-from effectlog._core.attempt import attempt as marks_module
 from effectlog._core.attempt import concurrent_work as beside_module
+from effectlog._core.attempt import writes as writes_module
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.journal import Journal
 from effectlog._core.effects import call as call_module
 from effectlog._core.effects import doubt as doubt_module
 from effectlog._core.effects import doubt_policy as policy_module
-from effectlog._core.effects import journal as journal_module
 from effectlog._core.effects import parking as parking_module
 from effectlog._core.effects import recorded as recorded_module
+from effectlog._core.effects import replay as replay_module
 from effectlog._core.effects import waits as waits_module
+from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals import ask as ask_module
 from effectlog._core.features.limits import slots as rate_limits_module
 from effectlog._core.features.undo import request as undo_request
@@ -100,8 +102,8 @@ MUTABLE: list[Any] = [
     undo_task._undo_one,
     undo_task._call_for,
     undo_request._is_late,
-    journal_module.next_step,
-    journal_module._check_same,
+    replay_module.next_step,
+    replay_module._check_same,
     policy_module.decide,
     policy_module.past_horizon,
     doubt_module.stay_in_doubt,
@@ -113,13 +115,14 @@ MUTABLE: list[Any] = [
     doubt_module._miss_conditions,
     doubt_module._settle_not_applied,
     doubt_module._settle,
-    call_module.Call._handle_doubt,
-    call_module.Call._start,
+    call_module.Call._may_resend,
+    call_module.Call._after_refusal,
+    call_module.Call._record_start,
     call_module.Call._take_back,
     call_module.Call._request,
     call_module.Call._until_recorded,
     recorded_module.Recorded.is_pending,
-    journal_module.CallState.finish,
+    CallState.finish,
     call_module.Call._check_still_allowed,
     call_module.Call._not_called,
     doubt_module.rest,
@@ -142,14 +145,15 @@ MUTABLE: list[Any] = [
     waits_module._SignalWait._begin,
     waits_module._SignalWait._decided,
     waits_module._learn,
-    marks_module.stopped_by,
+    writes_module.stopped_by,
     parking_module.park,
     Attempt.check_open,
     Attempt.leave_resting,
-    Attempt.learn,
-    Attempt._take_over,
-    Attempt.settle_left,
+    Journal.learn,
+    Journal._take_over,
+    Journal.settle_left,
     outcome_module.end_of,
+    outcome_module._released,
     outcome_module._after_error,
     outcome_module.dead_letter_run,
     expire,

@@ -51,9 +51,15 @@ from effectlog import (
 )
 from effectlog._base.model import RunState
 from effectlog._core.attempt import attempt as attempt_module
-from effectlog._core.attempt import calls as resting_module
+from effectlog._core.attempt import calls as calls_module
 from effectlog._core.attempt import concurrent_work as concurrent_work_module
-from effectlog._core.attempt.attempt import Attempt, StopReason
+from effectlog._core.attempt import journal as journal_module
+from effectlog._core.attempt import lease as lease_module
+from effectlog._core.attempt import resting as resting_module
+from effectlog._core.attempt import writes as writes_module
+from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.lease import Lease
+from effectlog._core.attempt.stop import Over, Parked, Stop
 from effectlog._core.context import place
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.decorators.spec import EffectCall
@@ -65,6 +71,7 @@ from effectlog._core.effects import doubt_policy as doubt_module
 from effectlog._core.effects import recorded as recorded_module
 from effectlog._core.effects import waits as waits_module
 from effectlog._core.effects.call import Call
+from effectlog._core.effects.dispatch import perform
 from effectlog._core.effects.recorded import Recorded
 from effectlog._core.effects.sync_or_async import Commit, FindDead, Invoke, Operation, ReadRun
 from effectlog._core.engine.engine import Runtime
@@ -160,7 +167,11 @@ _TIMED = (
     outcome_module,
     after_error_module,
     concurrent_work_module,
+    calls_module,
+    journal_module,
+    lease_module,
     resting_module,
+    writes_module,
     rate_limits_module,
     recorded_module,
 )
@@ -426,7 +437,7 @@ class OwnerState(NamedTuple):
     history: tuple[Any, ...]
     waits_for: str
     """What the owner awaits: ``commit invoke sleep reread calllookup finddead choice``, or ``over``."""
-    stop_reason: StopReason | None
+    stop: Stop | None
     trusts: bool
     asked: frozenset[str]
     """The owners whose death it asks for."""
@@ -532,9 +543,6 @@ class Owners:
         return state, emitted
 
 
-_INTERRUPTING = (StopReason.CANCELLED, StopReason.RELEASED, StopReason.TIMED_OUT)
-
-
 class _SilentAttempt(Attempt):
     def warn(self, about: str, message: str) -> None:
         """Drop the warning, which would be repeated for every history."""
@@ -555,15 +563,13 @@ class _Driven:
             runtime,
             rows.whole(),
             owners.task,
-            owner=FakeOwner(),
-            others=lambda: 0,
-            lease_until=float("inf"),
+            lease=Lease(FakeOwner(), self.engine, math.inf),
             make_call=lambda *_: None,
             host=SimpleNamespace(is_worker=True),
         )
         self.interrupted = False
-        self.attempt.interrupt = self._interrupt
-        self.attempt.waits.body = threading.get_ident()
+        self.attempt.body.interrupt = self._interrupt
+        self.attempt.body.runner = threading.get_ident()
         self.beside = Beside(self.attempt) if owners.case.beside else None
         self.left = self.left_behind = self.free = self.cancelled = self.has_outcome = False
         self.program = self._body(owners)
@@ -580,8 +586,8 @@ class _Driven:
         """End the coroutine now: Python 3.11 can't parse a module while the collector does it."""
         self.program.close()
 
-    def _interrupt(self, stop_reason: StopReason) -> None:
-        self.interrupted |= stop_reason in _INTERRUPTING
+    def _interrupt(self, stop: Stop) -> None:
+        self.interrupted |= stop.interrupts
 
     async def _body(self, owners: Owners) -> None:
         """What the executor does with an attempt."""
@@ -610,8 +616,8 @@ class _Driven:
             and (await Choice()) == "swallow"
         ):
             error = None
-        disturbed = self.interrupted or attempt.refused or is_control(error)
-        attempt.end(StopReason.OVER)
+        disturbed = self.interrupted or attempt.body.refused or is_control(error)
+        attempt.end(Over())
         await self._end(end_of(attempt, BodyResult(value, error, disturbed)))
 
     async def _calls(self, owners: Owners) -> Any:
@@ -626,7 +632,7 @@ class _Driven:
                     chooses = case.varies or (case.approved and not self.beside)
                     call = self._with_arguments(call, (await Arguments()) if chooses else AS_BEFORE)
                 try:
-                    value = await Call(self.attempt, call, in_time=True).run()
+                    value = await perform(Call(self.attempt, call, in_time=True))
                     self.has_outcome = not self.left_behind
                 except FinalError:
                     self.has_outcome = not self.left_behind
@@ -692,7 +698,7 @@ class _Driven:
             case "left":
                 self.left = True
                 if isinstance(self.op, Invoke):  # That is the attempt's.
-                    self.attempt.leave_behind(KEY)
+                    self.attempt.calls.leave_behind(KEY)
                     self.left_behind = True
                 else:
                     self.cancelled = True
@@ -717,7 +723,7 @@ class _Driven:
             case "end":
                 self.attempt.end(event[1])
             case "trust ends":
-                self.attempt.lease_until = float("-inf")
+                self.attempt.lease.until = float("-inf")
         self._after_record()
 
     def _after_record(self) -> None:
@@ -765,31 +771,31 @@ class _Driven:
         waits_for = "over" if self.over else type(op).__name__.lower().removeprefix("shielded")
         frames = _frames(self.program)
         asked = op.owners if isinstance(op, FindDead) else frozenset()
-        waits = attempt.waits
+        marks = attempt.marks
         proof = next((f["proof"] for f in frames.values if "proof" in f), None)
         row = attempt.journal.get(KEY)
         key = (
             snapshot[:4] if not self.over else snapshot[0],
             waits_for,
-            attempt.stop_reason,
+            attempt.stop and attempt.stop.summary,
             tuple(attempt.resting.doubts),
-            attempt.refused,
-            attempt.lease_until > 0,
+            attempt.body.refused,
+            attempt.lease.until > 0,
             None if row is None or self.over else frozen_effect(row),
             _since(attempt.began),
-            _since(attempt._returned_at.get(KEY)),
-            KEY in attempt._answered,
+            _since(attempt.journal._returned_at.get(KEY)),
+            KEY in attempt.journal.answered,
             tuple(getattr(resolve, "func", resolve).__name__ for resolve in self.engine.resolves),
             self.interrupted,
             asked,
             frames.key,
-            () if self.over else (tuple(waits.marks.values()), waits.recorded),
-            waits.parked,
+            () if self.over else (tuple(marks.rows.values()), marks.recorded),
+            attempt.stop.wait if isinstance(attempt.stop, Parked) else None,
             self.said,
             self.recalls,
             self.has_outcome,
             self.cents[0],
-            waits.slowed,
+            attempt.errors.slowed,
             (self.left, self.left_behind, self.free, self.cancelled),
             self.beside and self.beside.state(TIME.now),
         )
@@ -798,8 +804,8 @@ class _Driven:
             snapshot,
             history,
             waits_for,
-            attempt.stop_reason,
-            attempt.lease_until > 0,
+            attempt.stop,
+            attempt.lease.until > 0,
             asked,
             proof is not None and proof.left <= 0,
             self.result,

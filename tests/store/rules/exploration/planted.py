@@ -13,7 +13,7 @@ PLANTED = {
     "approvals.ask: drop call": "an approval that expires",
     "approvals.ask: skip if 1": "an approval",
     "approvals.ask: skip if 2": "an approval",
-    "attempt.Attempt.settle_left: skip if": "look-up",
+    "journal.Journal.settle_left: skip if": "look-up",
     "call.Call._request: skip if 3": "hold",
     "concurrent_work.others_progressing: drop not 1": "a question beside an effect",
     "concurrent_work.others_progressing: turn comparison 1": "a question beside an effect",
@@ -31,7 +31,7 @@ PLANTED = {
     "effects.start: drop assignment 7": "hold",
     "effects.start: skip if 1": "hold",
     "effects.start: skip if 7": "hold",
-    "journal.CallState.finish: skip if": "hold",
+    "call_state.CallState.finish: skip if": "hold",
     "late_outcomes.add_evidence: drop assignment": "hold",
     "late_outcomes.credit: skip if": "hold",
     "late_outcomes.settle_by_late_outcome: skip if": "hold",
@@ -68,7 +68,7 @@ _ON_FAILURE, _BY_OPERATORS = "undo on failure", "undo by operators"
 
 AGAINST_UNDO = {
     "holds_and_waits.rest: drop operand 1": ("a limit", "needs a person, though its run would go on"),
-    "journal._check_same: skip if 3": ("undo, other arguments", "other arguments than its undo would get"),
+    "replay._check_same: skip if 3": ("undo, other arguments", "other arguments than its undo would get"),
     "outcome.dead_letter_run: skip if 1": (_ON_FAILURE, "has failed, and its undo has not begun"),
     "request._is_late: drop operand 2": (_ON_FAILURE, "recorded after the undo is not shown"),
     "runs.retry: skip if 2": (_ON_FAILURE, "a run goes on or has succeeded, though its undo has begun"),

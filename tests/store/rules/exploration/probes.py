@@ -16,7 +16,7 @@ from store.rules.exploration.undo_runs import keys_undone
 from store.rules.exploration.world import ACCEPTED, ANSWERED, BROKEN, FLYING, MADE, OVER, READY, VANISHED
 
 from effectlog._base.model import AttemptOutcome, EffectState, MarkKind, Policy, RunState
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Over
 from effectlog.store import commands as c
 from effectlog.store.rows import NewRun
 from effectlog.store.rules.approvals import id_of, question_of
@@ -230,7 +230,7 @@ class Probes:
         game, number = self._game, world.holder
         facts = game.fact(world.rows)
         state = game.owner_states[world.actors[number - 1].owner]
-        if state.stop_reason is not None or facts.cancelling:
+        if state.stop is not None or facts.cancelling:
             return ""
         answered = world
         if state.rests == facts.open_question:
@@ -243,7 +243,7 @@ class Probes:
         freed = self._looks(answered, number, once=True)
         if freed.rests == state.rests:
             return "a call at rest overlooks its answer"
-        if freed.stop_reason not in (None, StopReason.OVER):
+        if not isinstance(freed.stop, Over | None):
             return "an attempt ends for a call at rest that has its answer"
         alone = game.step(world, number, ("others are over",))
         if self._looks(alone, number).rests is not None:

@@ -7,13 +7,13 @@ from store.rules.exploration.ledger import PURGES
 from store.rules.exploration.owners import Case
 from store.rules.exploration.world import FORGOTTEN, MISLED, PAUSED, REFUSED, REPEATED, Scope
 
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Released, TimedOut
 
 WITHIN = Case("hold", body=("within", "charge"))
 PARKED = Case("hold", body=("charge", "sleep"))
 SENT = Case("hold", body=("signal",))
 FACT = Case("hold", body=("fact", "charge"))
-GIVEN_BACK = (StopReason.RELEASED, StopReason.TIMED_OUT)
+GIVEN_BACK = (Released(), TimedOut())
 HOLD = Case("hold")
 RESEND = Case("resend")
 KEYED = Case("resend", keyed=True)

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 _WHY = {
     "the store checks it again, so an owner that errs is refused and looks once more": (
-        "Attempt._take_over",
-        "Attempt.learn",
-        "Call._start",
+        "Journal._take_over",
+        "Journal.learn",
+        "Call._after_refusal",
+        "Call._record_start",
         "_settle",
         "_question",
         "_raise_refused",
@@ -54,6 +55,7 @@ _WHY = {
         "_must_hold",
         "end_attempt",
         "end_of",
+        "_released",
         "leave",
     ),
     "it asks where the answer is known anyway: a first request is never past its horizon": (

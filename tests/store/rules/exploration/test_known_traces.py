@@ -7,7 +7,7 @@ from store.rules.exploration.owners import Case
 from store.rules.exploration.scopes import BESIDE, HOLD, LOOK_UP, LOOKED_UP_BESIDE, RESEND, WAITED_OUT
 from store.rules.exploration.world import Game, Scope, World
 
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Held, Parked
 
 CLAIMED = ["p0 claims: attempt 1", "started of attempt 1 lands"]
 TAKEN_OVER = ["the lease of attempt 1 ends", "attempt 1 is taken over", "p1 claims: attempt 2"]
@@ -79,7 +79,7 @@ def test_a_miss_counts_though_a_paused_owner_has_sent_while_the_run_was_parked()
     ]
     game, world = follow(Scope(WAITED_OUT, 3, 1, left=(0, 0, 0, 0, 0)), story)
     waiting = game.owner_states[world.actors[2].owner]
-    assert waiting.stop_reason is StopReason.WAITING, "the miss was taken for a proof"
+    assert isinstance(waiting.stop, Parked), "the miss was taken for a proof"
 
 
 def test_the_value_of_one_late_outcome_is_lost_to_the_next() -> None:
@@ -132,7 +132,7 @@ def test_a_body_pays_in_another_way_while_a_person_is_being_asked() -> None:
         "Ask of attempt 2 lands",
     ]
     game, world = follow(Scope(BESIDE, 2, 1, left=(0, 0, 0, 1, 0), answers=1), story)
-    assert game.owner_states[world.actors[1].owner].stop_reason is StopReason.HELD
+    assert isinstance(game.owner_states[world.actors[1].owner].stop, Held)
 
 
 def test_a_body_pays_in_another_way_between_two_look_ups() -> None:
@@ -148,7 +148,7 @@ def test_a_body_pays_in_another_way_between_two_look_ups() -> None:
         "attempt 2 reads the effect anew",
     ]
     game, world = follow(Scope(LOOKED_UP_BESIDE, 2, 1, left=(0, 0, 0, 1, 0)), story)
-    assert game.owner_states[world.actors[1].owner].stop_reason is StopReason.WAITING
+    assert isinstance(game.owner_states[world.actors[1].owner].stop, Parked)
 
 
 def test_an_error_beside_an_approved_call_is_tried_for_ever() -> None:

@@ -17,9 +17,11 @@ from store.rules.exploration.owners import FakeEngine, FakeOwner, standing_still
 
 from effectlog._base.model import EffectState, RunState
 from effectlog._core.attempt.attempt import Attempt
+from effectlog._core.attempt.lease import Lease
 from effectlog._core.context import place
 from effectlog._core.decorators.registry import declared_effects
 from effectlog._core.effects.call import Call
+from effectlog._core.effects.dispatch import perform
 from effectlog._core.effects.recorded import Recorded
 from effectlog._core.effects.sync_or_async import Commit, Invoke
 from effectlog._core.engine.engine import Runtime
@@ -114,10 +116,8 @@ class UndoRuns:
             Runtime(engine, JsonCodec(), Seals(), 1 << 20, lease=30.0, heartbeat=10.0),  # type: ignore[arg-type]
             StoredRun(row, child.args, 0.0, parent_id=RUN, attempts=attempts, effects=effects),
             task,
-            owner=FakeOwner(),
-            others=lambda: 0,
-            lease_until=float("inf"),
-            make_call=lambda attempt, call: Call(attempt, call, in_time=True).run(),
+            lease=Lease(FakeOwner(), engine, float("inf")),
+            make_call=lambda attempt, call: perform(Call(attempt, call, in_time=True)),
         )
         program = task.function()
         token, answer = place.set(attempt), None

@@ -31,12 +31,14 @@ from store.rules.exploration.safety import check_edge, open_question
 from store.rules.exploration.undo_runs import UndoRuns, stored_cents
 
 from effectlog._base.model import EffectState, MarkKind, Policy, RunState
-from effectlog._core.attempt.attempt import StopReason
+from effectlog._core.attempt.stop import Cancelled, Held, Lost, Over, Parked, Released, TimedOut
 from effectlog.store import commands as c
 from effectlog.store.rules.approvals import id_of, question_of, verdict_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from effectlog._core.attempt.attempt import Stop
 
 # What became of a request.
 STARTED, READY, FLYING, ACCEPTED, VANISHED, NEVER_MADE = range(6)
@@ -117,7 +119,7 @@ class Scope(NamedTuple):
     errs: bool = False
     """A person may decide the opposite of what the destination has."""
     actions: tuple[str, ...] = ("cancel", "force cancel", "retry", "force retry", "purge")
-    disturbances: tuple[StopReason, ...] = (StopReason.RELEASED,)
+    disturbances: tuple[Stop, ...] = (Released(),)
 
 
 class Move(NamedTuple):
@@ -222,10 +224,10 @@ class Game:
 
     def left_early(self, world: World, was: Any, now: Any) -> str:
         """The promise that is broken by a call which does not rest, or no more; empty without one."""
-        closes = was.stop_reason is None and now.stop_reason in (StopReason.HELD, StopReason.WAITING)
+        closes = was.stop is None and isinstance(now.stop, Held | Parked)
         if closes and now.others and not now.left:
             return CLOSED
-        if was.rests is None or now.rests is not None or now.stop_reason not in (None, StopReason.OVER):
+        if was.rests is None or now.rests is not None or not isinstance(now.stop, Over | None):
             return ""
         facts = self.fact(world.rows)
         is_answered = was.rests not in (facts.open_question, facts.frozen)
@@ -587,7 +589,7 @@ class Game:
     def disturbed(self, world: World, number: int, actor: Actor, state: Any) -> Iterator[Move]:
         who = f"attempt {number}"
         facts = self.fact(world.rows)
-        if state.stop_reason is None:
+        if state.stop is None:
             if world.left[DISTURBANCES]:
                 for ending in self.scope.disturbances:
                     after = self.step(self.spend(world, DISTURBANCES), number, ("end", ending))
@@ -596,14 +598,14 @@ class Game:
             if owns and facts.cancelling:
                 yield Move(
                     f"{who} renews and is told to cancel",
-                    self.step(world, number, ("end", StopReason.CANCELLED)),
+                    self.step(world, number, ("end", Cancelled())),
                 )
             if not owns and state.trusts:
                 yield Move(
                     f"{who} renews and is told that it lost",
-                    self.step(world, number, ("end", StopReason.LOST)),
+                    self.step(world, number, ("end", Lost())),
                 )
-        if state.stop_reason is StopReason.RELEASED and owns_still(facts, number) and not facts.releasing:
+        if isinstance(state.stop, Released) and owns_still(facts, number) and not facts.releasing:
             command = self.command(c.MarkReleasing(c.Fence(RUN, number)))
             after, _, broken = self.apply(world, command)
             if after is not world or broken:
@@ -613,7 +615,7 @@ class Game:
         interruptible = self.scope.case.is_async and state.waits_for not in ("choice", "over")
         if not interruptible or self.ends(actor):
             return
-        if state.stop_reason in (StopReason.RELEASED, StopReason.CANCELLED, StopReason.TIMED_OUT):
+        if isinstance(state.stop, Released | Cancelled | TimedOut):
             world = self.unawaited(world, number)
             for index, request in enumerate(world.requests):
                 if request.attempt == number and request.waited_for:
@@ -627,7 +629,7 @@ class Game:
         if not (case.beside and case.is_async) or actor.owner == OVER or self.ends(actor):
             return None
         state = self.owner_states[actor.owner]
-        if state.stop_reason is not None or state.left or state.waits_for in ("choice", "over"):
+        if state.stop is not None or state.left or state.waits_for in ("choice", "over"):
             return None
         goes_on = state.waits_for == "invoke" or state.inquires
         after = self.step(world if goes_on else self.unawaited(world, number), number, ("left",))

@@ -11,7 +11,7 @@ from effectlog import EffectConflict, effect
 from effectlog._base.model import EffectState, Policy
 from effectlog._core.decorators.registry import declared_effect
 from effectlog._core.decorators.spec import EffectCall
-from effectlog._core.effects.journal import NextStep, next_step
+from effectlog._core.effects.replay import NextStep, next_step
 from effectlog.store.rows import EffectRow
 
 STARTED, COMPLETED, FAILED = EffectState.STARTED, EffectState.COMPLETED, EffectState.FAILED

@@ -1,0 +1,136 @@
+"""Where an attempt's body runs, and what the body has started beside itself.
+
+The executor sets ``interrupt``, and the body's own task or thread sets ``runner``. The body's threads set the
+flags without a lock, because no flag is ever cleared. ``context.py`` has the lock for ``bound_calls`` and
+``derived``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import weakref
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.internals.of_asyncio import beneath_wait_for, main_task
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from effectlog._core.attempt.stop import Stop
+
+
+def _interrupt_nothing(_: Stop) -> None:
+    """No body is executing."""
+
+
+class Body:
+    """The task function, as one attempt executes it."""
+
+    def __init__(self) -> None:
+        self.runner: asyncio.Future[Any] | int | None = None
+        """The asyncio task that runs the body, or the ident of the body's thread."""
+        self.loop_thread = 0
+        """The ident of the thread that runs an async body."""
+        self.interrupt: Callable[[Stop], None] = _interrupt_nothing
+        """Reports a stop to the executor, from any thread."""
+        self.interrupted = False
+        """Whether any stop has interrupted the body and its requests, even one that came second."""
+        self.refused = False
+        """Whether an effect tried to start while the attempt was stopping."""
+        self.unawaited: dict[int, tuple[str, Any]] = {}
+        """The name and coroutine of each async call that the body has made but not yet awaited."""
+        self.cut_off: set[str] = set()
+        """The names of effects that the body called but that could not start before the body ended."""
+        self.side_by_side = False
+        """Whether an effect or a wait was called outside the body's own asyncio task or thread."""
+        self.bound_calls = 0
+        """The number of active calls to functions wrapped by ``current_attempt().bind``."""
+        self.derived: set[str] | None = None
+        """The keys that ``derived_key`` has given the body."""
+        self._callers: weakref.WeakSet[asyncio.Task[Any]] | None = None
+        """The asyncio tasks, other than the body's, that have called an effect or a wait."""
+
+    async def run(self, body: Callable[[], Awaitable[Any]]) -> Any:
+        """Run an async body, and record the current asyncio task as the body's task.
+
+        The task records itself because an eager task starts running before ``create_task`` returns.
+        """
+        self.runner, self.loop_thread = asyncio.current_task(), threading.get_ident()
+        return await contained(body, "task")
+
+    def note_caller(self) -> asyncio.Task[Any] | None:
+        """Return the running asyncio task, if any, and register it so that parking never abandons it."""
+        try:
+            task = asyncio.current_task()
+        except RuntimeError:  # This thread runs no event loop.
+            task = None
+        if task is None:
+            self.side_by_side |= self.runner != threading.get_ident()
+        elif task is not self.runner:
+            self.side_by_side = True
+            if self._callers is None:
+                self._callers = weakref.WeakSet()
+            self._callers.add(task)
+        return task
+
+    def has_called(self, task: asyncio.Task[Any]) -> bool:
+        """Whether the asyncio task has called an effect or a wait in this attempt."""
+        return self._callers is not None and task in self._callers
+
+    @property
+    def is_caller(self) -> bool:
+        """Whether the calling code runs in the body's own asyncio task or thread."""
+        if isinstance(self.runner, int):
+            return threading.get_ident() == self.runner and running_loop() is None
+        loop = running_loop()
+        return (
+            loop is not None and asyncio.current_task(loop) is self.runner and not beneath_wait_for(Body.run)
+        )
+
+    @property
+    def runner_here(self) -> asyncio.Future[Any] | int | None:
+        """The body's task or thread. If a sync body runs its own event loop, that loop's main task."""
+        if isinstance(self.runner, int) and not self.bound_calls:
+            return main_task() or self.runner
+        return self.runner
+
+    @property
+    def is_main_caller(self) -> bool:
+        """Whether the calling code is the body itself, or the main task of a loop that the body runs."""
+        loop = running_loop()
+        return self.is_caller or (loop is not None and asyncio.current_task(loop) is self.runner_here)
+
+    def free(self, *, has_calls: bool) -> None:
+        """Drop the references to the executor and, unless a call still needs it, to the body's task."""
+        self.interrupt = _interrupt_nothing
+        if not has_calls:
+            self.runner = self.derived = self._callers = None
+
+
+async def contained(function: Callable[[], Awaitable[Any]], what: str) -> Any:
+    """Await user code, turning ``sys.exit()`` into RuntimeError so it can't stop the shared event loop.
+
+    It takes a function, because a task that is cancelled before its first step would never await a coroutine.
+    """
+    try:
+        return await function()
+    except SystemExit as error:
+        raise RuntimeError(f"the {what} called sys.exit({error.code!r})") from error
+
+
+def retrieve_exception(task: asyncio.Task[Any]) -> None:
+    """Retrieve a task's exception, so that asyncio doesn't log it as never retrieved."""
+    if not task.cancelled():
+        task.exception()
+
+
+def running_task() -> asyncio.Task[Any] | None:
+    return None if (loop := running_loop()) is None else asyncio.current_task(loop)
+
+
+def running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None

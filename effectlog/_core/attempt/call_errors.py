@@ -1,0 +1,35 @@
+"""What the errors of an attempt's calls mean for its end, if the body passes them on or catches them.
+
+The call that fails writes here, on its caller's thread. The worker reads it after the body has ended.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+if TYPE_CHECKING:
+    from effectlog.errors import StoreError
+
+
+class CallErrors(Struct):
+    """Notes about the errors that calls have raised in one attempt."""
+
+    not_before: float = 0.0
+    """The earliest retry time (monotonic) that a destination requested. It still applies after a release."""
+    slowed: bool = False
+    """Whether a destination requested a slow-down. Failing on that response uses up no attempt."""
+    failed_probes: tuple[BaseException, ...] = ()
+    """The errors of probes that were not applied. Failing on one uses up no attempt either."""
+    unfit_signal: Exception | None = None
+    """The error for a signal of the wrong type, kept until the body's next write."""
+    shut_out: StoreError | None = None
+    """The error of an effect that an open transaction in this process blocked, perhaps the body's own.
+
+    That transaction would block the attempt's end too, whichever stop came first.
+    """
+    refusals: Any = None
+    """The ``Refusals`` of ``effects/fail_over.py``, once an effect has raised an error."""
+    unkeyed: dict[str, Any] = {}
+    """The ``CallState`` of each effect whose function raised without using a key, by effect key."""

@@ -1,0 +1,81 @@
+"""An attempt's copy of its run's marks: timers, signals, facts, questions and the ends of awaited runs.
+
+Waits write here on their callers' threads, and a read of the run adds rows on the engine's thread. There is
+no lock: a mark never changes, so the first copy stays.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import MarkKind
+from effectlog.store import commands as c
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from effectlog._core.attempt.resting import Awaited
+    from effectlog.store.rows import MarkRow, RunEnd
+
+
+class Marks:
+    """The marks that one attempt knows, and those that its body has reached."""
+
+    def __init__(self, marks: Iterable[MarkRow]) -> None:
+        self.rows: dict[tuple[MarkKind, str], MarkRow] = {}
+        self.asked = False
+        """Whether a person has been asked about any effect of the run."""
+        self.recorded = False
+        """Whether this attempt recorded a timer, a passed deadline or an awaited run's result."""
+        self.failures: list[c.Mark] = []
+        """Failures of awaited runs that are not recorded yet, because the body has not acted on them."""
+        self._reached: set[tuple[MarkKind, str]] = set()
+        for mark in marks:
+            self.learn(mark)
+
+    def learn(self, mark: MarkRow) -> None:
+        self.rows.setdefault((mark.kind, mark.key), mark)
+        self.asked |= mark.kind is MarkKind.QUESTION
+
+    def end_of(self, run_id: str) -> RunEnd | None:
+        """Return how an awaited run ended, or None if that is not known yet."""
+        self._reached.add((MarkKind.RESULT, run_id))
+        mark = self.rows.get((MarkKind.RESULT, run_id))
+        return None if mark is None else mark.run_end
+
+    def is_unrecorded(self, run_id: str) -> bool:
+        """Whether this attempt has seen the run fail, and has written nothing since."""
+        return any(failure.key == run_id for failure in self.failures)
+
+    def forget_failure(self, run_id: str) -> None:
+        """Drop an unrecorded failure, so that the next wait reads the run again."""
+        self.failures = [failure for failure in self.failures if failure.key != run_id]
+        del self.rows[MarkKind.RESULT, run_id]
+
+    def for_runs(self, calls: Sequence[Awaited], within: float = math.inf) -> c.Wait:
+        """Return the wait that parks the run until one of these calls may be able to continue."""
+        # Also await the ended runs whose outcome isn't recorded yet, so that a purge can't delete them.
+        ended = {run_id for call in calls for run_id in call.ended} | {mark.key for mark in self.failures}
+        runs = (
+            *dict.fromkeys(run_id for call in calls for run_id in call.unfinished if run_id not in ended),
+        )
+        look_in = min(within, *(call.look_in for call in calls))
+        return c.Wait(
+            MarkKind.RESULT,
+            (*runs, *ended)[0],
+            runs=(*runs, *sorted(ended)),
+            delay=look_in if look_in < math.inf else 0.0,
+            enough=len(ended) + 1 if len(calls) > 1 and len(runs) > 1 else None,
+        )
+
+    def has_reached(self, kind: MarkKind, key: str) -> bool:
+        return (kind, key) in self._reached
+
+    def note_reached(self, kind: MarkKind, key: str) -> None:
+        """Note that the attempt has reached a mark. A signal may be read repeatedly, with the same value."""
+        self._reached.add((kind, key))
+
+    def not_reached(self, *kinds: MarkKind) -> list[MarkRow]:
+        """Return the marks of these kinds that this attempt has not reached yet."""
+        return [mark for key, mark in self.rows.items() if mark.kind in kinds and key not in self._reached]

@@ -1,0 +1,153 @@
+"""Connects an effect call with its caller: reserves the key, and decides what a cancelled caller gets.
+
+This is the bookkeeping around the protocol in ``call.py``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from effectlog._base.user_warnings import warn
+from effectlog._core.attempt.body import running_loop
+from effectlog._core.attempt.calls import InFlight, Unanswered
+from effectlog._core.attempt.concurrent_work import take_cancellation
+from effectlog._core.decorators.spec import EffectCall, WaitCall
+from effectlog._core.effects import waits
+from effectlog._core.effects.call import Call
+from effectlog._core.effects.call_state import NeedsDecision
+from effectlog._core.effects.doubt import leave, rest_in_doubt
+from effectlog._core.effects.fail_over import note_error
+from effectlog._core.effects.fallbacks import caller, check_fallback
+from effectlog._core.effects.sync_or_async import Join, run_async, run_blocking
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+
+_WARN_AFTER = 0.1
+"""Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
+_warned: set[str] = set()
+
+
+def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
+    """Run an effect call or a wait. Return the result if it is sync, or a coroutine if it is async."""
+    if not isinstance(call, EffectCall):
+        return waits.make(attempt, call)
+    state = Call(attempt, call, in_time=attempt.stop is None)
+    state.caller = caller()
+    if attempt.calls.unanswered:
+        check_fallback(attempt, call, state.caller)
+    if not call.spec.is_async:
+        began, credit = time.monotonic(), attempt.lease.pause_credit
+        try:
+            return run_blocking(attempt, perform(state))
+        finally:
+            _warn_if_blocking(attempt, call.spec.name, began, credit)
+    coroutine = run_async(attempt, partial(perform, state))
+    attempt.body.unawaited[id(call)] = (call.spec.name, coroutine)  # Removed when the coroutine is awaited.
+    return coroutine
+
+
+async def perform(state: Call) -> Any:
+    """Return the call's result. While it runs, other calls with its key wait."""
+    attempt, key = state.attempt, state.call.key
+    attempt.body.unawaited.pop(id(state.call), None)
+    task = attempt.body.note_caller()
+    if take_cancellation():
+        raise asyncio.CancelledError
+    if attempt.errors.refusals is not None and attempt.stop is None:
+        state.next_step(state.effect)  # Another call must not get this record's error.
+        await attempt.errors.refusals.before_call(state)
+    if (effect := attempt.replayable(key)) is not None:
+        # Nothing is awaited or written, so the key needs no reservation.
+        attempt.check_open(state.name_in_time)
+        attempt.resting.close(key)
+        state.next_step(effect)  # Raises if the record belongs to a different call.
+        return await state.replay(effect)
+    while other := attempt.calls.enter(key, task if state.spec.is_async else None):
+        await _join(attempt, key, other)
+    unanswered = _watch(state)
+    try:
+        return await _run_until_decided(state)
+    except Exception as error:
+        if unanswered is not None and state.binds and key not in attempt.calls.given_up:
+            unanswered.error = error
+        _noted = note_error(state, error)
+        raise
+    finally:
+        _free_key(attempt, key, unanswered)
+
+
+async def _run_until_decided(state: Call) -> Any:
+    """Run the protocol, and run it again after each decision that it needs from a person."""
+    attempt, key, reason = state.attempt, state.call.key, ""
+    while True:
+        try:
+            if reason:
+                await rest_in_doubt(state, reason)
+            return await state.run()
+        except NeedsDecision as needed:
+            reason = str(needed)
+        except asyncio.CancelledError:
+            attempt.calls.given_up.add(key)
+            if _may_be_cancelled(attempt, key):
+                raise
+            leave(state)
+
+
+async def _join(attempt: Attempt, key: str, other: InFlight) -> None:
+    """Wait for the call that has reserved the key."""
+    try:
+        await Join(other, key)
+    except asyncio.CancelledError:
+        if _may_be_cancelled(attempt, key):
+            raise
+        attempt.leave_resting(f"a caller of effect {key!r} was cancelled")
+        raise attempt.signal() from None
+
+
+def _may_be_cancelled(attempt: Attempt, key: str) -> bool:
+    """Whether a cancellation may reach the caller, who could run a fallback and, for example, pay twice."""
+    return attempt.body.interrupted or not attempt.resting.binds(key)
+
+
+def _watch(state: Call) -> Unanswered | None:
+    """Note the call, if its caller could run a fallback that ``check_fallback`` must notice."""
+    attempt, key = state.attempt, state.call.key
+    attempt.calls.given_up.discard(key)
+    if not (state.binds or attempt.body.side_by_side):
+        return None
+    attempt.calls.unanswered[key] = unanswered = Unanswered(state.spec.name, state.caller, state.binds)
+    return unanswered
+
+
+def _free_key(attempt: Attempt, key: str, unanswered: Unanswered | None) -> None:
+    if unanswered is not None and unanswered.error is None and key not in attempt.calls.given_up:
+        attempt.calls.unanswered.pop(key, None)
+    if attempt.stop is None:
+        attempt.resting.close(key)
+    else:
+        attempt.resting.leave(key)  # Its doubt or question stays, for the attempt's end.
+    attempt.calls.leave(key)
+
+
+def _warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float) -> None:
+    """Warn once if a sync effect blocked other runs' event loop. Retry delays and look-ups count too."""
+    took = time.monotonic() - began
+    # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
+    if not _WARN_AFTER <= took < attempt.runtime.lease / 3 or effect in _warned or running_loop() is None:
+        return
+    others = len(attempt.host) - 1
+    took -= attempt.lease.pause_credit_blocking() - credit  # Don't blame user code for a suspended process.
+    if not others or took < _WARN_AFTER:
+        return
+    _warned.add(effect)
+    warn(
+        f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
+        f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "
+        "wait: make the effect 'async def' with an async client, or call it by 'await "
+        "asyncio.to_thread(...)', or make the task a plain 'def', which gets a thread of its own",
+        **attempt.extra,
+    )
