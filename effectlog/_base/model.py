@@ -334,6 +334,9 @@ SHUT_OUT = "effectlog.ShutOut"
 TRANSACTION_LOST = "effectlog.TransactionLost"
 """The error type recorded when an effect's transaction loses its connection."""
 
+MAIL = "effectlog.mail"
+"""The stored name of the effect that sends a mail."""
+
 
 @dataclass(frozen=True, slots=True)
 class Waiting:

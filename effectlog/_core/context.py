@@ -14,7 +14,6 @@ import os
 import threading
 import uuid
 import weakref
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 
@@ -28,8 +27,7 @@ from effectlog.clock import utc
 from effectlog.errors import ConfigurationError, EffectConflict, EffectHeld, NotInAttempt
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
-    from concurrent.futures import Executor, Future
+    from collections.abc import Callable, Sequence
     from contextlib import AbstractContextManager
     from datetime import datetime
 
@@ -353,30 +351,6 @@ def entered(
         for manager in tuple(managers):
             stack.enter_context(manager())
         return stack.pop_all()
-
-
-@contextlib.contextmanager
-def hooked_thread() -> Iterator[Executor]:
-    """Provide one thread within the ``around_thread`` hooks, which starts at its first call.
-
-    The end of the block doesn't wait. The thread finishes its calls, leaves the hooks and ends.
-    """
-    stack = contextlib.ExitStack()
-    thread = _OneThread(1, initializer=lambda: stack.enter_context(entered(hooks.around_thread)))
-    try:
-        yield thread
-    finally:
-        if thread.used:
-            thread.submit(stack.close)
-        thread.shutdown(wait=False)
-
-
-class _OneThread(ThreadPoolExecutor):
-    used = False
-
-    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
-        self.used = True
-        return super().submit(fn, *args, **kwargs)
 
 
 open_logs: weakref.WeakSet[Any] = weakref.WeakSet()

@@ -3,8 +3,10 @@
 import asyncio
 import threading
 import warnings
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Callable, Iterator
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from typing import ParamSpec, TypeVar
 
 import wrapt
 from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
@@ -14,7 +16,7 @@ from django.db import connections
 from django.db.backends.signals import connection_created
 from django.utils.module_loading import autodiscover_modules
 
-from effectlog._core.context import CallersTransaction, hooked_thread, hooks
+from effectlog._core.context import CallersTransaction, entered, hooks
 from effectlog._core.engine.engine import Runtime
 from effectlog._core.runs.callers_thread import blocked
 from effectlog.django import locale
@@ -28,6 +30,9 @@ from effectlog.django.project import get_log, open_before_locking, setting, test
 from effectlog.django.store_per_test import follow_test_runner
 from effectlog.django.testing import lending
 from effectlog.errors import ConfigurationError
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 class EffectlogConfig(AppConfig):
@@ -88,7 +93,31 @@ def _own_orm_thread() -> Iterator[None]:
     if any(task and task.get_loop() is loop for task in list(blocked)):
         locale.unshare_locals()
         AsyncToSync.executors.current = None  # asgiref would choose the thread that waits in ``log.sync``.
-    with hooked_thread() as thread:
+    with _hooked_thread() as thread:
         SyncToAsync.context_to_thread_executor[context := ThreadSensitiveContext()] = thread
         SyncToAsync.thread_sensitive_context.set(context)  # Even if the attempt inherits a request's.
         yield
+
+
+@contextmanager
+def _hooked_thread() -> Iterator[Executor]:
+    """Provide one thread within the ``around_thread`` hooks, which starts at its first call.
+
+    The end of the block doesn't wait. The thread finishes its calls, leaves the hooks and ends.
+    """
+    stack = ExitStack()
+    thread = _OneThread(1, initializer=lambda: stack.enter_context(entered(hooks.around_thread)))
+    try:
+        yield thread
+    finally:
+        if thread.used:
+            thread.submit(stack.close)
+        thread.shutdown(wait=False)
+
+
+class _OneThread(ThreadPoolExecutor):
+    used = False
+
+    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> Future[R]:
+        self.used = True
+        return super().submit(fn, *args, **kwargs)

@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from effectlog._base.contract import Verdict
 from effectlog._base.internals.callers import is_called_from
 from effectlog._base.internals.of_clients import is_a
+from effectlog._base.model import MAIL
 from effectlog._base.user_warnings import warn
 from effectlog._core import context
 from effectlog._core.child_processes import started_by
@@ -28,12 +29,12 @@ from effectlog._core.context import in_task_body
 from effectlog._core.decorators.effect import effect
 from effectlog._core.decorators.watcher import current_watcher
 from effectlog._core.effects.fail_over import is_replayed_next
-from effectlog._core.effects.mail_keys import BODY, MAIL, is_unsent, with_mail_key
 from effectlog._core.keys import operation_id
 from effectlog.clients.failures import NOT_SENT_SMTP, REFUSED_SMTP
 from effectlog.clients.smtp import _sender_domain, stamp
 from effectlog.destinations import SMTP
 from effectlog.django import _anymail
+from effectlog.django._mail_keys import BODY, is_unsent, with_mail_key
 from effectlog.django.project import setting, under_test
 
 _CONTENT = ("body", "alternatives", "attachments", "template_id", "merge_data", "merge_global_data")

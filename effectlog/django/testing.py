@@ -10,7 +10,7 @@ from django.db import connection, connections
 
 from effectlog import EffectLog
 from effectlog._core.context import hooks
-from effectlog._core.worker.idle import wait_until_idle
+from effectlog.django._idle import wait_until_idle
 from effectlog.django.project import get_log, setting, test_logs
 from effectlog.log import PreparedCall
 

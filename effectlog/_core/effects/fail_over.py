@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 
 from effectlog._base.error_info import text_of, with_causes
 from effectlog._base.internals.handlers import in_except_block
-from effectlog._base.model import EffectState, MarkKind, RunState
+from effectlog._base.model import MAIL, EffectState, MarkKind, RunState
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.receipt import Receipt
 from effectlog._core.attempt.writes import post_mark
@@ -28,7 +28,6 @@ from effectlog._core.effects.error_fields import CAUSE, as_raised, stored_fields
 from effectlog._core.effects.fail_over_rule import Decision, Failure, Step, decide
 from effectlog._core.effects.fallbacks import handled_error
 from effectlog._core.effects.loaded_rows import loaded
-from effectlog._core.effects.mail_keys import MAIL
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog.errors import EffectLogError
 from effectlog.store import commands as c

@@ -13,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import waiting_line
-from effectlog._base.model import RunRecord, RunState
+from effectlog._base.model import MAIL, RunRecord, RunState
 from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
 from effectlog._base.user_warnings import warn, warn_caller
 from effectlog._base.validation import timeout_seconds
@@ -26,7 +26,6 @@ from effectlog._core.decorators.waits import attempt_to_wait_in
 from effectlog._core.effects.codec_outage import guarded
 from effectlog._core.effects.error_fields import loaded_class, read_fields
 from effectlog._core.effects.loaded_rows import Loaded
-from effectlog._core.effects.mail_keys import MAIL
 from effectlog._core.effects.replay import release_if_unknown
 from effectlog._core.features.children.tree import aftermath_of, cancel_tree
 from effectlog._core.features.undo.request import (

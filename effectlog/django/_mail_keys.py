@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
-from effectlog._base.model import EffectState, MarkKind
+from effectlog._base.model import MAIL, EffectState, MarkKind
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import post_mark
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from effectlog._core.attempt.attempt import Attempt
     from effectlog.store.rows import EffectRow
 
-MAIL = "effectlog.mail"
-"""The stored name of the effect that sends a mail."""
 BODY = "mail_body"
 """The field of the stored contract, and the prefix of the mark."""
 
