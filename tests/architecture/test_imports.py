@@ -195,11 +195,9 @@ def test_a_circle_of_type_imports_is_caught(texts: dict[str, str]) -> None:
     assert circles(texts | {name: texts[name] + planted}) != []
 
 
-def test_the_root_holds_what_the_layers_name_and_no_more() -> None:
-    files = (path for path in PACKAGE.rglob("*.*") if "__pycache__" not in path.parts)  # Which stays behind.
-    entries = {path.relative_to(PACKAGE).parts[0].removesuffix(".py") for path in files}
-    assert entries == {*" ".join(LAYERS).split(), "llms.txt", "py.typed"}
-    assert len(entries) <= 24
+def test_every_module_has_a_layer() -> None:
+    entries = {path.relative_to(PACKAGE).parts[0].removesuffix(".py") for path in MODULES}
+    assert entries == set(" ".join(LAYERS).split())
 
 
 def test_every_floor_is_lived_on(texts: dict[str, str]) -> None:

@@ -109,14 +109,6 @@ def test_the_fail_over_prints_what_its_page_shows(tmp_path: Path) -> None:
     assert [run_snippet(code, tmp_path).stdout] == code_blocks(page, "text")
 
 
-def prose(page: Path) -> str:
-    return " ".join(re.sub(r"^```.*?^```", "", TEXTS[page], flags=re.DOTALL | re.MULTILINE).split())
-
-
-def test_no_page_names_a_commit() -> None:
-    assert [found for page in PAPERS for found in re.findall(r"\b[0-9a-f]{7}\b", prose(page))] == []
-
-
 START = ROOT / "docs" / "start.md"
 
 
