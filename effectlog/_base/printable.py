@@ -9,21 +9,15 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections import Counter
-from datetime import UTC, datetime
-from types import MappingProxyType
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Sequence
 
-    from effectlog._base.model import EffectRecord, ErrorInfo, Waiting
 
-_OURS = re.compile(r"^effectlog\.(?:errors\.)?(\w+)$")
 _LONGEST = 80
 """The maximum number of characters of a key that a message quotes."""
-_AWAITED = {"rate": "a slot: rate limit", "doubt": "the next check of the in-doubt effect"}
-"""Display labels for the kinds of wait whose stored name is not self-explanatory."""
 _UNSEEN = frozenset(
     map(
         chr,
@@ -114,82 +108,8 @@ def effect_command(verb: str, run_id: str, key: str, options: str, value: str = 
     return f"effectlog {verb} {named} {options}"
 
 
-def shortened(text: str, limit: int) -> str:
-    return text if len(text) <= limit else text[: max(1, limit - 1)] + "…"
-
-
-def error_text(error: ErrorInfo | None) -> str:
-    """Format an error for a table cell, omitting the ``effectlog.`` prefix of its type."""
-    if error is None:
-        return ""
-    name = _OURS.sub(r"\1", error.type)
-    return f"{name}: {error.message}"
-
-
-def effect_state(effect: EffectRecord) -> str:
-    """Return an effect's state as the command line and the web page word it."""
-    return "in doubt" if effect.in_doubt else str(effect.state) + (" permanently" if effect.final else "")
-
-
-def why_replayed(effect: EffectRecord) -> str:
-    """Explain why no attempt sends an effect that has ``followed_by``."""
-    return (
-        f"Its error is replayed, because the task went on to {effect.followed_by}, and a later step may "
-        "have replaced it. A retry doesn't send it; only a new run would."
-    )
-
-
-def ago(moment: datetime, now: datetime | None = None) -> str:
-    """Format a time relative to now, such as ``3 min ago`` or ``in 5 s``."""
-    seconds = ((now or datetime.now(UTC)) - moment).total_seconds()
-    return f"in {span(-seconds)}" if seconds < 0 else f"{span(seconds)} ago"
-
-
-def span(seconds: float) -> str:
-    """Format a duration in the largest suitable unit."""
-    if 0 < seconds < 1:
-        return f"{seconds * 1000:.0f} ms"
-    for unit, size in (("d", 86400), ("h", 3600), ("min", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds / size:.0f} {unit}"
-    return f"{seconds:.0f} s"
-
-
-def pace(per_second: float | None) -> str:
-    """Format a rate, such as ``90 a second`` or ``one in 2 min``."""
-    if per_second is None:
-        return "none"
-    return f"{per_second:g} a second" if per_second >= 1 else f"one in {span(1 / per_second)}"
-
-
 def moment(at: datetime | None) -> str:
     return "-" if at is None else f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
-
-
-def awaited(
-    waiting: Waiting,
-    held: Mapping[str, Sequence[str]] = MappingProxyType({}),
-    short: Callable[[str], str] = str,
-) -> str:
-    """Describe a run's wait, such as ``signal delivery:A-42 until 2026-12-03 10:00:00 UTC``.
-
-    ``held`` maps held runs to their effects in doubt. These effects are shown because a run that awaits a
-    held run also depends on a person's decision. ``short`` abbreviates run ids.
-    """
-    if waiting.run_ids:
-        doubts = [
-            f"{', '.join(map(one_line, held[run_id]))} of run {short(run_id)} is in doubt"
-            if held[run_id]
-            else f"run {short(run_id)} waits for a person"
-            for run_id in waiting.run_ids
-            if run_id in held
-        ]
-        first, *others = waiting.run_ids
-        runs = counted(len(waiting.run_ids), "run") if others else f"run {short(first)}"
-        return "; ".join([runs, *doubts])
-    until = "" if waiting.until is None else f" until {moment(waiting.until)}"
-    what = _AWAITED.get(waiting.kind, str(waiting.kind))
-    return f"{what} {one_line(waiting.key)}{until}"
 
 
 def counted(count: int, noun: str) -> str:
@@ -201,13 +121,6 @@ def listed(names: Sequence[str], most: int) -> str:
     """Join the first ``most`` names and count the rest, such as ``a, b and 3 more``."""
     more = f" and {len(names) - most:,} more" if len(names) > most else ""
     return ", ".join(names[:most]) + more
-
-
-def totals(noun: str, states: Iterable[str]) -> str:
-    """Format the total and the count per state, such as ``60 effects: 59 completed, 1 in doubt``."""
-    found = Counter(states)
-    each = ", ".join(f"{count:,} {state}" for state, count in found.most_common())
-    return f"{counted(found.total(), noun)}: {each}"
 
 
 ONLY_REPLAYED = (
@@ -229,10 +142,9 @@ def sent_by_retry(in_doubt: int, store: str = "") -> str:
     return f"{kept}, but {doubts} in doubt and may be resent: see 'effectlog doubts{store}' first"
 
 
-def size(count: int) -> str:
-    amount = float(count)
-    for unit in ("B", "KiB", "MiB"):
-        if amount < 1024:  # noqa: PLR2004 - bytes per KiB
-            return f"{amount:.0f} {unit}"
-        amount /= 1024
-    return f"{amount:.1f} GiB"
+def in_words(duration: timedelta) -> str:
+    """Format a duration with its units spelled out, such as ``1 hour 30 minutes``."""
+    minutes, seconds = divmod(duration.seconds, 60)
+    parts = {"day": duration.days, "hour": minutes // 60, "minute": minutes % 60, "second": seconds}
+    parts["millisecond"] = duration.microseconds // 1000
+    return " ".join(counted(count, unit) for unit, count in parts.items() if count) or "0 seconds"

@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog._base.printable import one_line, shell_word
-from effectlog._core.features.approvals.answers import question_lines
-from effectlog._core.runs.records import dumps
+from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
+from effectlog._tools.operator.formats import ago
 from effectlog.cli.command import Invocation, command
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import after_option, id_value, limit_option
 from effectlog.cli.output import echo
 from effectlog.cli.run_name import RunName, run_options
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-    from effectlog._base.model import RunState
+    from effectlog._base.model import QuestionRecord, RunState
     from effectlog.log import EffectLog
 
 
@@ -85,3 +85,23 @@ def reject(cli: Invocation, **given: Any) -> None:
 
 
 # --- Questions as text --------------------------------------------------------------------------------------
+
+
+def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
+    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
+    yield f"TO APPROVE  {one_line(question.effect_key)}"
+    if with_run:
+        yield f"  run            {question.run_id}"
+    for line in printable(question.text).splitlines():
+        yield f"  {line}"
+    if question.not_shown:
+        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
+    yield f"  effect         {one_line(question.effect)}"
+    if question.destination is not None:
+        yield f"  contract       {one_line(question.destination)}"
+    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
+    if question.expires_at is not None:
+        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
+    for verb, reason in (("approve", ""), ("reject", " --reason WHY")):
+        options = f"--question {question.id}{reason} --by YOU{store}"
+        yield f"    {effect_command(verb, question.run_id, question.effect_key, options)}"

@@ -22,7 +22,8 @@ from effectlog._base.user_warnings import warn
 from effectlog._core.decorators.registry import registered
 from effectlog._core.decorators.task import spec_of
 from effectlog._core.engine.store_outage import is_unavailable
-from effectlog._core.runs.records import codec_warning, dumps
+from effectlog._core.runs.records import codec_warning
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import codec_option, json_option, store_option
 from effectlog.cli.output import echo, is_terminal, redraw
 from effectlog.cli.run_name import KeyedCommand

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog._core.runs.records import dumps
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import json_option
 from effectlog.cli.output import Failure, echo
 

@@ -11,33 +11,17 @@ import click
 from msgspec import Struct
 
 from effectlog._base.model import Applied, NotApplied, Policy, RunState
-from effectlog._base.printable import (
-    ago,
-    counted,
-    effect_command,
-    moment,
-    one_line,
-    printable,
-    shell_word,
-    span,
-)
+from effectlog._base.printable import counted, effect_command, moment, one_line, printable, shell_word
 from effectlog._base.validation import MOST
 from effectlog._core.decorators.registry import declared_effect
-from effectlog._core.runs.doubts import (
-    DoubtFilter,
-    Kind,
-    compared,
-    count_doubts,
-    doubt_filter,
-    expected,
-    like_earlier,
-    looked_up,
-)
-from effectlog._core.runs.doubts import ask as look_up_again
-from effectlog._core.runs.records import dumps
+from effectlog._core.runs.doubts import DoubtFilter, Kind, compared, doubt_filter
 from effectlog._core.runs.resolve import decision, effect_of
 from effectlog._core.runs.run import served_tasks
+from effectlog._tools.operator.doubts import ask as look_up_again
+from effectlog._tools.operator.doubts import count_doubts, expected, like_earlier, looked_up
+from effectlog._tools.operator.formats import ago, span
 from effectlog.cli.command import Invocation, View, command, load
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import (
     after_option,
     json_value,
@@ -54,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from effectlog._base.model import DoubtChoice, DoubtRecord
-    from effectlog._core.runs.doubts import Asked
+    from effectlog._tools.operator.doubts import Asked
     from effectlog.log import EffectLog
 
 

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 import click
 
 from effectlog._base.model import RunState
-from effectlog._base.printable import awaited, one_line, shown
+from effectlog._base.printable import one_line, shown
 from effectlog._core.decorators.functions import plain
 from effectlog._core.decorators.task import bound, options_of, spec_of, with_key
-from effectlog._core.runs.find import check_key, check_signal_key
-from effectlog._core.runs.records import dumps, run_summary
+from effectlog._core.runs.records import run_summary
+from effectlog._tools.operator.formats import awaited
+from effectlog._tools.operator.run_search import check_key, check_signal_key
 from effectlog.cli.command import Invocation, command, find_task, warn_of_codec
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import json_value
 from effectlog.cli.output import echo
 from effectlog.cli.run_name import RunName, run_options

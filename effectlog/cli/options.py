@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog._base.inputs import (
+from effectlog._base.printable import moment as in_utc
+from effectlog._base.printable import shown
+from effectlog._tools.operator.parsing import (
     age_in,
     marked_encoding,
     minutes_or_months,
@@ -19,8 +21,6 @@ from effectlog._base.inputs import (
     read_json,
     read_moment,
 )
-from effectlog._base.printable import moment as in_utc
-from effectlog._base.printable import shown
 from effectlog.cli.output import echo
 from effectlog.errors import ConfigurationError
 from effectlog.store.from_url import check_store_name

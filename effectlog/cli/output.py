@@ -10,7 +10,8 @@ from typing import IO, TYPE_CHECKING, Any
 
 import click
 
-from effectlog._base.printable import one_line, printable, shortened
+from effectlog._base.printable import one_line, printable
+from effectlog._tools.operator.formats import shortened
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING
 import click
 from click.types import StringParamType
 
-from effectlog._base.inputs import read_time_with_offset, visible
+from effectlog._base.inputs import visible
 from effectlog._base.printable import counted, moment, one_line, shown
 from effectlog._core.runs.doubts import doubt_filter
-from effectlog._core.runs.records import dumps
+from effectlog._tools.operator.parsing import read_time_with_offset
 from effectlog._tools.reconcile.amounts_and_dates import DATE_ORDERS, DECIMAL_MARKS
 from effectlog._tools.reconcile.columns import VALUE_TYPES
 from effectlog._tools.reconcile.export import cell_text
@@ -23,6 +23,7 @@ from effectlog._tools.reconcile.plan import Answer, Match, Wanted, Window
 from effectlog._tools.reconcile.reconcile import make_plan, read_journal, record
 from effectlog.cli.command import Invocation, command, warn_of_codec
 from effectlog.cli.doubts import nothing_found
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import id_value, usage_of
 from effectlog.cli.output import echo
 from effectlog.clock import utc

@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from effectlog._base.printable import one_line, shown
-from effectlog._core.runs.find import check_key, run_filter, run_id_of, unknown_task
+from effectlog._core.runs.find import run_filter, unknown_task
+from effectlog._tools.operator.run_search import check_key, run_id_of
 from effectlog.cli.output import Failure, echo
 
 if TYPE_CHECKING:

@@ -13,28 +13,19 @@ from click.core import ParameterSource
 from msgspec.structs import replace
 
 from effectlog._base.model import RunState
-from effectlog._base.printable import ago, counted, one_line, shell_word, span
+from effectlog._base.printable import counted, one_line, shell_word
 from effectlog._core.features.children.tree import aftermath_among, aftermath_of, cancel_tree
 from effectlog._core.features.schedules.ticker import list_schedules
-from effectlog._core.features.undo.request import (
-    begin_undo,
-    check_by,
-    check_undoable,
-    handled_before,
-    until_cancelled,
-)
-from effectlog._core.runs.find import (
-    check_correlation,
-    check_key,
-    listed_runs,
-    run_filter,
-    run_id_of,
-    unknown_task,
-)
-from effectlog._core.runs.records import dumps, dumps_each, run_summary
+from effectlog._core.features.undo.request import begin_undo, check_by, handled_before, until_cancelled
+from effectlog._core.runs.find import check_correlation, listed_runs, run_filter, unknown_task
+from effectlog._core.runs.records import run_summary
 from effectlog._core.runs.run import queue_wait, served_tasks
-from effectlog._tools.doctor.run_notes import Notes, notes_about
+from effectlog._tools.operator.formats import ago, span
+from effectlog._tools.operator.run_notes import Notes, notes_about
+from effectlog._tools.operator.run_search import check_key, run_id_of
+from effectlog._tools.operator.undo_progress import check_undoable
 from effectlog.cli.command import Invocation, View, command
+from effectlog.cli.json_output import dumps, dumps_each
 from effectlog.cli.options import limit_option, print_parsed_times, time_option, watch_option
 from effectlog.cli.output import Column, Failure, confirm, discard_output, echo, short_id, table
 from effectlog.cli.run_name import RunName

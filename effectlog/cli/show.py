@@ -11,41 +11,39 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 from msgspec import Struct
 
-from effectlog._base.error_info import is_final
+from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import EffectState, MarkKind, RunState
-from effectlog._base.printable import (
+from effectlog._base.printable import effect_command, moment, one_line, printable, shell_word
+from effectlog._core.features.children.tree import aftermath_of, below
+from effectlog._core.features.children.wait import ring_of
+from effectlog._core.runs.doubts import doubt_record
+from effectlog._core.runs.records import jsonable, run_summary
+from effectlog._core.runs.run import failed_runs
+from effectlog._core.telemetry import trace_id_of
+from effectlog._tools.operator.formats import (
     ago,
-    effect_command,
     effect_state,
     error_text,
-    moment,
-    one_line,
-    printable,
-    shell_word,
     shortened,
     size,
     span,
     totals,
     why_replayed,
 )
-from effectlog._core.features.approvals.answers import ended_by_rejection, question_lines
-from effectlog._core.features.children.tree import aftermath_of, below
-from effectlog._core.features.children.wait import has_acted_on, ring_of
-from effectlog._core.features.undo.request import progress_of
-from effectlog._core.runs.doubts import doubt_record
-from effectlog._core.runs.records import dumps, jsonable, run_summary
-from effectlog._core.runs.run import failed_runs
-from effectlog._core.telemetry import trace_id_of
-from effectlog._tools.doctor.run_notes import notes_about, wait_of
+from effectlog._tools.operator.run_notes import notes_about, wait_of
+from effectlog._tools.operator.undo_progress import progress_of
+from effectlog.cli.approvals import question_lines
 from effectlog.cli.command import Invocation, View, command, load
 from effectlog.cli.doubts import doubt_lines, suggested
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, watch_option
 from effectlog.cli.output import Column, short_id, table, width
 from effectlog.cli.run_name import RunName, run_options
+from effectlog.errors import EffectRejected
 from effectlog.store.rows import StoredDoubt
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from effectlog._base.model import (
         AttemptRecord,
@@ -55,8 +53,8 @@ if TYPE_CHECKING:
         MarkRecord,
         RunRecord,
     )
-    from effectlog._core.features.undo.request import Progress
     from effectlog._core.runs.service import RunService
+    from effectlog._tools.operator.undo_progress import Progress
     from effectlog.cli.doubts import Suggested
     from effectlog.log import EffectLog
     from effectlog.store.rows import EffectRow, StoredRun
@@ -188,7 +186,7 @@ def _described(
 def _another_round(record: RunRecord, store: str) -> str:
     """Return retry instructions. Failed awaited runs come first, or this run would see them fail again."""
     ended_with = failed_runs(record.error)
-    if has_acted_on(record, ended_with):
+    if _has_acted_on(record, ended_with):
         return (
             f"this run has acted on the failure of run {ended_with[0]}, so every attempt of it sees that "
             "failure again;\nmake a new run, with another key, for what is left to do"
@@ -212,7 +210,7 @@ def _permanent_failure(record: RunRecord) -> str | None:
             return f"effect {shell_word(effect.key)} has failed permanently"
     if is_final(record.error):
         return "an effect has failed permanently"
-    if ended_by_rejection(record):
+    if _ended_by_rejection(record):
         return "an effect of this run was not approved"
     return None
 
@@ -412,3 +410,12 @@ def _notes(effect: EffectRecord) -> Iterator[str]:
         yield f"  decided by  {one_line(effect.resolved_by)}"
     for line in (effect.evidence or "").splitlines():
         yield f"  evidence    {printable(line)}"
+
+
+def _ended_by_rejection(run: RunRecord) -> bool:
+    return run.error is not None and run.error.type == type_name(EffectRejected)
+
+
+def _has_acted_on(record: RunRecord, run_ids: Collection[str]) -> bool:
+    """Whether the run has recorded the outcome of any of these runs, so that retrying them can't help it."""
+    return any(mark.kind is MarkKind.RESULT and mark.key in run_ids for mark in record.marks)

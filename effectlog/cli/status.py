@@ -8,13 +8,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from effectlog._base.inputs import read_moment
 from effectlog._base.model import RunState
-from effectlog._base.printable import ago, counted, moment, one_line, pace, size
-from effectlog._core.runs.records import dumps
+from effectlog._base.printable import counted, moment, one_line
 from effectlog._tools.doctor.examination import examine
 from effectlog._tools.doctor.new_code import compare, missing_keys
+from effectlog._tools.operator.formats import ago, pace, size
+from effectlog._tools.operator.parsing import read_moment
 from effectlog.cli.command import Invocation, command, load
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import module_option, usage_of
 from effectlog.cli.output import Column, Failure, echo, stderr_is_stdout, table
 from effectlog.codec import JsonCodec

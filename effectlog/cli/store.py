@@ -12,15 +12,16 @@ from typing import TYPE_CHECKING
 
 import click
 
-from effectlog._base.inputs import in_words, minutes_or_months, path_flaw
+from effectlog._base.inputs import path_flaw
 from effectlog._base.model import RunState
-from effectlog._base.printable import counted, one_line, shown
+from effectlog._base.printable import counted, in_words, one_line, shown
 from effectlog._base.validation import check_name
 from effectlog._core.runs import erase as erasing
-from effectlog._core.runs.find import run_id_of
-from effectlog._core.runs.records import dumps
 from effectlog._core.worker.maintenance import checked_keep_keys
+from effectlog._tools.operator.parsing import minutes_or_months
+from effectlog._tools.operator.run_search import run_id_of
 from effectlog.cli.command import Invocation, check_store_file, command, load
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import checked_store, codec_option, duration, json_option, keep_keys_option
 from effectlog.cli.output import Failure, echo, progress
 from effectlog.cli.run_name import RunName, run_options

@@ -20,15 +20,15 @@ from click.core import ParameterSource
 
 from effectlog._base import user_warnings
 from effectlog._base.error_info import log_text
-from effectlog._base.inputs import in_words, minutes_or_months
-from effectlog._base.printable import printable
+from effectlog._base.printable import in_words, printable
 from effectlog._base.user_warnings import warn
 from effectlog._core import telemetry
 from effectlog._core.context import attempt_or_none, current_request
 from effectlog._core.decorators.registry import DEFAULT_QUEUE, checked_queues, in_queues, registered
-from effectlog._core.runs.records import dumps
 from effectlog._core.worker.health_endpoint import Health, HealthEndpoint
+from effectlog._tools.operator.parsing import minutes_or_months
 from effectlog.cli.command import load, log_on
+from effectlog.cli.json_output import dumps
 from effectlog.cli.options import Seconds, codec_option, duration, json_option, keep_keys_option, store_option
 from effectlog.cli.output import echo
 from effectlog.clock import utc

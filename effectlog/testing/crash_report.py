@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from effectlog._base.error_info import type_name
 from effectlog._base.model import WORKER_LOST, EffectState, Policy, RunState
-from effectlog._base.printable import awaited
+from effectlog._tools.operator.formats import awaited
 from effectlog.errors import EffectConflict
 from effectlog.store.rules.undo import PREFIX
 from effectlog.testing.crash_runs import MAIN, UNDO, is_undo, label, name_of, undo_name

@@ -16,11 +16,11 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.exceptions import HTTPException
 from starlette.responses import PlainTextResponse
 
-from effectlog._base.inputs import read_json
 from effectlog._base.printable import printable
 from effectlog._base.validation import is_storable
 from effectlog._core.runs.doubts import Kind
 from effectlog._core.runs.send import not_found
+from effectlog._tools.operator.parsing import read_json
 from effectlog.errors import ConfigurationError, RunNotFound
 
 if TYPE_CHECKING:

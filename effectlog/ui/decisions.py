@@ -9,8 +9,9 @@ from starlette.exceptions import HTTPException
 
 from effectlog._base.model import Applied, NotApplied
 from effectlog._core.keys import operation_id
-from effectlog._core.runs.doubts import compared, doubt_record, expected, like_earlier
+from effectlog._core.runs.doubts import compared, doubt_record
 from effectlog._core.runs.resolve import decision, effect_of
+from effectlog._tools.operator.doubts import expected, like_earlier
 from effectlog.errors import ActionRefused, DecodingError, EncodingError, NotInDoubt
 from effectlog.store.rows import StoredDoubt
 from effectlog.ui.access import (

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from effectlog._base.model import MarkKind, Policy, RunState
-from effectlog._base.printable import ago, effect_state, listed, totals
-from effectlog._core.features.children.tree import above, below
-from effectlog._core.features.undo.request import progress_of
-from effectlog._tools.doctor.run_notes import notes_about, wait_of
+from effectlog._base.printable import listed
+from effectlog._core.features.children.tree import below
+from effectlog._tools.operator.formats import ago, effect_state, totals
+from effectlog._tools.operator.run_notes import notes_about, wait_of
+from effectlog._tools.operator.undo_progress import progress_of
 from effectlog.clock import utc
+from effectlog.errors import RunNotFound
 from effectlog.ui.access import Action, Visitor
 from effectlog.ui.overview import why_no_retry
 from effectlog.ui.render import page
@@ -106,7 +108,7 @@ async def _why_it_waits(log: RunService, run: RunRecord) -> str:
 async def _relatives(log: RunService, run_id: str) -> list[tuple[int, StoredSummary]]:
     """Return the ancestors, the run and its descendants, each with its depth; empty without relatives."""
     run = await log.summary(run_id)
-    up = [*await above(log, run, _RELATIVES), run]
+    up = [*await _ancestors(log, run, _RELATIVES), run]
     down = await below(log, run_id, _RELATIVES)
     tree = [*enumerate(up), *((len(up) - 1 + depth, child) for depth, child in down)]
     return tree if len(tree) > 1 else []
@@ -156,3 +158,15 @@ def _excerpt(
     opened = [row for row, each in found if each in still_open][:_MOST_OPEN]
     last = [row for row, each in found[-_LAST:] if each not in still_open]
     return _Excerpt(name, [*opened, *last], text)
+
+
+async def _ancestors(log: RunService, run: StoredSummary, most: int) -> list[StoredSummary]:
+    """Return up to ``most`` of a run's nearest ancestors that are still stored, oldest first."""
+    found: list[StoredSummary] = []
+    while run.parent_id is not None and len(found) < most:
+        try:
+            run = await log.summary(run.parent_id)
+        except RunNotFound:  # The parent was purged.
+            break
+        found.insert(0, run)
+    return found

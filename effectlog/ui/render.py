@@ -12,18 +12,10 @@ from markupsafe import Markup
 from starlette.responses import HTMLResponse, RedirectResponse
 
 from effectlog._base.model import RunState
-from effectlog._base.printable import (
-    ago,
-    counted,
-    effect_state,
-    listed,
-    moment,
-    pace,
-    printable,
-    why_replayed,
-)
+from effectlog._base.printable import counted, listed, moment, printable
 from effectlog._core.keys import operation_id
 from effectlog._core.runs.records import jsonable
+from effectlog._tools.operator.formats import ago, effect_state, pace, why_replayed
 from effectlog.store.protocol import RunFilter
 from effectlog.ui import words
 from effectlog.ui.access import Action, Visitor, digest

@@ -11,22 +11,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 from starlette.exceptions import HTTPException
 
-from effectlog._base.inputs import BLANKS, read_id
+from effectlog._base.inputs import BLANKS
 from effectlog._base.model import RunState
 from effectlog._core.features.children.tree import aftermath_of
 from effectlog._core.runs.erase import erase, plan_erasure
-from effectlog._core.runs.find import (
-    RUN_ID,
-    bulk_filter,
-    ids_like,
-    may_name_a_run,
-    run_filter,
-    runs_keyed_like,
-)
+from effectlog._core.runs.find import RUN_ID, bulk_filter, run_filter
 from effectlog._core.runs.records import folded, run_summary
 from effectlog._core.runs.resolve import named_effect
 from effectlog._core.runs.service import side_by_side
-from effectlog._tools.doctor.run_notes import notes_about
+from effectlog._tools.operator.parsing import read_id
+from effectlog._tools.operator.run_notes import notes_about
+from effectlog._tools.operator.run_search import ids_like, may_name_a_run, runs_keyed_like
 from effectlog.errors import ActionRefused, NotInDoubt
 from effectlog.store.protocol import RunFilter
 from effectlog.ui.access import Action, Visitor, agreed, digest, fields, number

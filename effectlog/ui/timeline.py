@@ -9,7 +9,8 @@ from itertools import groupby, zip_longest
 from typing import TYPE_CHECKING, NamedTuple
 
 from effectlog._base.model import MarkKind
-from effectlog._base.printable import counted, effect_state
+from effectlog._base.printable import counted
+from effectlog._tools.operator.formats import effect_state
 from effectlog.ui.words import plain
 
 if TYPE_CHECKING:

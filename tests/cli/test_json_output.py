@@ -14,7 +14,8 @@ import pytest
 import shop_app
 
 from effectlog import AttemptRecord, EffectRecord, ErrorInfo, RunRecord
-from effectlog._core.runs.records import Unreadable, dumps, dumps_each, jsonable
+from effectlog._core.runs.records import Unreadable, jsonable
+from effectlog.cli.json_output import dumps, dumps_each
 
 
 def names(record: type) -> list[str]:

@@ -10,7 +10,8 @@ import pytest
 import shop_app
 
 from effectlog._base.model import ErrorInfo
-from effectlog._base.printable import ago, error_text, one_line, printable, size, span
+from effectlog._base.printable import one_line, printable
+from effectlog._tools.operator.formats import ago, error_text, size, span
 from effectlog.cli import output
 from effectlog.cli.output import Column, table
 

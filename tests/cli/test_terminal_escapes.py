@@ -13,7 +13,7 @@ import pytest
 from support.platforms import NO_BASH, not_on_windows
 
 from effectlog import EffectLog, Retry, RunHeld, Unknown, durable_task, effect
-from effectlog._core.runs.records import dumps
+from effectlog.cli.json_output import dumps
 
 EVIL = "\x1b]0;owned\x07\x1b[2J\x9b2J\r\x08\u202e\x7f'\\$(touch owned)`touch owned`"
 EVIL_ID = "$(touch owned)';touch owned;\x1b]0;id\x07"

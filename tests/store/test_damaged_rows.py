@@ -12,7 +12,7 @@ from support import damage
 
 from effectlog import EffectLog
 from effectlog._base.model import Policy
-from effectlog._core.runs.records import dumps
+from effectlog.cli.json_output import dumps
 from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import NewRun, RequestClock

@@ -1,32 +1,26 @@
-"""Lists effects in doubt, requests look-ups, and infers the type of result that a decision needs."""
+"""Lists effects in doubt with their choices, and compares an answer's type with earlier results."""
 
 from __future__ import annotations
 
-import asyncio
-import types
-import typing
-from collections import Counter
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from enum import Enum
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct, field
+from msgspec import Struct
 
 from effectlog._base.contract import Destination
 from effectlog._base.model import Applied, DoubtChoice, DoubtRecord, EffectState, Policy, RunState
 from effectlog._base.validation import encode_cursor
 from effectlog._core.clients.stripe_sdk import is_stripe
-from effectlog._core.decorators.registry import declared_effect, effect_names, effects_named
+from effectlog._core.decorators.registry import effects_named
 from effectlog._core.effects.doubt_policy import past_horizon, stored_contract
 from effectlog._core.effects.sent_keys import keys_were_supplied
 from effectlog._core.runs.find import moment_of
 from effectlog._core.runs.records import codec_warning, effect_record, is_in_doubt
-from effectlog._core.runs.resolve import effect_of
 from effectlog.clock import utc
 from effectlog.codec import decode_to_show
-from effectlog.codec.convert import as_floats, has_digits, numbers_like
+from effectlog.codec.convert import as_floats
 from effectlog.errors import ConfigurationError, DecodingError
-from effectlog.store import commands as c
 from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import StoredRun
 from effectlog.store.rules.effects import is_answered
@@ -61,8 +55,8 @@ class DoubtFilter(Struct, frozen=True):
 
     def takes(self, effect: EffectRow) -> bool:
         return (
-            (self.destination is None or f"{_contract_name(effect)}/".startswith(f"{self.destination}/"))
-            and (self.effect is None or _is_named(effect.name, self.effect))
+            (self.destination is None or f"{contract_name(effect)}/".startswith(f"{self.destination}/"))
+            and (self.effect is None or is_named(effect.name, self.effect))
             and (self.before is None or effect.started_at < self.before)
         )
 
@@ -79,7 +73,7 @@ def doubt_filter(
     return DoubtFilter(destination, effect, moment_of("list_doubts", "before", before))
 
 
-def _is_named(stored: str, name: str) -> bool:
+def is_named(stored: str, name: str) -> bool:
     """Whether ``name`` equals the stored name or a dotted suffix of it: ``pay`` matches ``shop.bank.pay``."""
     return f".{stored}".endswith(f".{name}")
 
@@ -88,7 +82,7 @@ def _full_name(contract: Destination) -> str:
     return "/".join(filter(None, (contract.name, contract.account)))
 
 
-def _contract_name(effect: EffectRow) -> str:
+def contract_name(effect: EffectRow) -> str:
     """Return ``name/account`` for the effect's contract, or an empty string if there is no contract."""
     contract = contract_of(effect)
     return "" if contract is None else _full_name(contract)
@@ -115,12 +109,6 @@ async def doubts(
             if in_doubt and wanted.takes(doubt.effect):
                 yield doubt
         after = found[-1].place
-
-
-async def count_doubts(log: RunService, wanted: DoubtFilter) -> Counter[tuple[str, str]]:
-    """Count the matching doubts by effect name and contract."""
-    async with aclosing(doubts(log, wanted)) as listed:
-        return Counter([(doubt.effect.name, _contract_name(doubt.effect)) async for doubt in listed])
 
 
 def doubt_record(doubt: StoredDoubt, log: RunService) -> DoubtRecord:
@@ -207,69 +195,6 @@ def _end_of_horizon(effect: EffectRow, contract: Destination | None) -> datetime
     return None
 
 
-# --- Repeating look-ups -------------------------------------------------------------------------------------
-# A look-up needs the effect's arguments, which exist only while the task body runs. A worker therefore
-# executes the run again, replaying the journal up to the effect in doubt.
-
-_AT_A_TIME = 200
-_WHY_NOT = {
-    c.Refusal.NOT_FOUND: "it is gone",
-    c.Refusal.NOT_IN_DOUBT: "it was settled meanwhile",
-    c.Refusal.CHANGED: "another request was sent meanwhile",
-}
-
-
-class Asked(Struct):
-    """The number of doubts scheduled for another look-up, and the number skipped for each reason."""
-
-    effects: tuple[str, ...]
-    asked: int = 0
-    skipped: Counter[str] = field(default_factory=Counter)
-
-
-def looked_up(name: str) -> tuple[str, ...]:
-    """Return the stored names of the effects declared in this process that match ``name``.
-
-    Raises ConfigurationError if no effect matches, two effects share a name, or an effect has no look-up.
-    """
-    declared = effect_names()
-    names = tuple(stored for stored in declared if _is_named(stored, name))
-    if not names:
-        known = ", ".join(declared) or "none"
-        raise ConfigurationError(f"no effect {name!r} is declared there; the declared ones are {known}")
-    for spec in map(declared_effect, names):
-        if spec is not None and spec.policy is not Policy.LOOK_UP:
-            raise ConfigurationError(
-                f"effect {spec.name} declares in_doubt={str(spec.policy)!r}, so no worker can look it up; "
-                "declare a look-up, or check the destination yourself and decide with 'effectlog resolve' "
-                "or 'effectlog reconcile'"
-            )
-    return names
-
-
-async def ask(log: RunService, wanted: DoubtFilter, effects: tuple[str, ...]) -> Asked:
-    """Schedule another look-up for each matching doubt of these effects, and reset its look-up budget."""
-    counts = Asked(effects)
-    # List all doubts first, because a resumed run's doubt could appear again on a later page.
-    found = [doubt async for doubt in doubts(log, wanted) if doubt.effect.name in effects]
-    for start in range(0, len(found), _AT_A_TIME):
-        page = found[start : start + _AT_A_TIME]
-        commands = [c.LookAgain(doubt.run.id, doubt.effect.key, doubt.effect.version) for doubt in page]
-        for (outcome,) in await asyncio.gather(*map(log.engine.commit, commands)):
-            if isinstance(outcome, c.Refused):
-                counts.skipped[_why_skipped(outcome)] += 1
-            else:
-                counts.asked += 1
-    return counts
-
-
-def _why_skipped(refused: c.Refused) -> str:
-    if refused.reason is c.Refusal.WRONG_STATE and refused.state is not None:
-        ended = refused.state.ended
-        return f"its run is {refused.state}" + ("; 'effectlog retry' restarts the run" if ended else "")
-    return _WHY_NOT.get(refused.reason, str(refused.reason))
-
-
 # --- Inferring result types ---------------------------------------------------------------------------------
 # The type is a hint for operators who resolve doubts without the source code. It is not enforced, because a
 # new type may be valid: an effect declared ``-> str | None`` may have returned only None so far.
@@ -301,7 +226,7 @@ class Kind(Enum):
         return self.value[1]
 
 
-_KINDS: dict[Any, Kind] = {
+KINDS: dict[Any, Kind] = {
     type(None): Kind.NOTHING,
     None: Kind.NOTHING,
     bool: Kind.TRUTH,
@@ -312,16 +237,6 @@ _KINDS: dict[Any, Kind] = {
     tuple: Kind.LIST,
     dict: Kind.OBJECT,
 }
-
-
-async def expected(log: RunService, task: str, effect: str) -> Kind:
-    """Return the result type of a task's effect, or ``ANY`` if it can't be determined."""
-    if declared := effects_named(effect):
-        kinds = {_declared_kind(one.spec.returns.value) for one in declared}
-    else:
-        kinds = _kinds(await earlier_results(log, task, effect))
-    kinds = kinds - {Kind.NOTHING} or kinds
-    return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
 
 
 def compared(
@@ -338,8 +253,8 @@ def compared(
             report(warning)
         if not isinstance(answer, Applied) or effect is None or effects_named(effect.name):
             return
-        given = _KINDS.get(type(as_floats(answer.value)), Kind.ANY)
-        earlier = _kinds(await earlier_results(log, run.row.task, effect.name))
+        given = KINDS.get(type(as_floats(answer.value)), Kind.ANY)
+        earlier = kinds_of(await earlier_results(log, run.row.task, effect.name))
         if earlier and given is not Kind.ANY and not earlier & {given, Kind.ANY}:
             returned = " or ".join(sorted(kind.value[0] for kind in earlier))
             report(
@@ -348,20 +263,6 @@ def compared(
             )
 
     return look
-
-
-async def like_earlier(
-    log: RunService, run_id: str, key: str, answer: Applied | NotApplied
-) -> Applied | NotApplied:
-    """Convert an answer's numbers to Decimal to match earlier results, unless the effect is declared."""
-    if not isinstance(answer, Applied) or not has_digits(answer.value):
-        return answer
-    run = await log.stored(run_id)
-    effect = effect_of(run, key)
-    if effect is None or effects_named(effect.name):
-        return answer
-    earlier = [one for one in await earlier_results(log, run.row.task, effect.name) if one is not None]
-    return Applied(numbers_like(answer.value, earlier[0])) if earlier else answer
 
 
 async def earlier_results(log: RunService, task: str, effect: str) -> list[Any]:
@@ -389,19 +290,5 @@ def _returned(log: RunService, effects: Iterable[EffectRow], name: str) -> Itera
                 yield object()  # This process can't load the result's class.
 
 
-def _kinds(results: Iterable[Any]) -> set[Kind]:
-    return {_KINDS.get(type(result), Kind.ANY) for result in results}
-
-
-def _declared_kind(annotation: Any) -> Kind:
-    """Return the ``Kind`` for an annotation, treating ``X | None`` as ``X``."""
-    origin, parts = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin is typing.Annotated:
-        return _declared_kind(parts[0])
-    if origin in (typing.Union, types.UnionType):
-        kinds = {_declared_kind(part) for part in parts} - {Kind.NOTHING}
-        return next(iter(kinds)) if len(kinds) == 1 else Kind.ANY
-    try:
-        return _KINDS.get(origin or annotation, Kind.ANY)
-    except TypeError:  # The annotation is unhashable.
-        return Kind.ANY
+def kinds_of(results: Iterable[Any]) -> set[Kind]:
+    return {KINDS.get(type(result), Kind.ANY) for result in results}

@@ -37,8 +37,6 @@ from effectlog.errors import DecodingError
 from effectlog.store.rules.late_outcomes import executing_now
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
-
     from effectlog.codec import Codec
     from effectlog.store.rows import AttemptRow, EffectRow, MarkRow, RunRow, StoredRun, StoredSummary, WaitRow
 
@@ -77,11 +75,6 @@ def run_record(run: StoredRun, codec: Codec, *, owner_gone: bool, now: float) ->
         questions=tuple(question_records(run.marks, now=now, ended=run.row.state.ended)),
         result=_value(run.result, codec),
     )
-
-
-def doubts(run: StoredSummary, *, owner_gone: bool) -> list[str]:
-    """Return the keys of the run's effects in doubt. See ``run_record`` for ``owner_gone``."""
-    return [effect.key for effect in run.unsettled if owner_gone or not executing_now(run.row, effect)]
 
 
 def _summary_fields(run: StoredRun | StoredSummary) -> dict[str, Any]:
@@ -204,20 +197,6 @@ def codec_warning(run: StoredRun, codec: Codec) -> str | None:
 
 # --- JSON output --------------------------------------------------------------------------------------------
 # Conversion never fails: unsupported values become readable strings. The output is never decoded again.
-
-
-def dumps(value: Any) -> str:
-    """Return the value as indented ASCII JSON, with control characters escaped."""
-    return json.dumps(jsonable(value), indent=2).replace("\x7f", "\\u007f")
-
-
-def dumps_each(values: Iterable[Any]) -> Iterator[str]:
-    """Yield the output of ``dumps(list(values))`` incrementally, one value at a time."""
-    before = "[\n"
-    for value in values:
-        yield before + "  " + dumps(value).replace("\n", "\n  ")
-        before = ",\n"
-    yield "[]" if before == "[\n" else "\n]"
 
 
 def jsonable(value: Any) -> Any:

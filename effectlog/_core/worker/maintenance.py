@@ -12,9 +12,8 @@ from collections import deque
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from effectlog._base.inputs import in_words
 from effectlog._base.model import RunState
-from effectlog._base.printable import counted
+from effectlog._base.printable import counted, in_words
 from effectlog._base.user_warnings import warn
 from effectlog._base.validation import seconds
 from effectlog._core import telemetry

@@ -8,16 +8,17 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any
 
 from effectlog._base.error_info import is_final
-from effectlog._base.model import UNREADABLE_HERE, RunState
-from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_retry, shell_word, size, span
+from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
+from effectlog._base.printable import ONLY_REPLAYED, counted, moment, sent_by_retry, shell_word
 from effectlog._core.features.approvals.answers import open_questions
 from effectlog._core.features.children.tree import aftermath_among
-from effectlog._core.features.children.wait import any_ring
+from effectlog._core.features.children.wait import ring_of
 from effectlog._core.features.limits.upkeep import list_limits
-from effectlog._core.features.undo.request import undos_of
 from effectlog._core.runs.records import run_summary
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.report import Order, order_of, queues_of, worker_of
+from effectlog._tools.operator.formats import size, span
+from effectlog._tools.operator.undo_progress import undos_of
 from effectlog.clock import utc
 from effectlog.store.commands import SUSPECT_CRASHES
 from effectlog.store.protocol import RunFilter
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
     from effectlog._base.model import LimitRecord, RunSummary
+    from effectlog._core.engine.engine import Engine
     from effectlog._core.runs.service import RunService
     from effectlog.store.rows import StoredDoubt, StoredSummary
 
@@ -197,7 +199,7 @@ async def examine(log: RunService, since: timedelta) -> Health:
         if dead_letters
         else None,
         unreadable=await unreadable(log),
-        ring=await any_ring(log.engine, health, _NEWEST),
+        ring=await _any_ring(log.engine, health, _NEWEST),
         unserved_waits={
             task: count for task, count in health.get("waiting_tasks", {}).items() if task not in known
         },
@@ -679,3 +681,18 @@ def _foreign_lock(row: dict[str, Any]) -> str:
 def _transaction(row: dict[str, Any]) -> str:
     who = f"pid {row['pid']}" + (f", {row['application']}" if row["application"] else "")
     return f"a transaction ({who}) has kept runs locked for {span(row['seconds'])}: end it"
+
+
+async def _any_ring(engine: Engine, health: dict[str, Any], newest: int) -> tuple[str, ...]:
+    """Return a cycle of runs that wait for each other, searching only the ``newest`` waiting runs."""
+    if not health.get("waiting", {}).get(MarkKind.RESULT):
+        return ()
+    found = await engine.read(engine.store.find(RunFilter(RunState.WAITING, limit=newest)))
+    left = {run.row.id: run.awaited for run in found if run.awaited}
+    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
+        for run_id in ends:
+            del left[run_id]
+    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
+        if ring := await engine.read(ring_of(engine.store, run_id, awaited)):
+            return (run_id, *ring)
+    return ()

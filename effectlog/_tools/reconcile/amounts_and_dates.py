@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import date
 from decimal import Decimal
 
-from effectlog._base.inputs import DASHES, iso_time
+from effectlog._tools.operator.parsing import DASHES, iso_time
 
 # --- Amounts ------------------------------------------------------------------------------------------------
 

@@ -16,8 +16,10 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 
 from msgspec import Struct
 
-from effectlog._base.inputs import BLANKS, DASHES, marked_encoding, open_file, visible
-from effectlog._base.printable import counted, shortened, size
+from effectlog._base.inputs import BLANKS, visible
+from effectlog._base.printable import counted
+from effectlog._tools.operator.formats import shortened, size
+from effectlog._tools.operator.parsing import DASHES, marked_encoding, open_file
 from effectlog.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -25,7 +25,8 @@ from effectlog import (
     effect,
 )
 from effectlog._core.runs import find
-from effectlog._core.runs.records import dumps, jsonable
+from effectlog._core.runs.records import jsonable
+from effectlog.cli.json_output import dumps
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator

@@ -13,7 +13,7 @@ import pytest
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
 from effectlog._tools.doctor.examination import examine
-from effectlog._tools.doctor.run_notes import notes_about
+from effectlog._tools.operator.run_notes import notes_about
 from effectlog.codec import register
 from effectlog.store import commands as c
 from effectlog.store.sqlite.store import SqliteStore

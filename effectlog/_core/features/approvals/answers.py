@@ -7,21 +7,20 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from effectlog._base.error_info import type_name
-from effectlog._base.model import Answered, MarkKind, QuestionRecord, RunRecord
-from effectlog._base.printable import ago, effect_command, moment, one_line, printable, quoted
+from effectlog._base.model import Answered, MarkKind, QuestionRecord
+from effectlog._base.printable import moment, quoted
 from effectlog._base.validation import encode_cursor, is_name, is_storable
 from effectlog._core import telemetry
 from effectlog._core.runs.resolve import refuse_inside
 from effectlog._core.runs.send import not_found
 from effectlog.clock import utc
-from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError, EffectRejected
+from effectlog.errors import ActionRefused, ConfigurationError, EffectLogError
 from effectlog.store import commands as c
 from effectlog.store.rules.approvals import effect_key_of, id_of, is_open, number_of, question_of, verdict_of
 from effectlog.store.working_set import mark_id
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Iterator
+    from collections.abc import Awaitable, Callable, Iterable
 
     from effectlog._base.model import RunState
     from effectlog._core.engine.engine import Engine
@@ -152,30 +151,3 @@ def _why(command: c.AnswerQuestion, refused: c.Refused) -> str:
 def _earlier(answer: MarkRow) -> str:
     by = f" by {answer.by}" if answer.by else ""
     return f"it was {_answered(answer)}{by} at {moment(utc(answer.at))}, and the first answer stands"
-
-
-# --- Questions as text --------------------------------------------------------------------------------------
-
-
-def question_lines(question: QuestionRecord, store: str, *, with_run: bool = False) -> Iterator[str]:
-    """Yield the question's text, details and answer commands. ``store`` is their ``--store`` option."""
-    yield f"TO APPROVE  {one_line(question.effect_key)}"
-    if with_run:
-        yield f"  run            {question.run_id}"
-    for line in printable(question.text).splitlines():
-        yield f"  {line}"
-    if question.not_shown:
-        yield f"  not shown      {one_line(', '.join(question.not_shown))}"
-    yield f"  effect         {one_line(question.effect)}"
-    if question.destination is not None:
-        yield f"  contract       {one_line(question.destination)}"
-    yield f"  asked          {moment(question.asked_at)} ({ago(question.asked_at)})"
-    if question.expires_at is not None:
-        yield f"  expires        {moment(question.expires_at)} ({ago(question.expires_at)}), then rejected"
-    for verb, reason in (("approve", ""), ("reject", " --reason WHY")):
-        options = f"--question {question.id}{reason} --by YOU{store}"
-        yield f"    {effect_command(verb, question.run_id, question.effect_key, options)}"
-
-
-def ended_by_rejection(run: RunRecord) -> bool:
-    return run.error is not None and run.error.type == type_name(EffectRejected)

@@ -1,4 +1,4 @@
-"""Find a run's ancestors and descendants, cancel them, and report what its handlers did."""
+"""Find a run's descendants, cancel them, and report what its handlers did."""
 
 from __future__ import annotations
 
@@ -23,18 +23,6 @@ if TYPE_CHECKING:
 
 
 _PAGE = 500
-
-
-async def above(log: RunService, run: StoredSummary, most: int) -> list[StoredSummary]:
-    """Return up to ``most`` of a run's nearest ancestors that are still stored, oldest first."""
-    found: list[StoredSummary] = []
-    while run.parent_id is not None and len(found) < most:
-        try:
-            run = await log.summary(run.parent_id)
-        except RunNotFound:  # The parent was purged.
-            break
-        found.insert(0, run)
-    return found
 
 
 async def below(log: RunService, run_id: str, most: float = math.inf) -> list[tuple[int, StoredSummary]]:

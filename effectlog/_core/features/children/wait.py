@@ -10,11 +10,11 @@ import asyncio
 import contextlib
 import math
 import time
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, NoReturn, cast
 
 from msgspec import json
 
-from effectlog._base.model import MarkKind, RunRecord, RunState
+from effectlog._base.model import MarkKind, RunState
 from effectlog._core.attempt.concurrent_work import Parking, others_progressing
 from effectlog._core.attempt.resting import Awaited
 from effectlog._core.attempt.stop import Held, Parked, Unable
@@ -23,11 +23,10 @@ from effectlog._core.effects.parking import PARK_AFTER, blocked, park
 from effectlog._core.effects.sync_or_async import Read, Sleep
 from effectlog.errors import ConfigurationError, EffectLogError, RunNotFound, RunWaiting, StoreError
 from effectlog.store import commands as c
-from effectlog.store.protocol import RunFilter
 from effectlog.store.rows import MarkRow, RunEnd
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.decorators.spec import EndsCall
@@ -219,11 +218,6 @@ def _learn(attempt: Attempt, ends: Mapping[str, RunEnd]) -> None:
             attempt.marks.failures.append(mark)
 
 
-def has_acted_on(record: RunRecord, run_ids: Collection[str]) -> bool:
-    """Whether the run has recorded the outcome of any of these runs, so that retrying them can't help it."""
-    return any(mark.kind is MarkKind.RESULT and mark.key in run_ids for mark in record.marks)
-
-
 def _known(attempt: Attempt, what: str, ends: Mapping[str, RunEnd | None]) -> dict[str, RunEnd]:
     """Return the runs that have ended, which excludes held runs. Raise RunNotFound for a missing run."""
     ended = {}
@@ -355,18 +349,3 @@ def _way(came_by: dict[str, str | None], last: str) -> list[str]:
         found.insert(0, at)
         at = came_by[at]
     return found
-
-
-async def any_ring(engine: Engine, health: dict[str, Any], newest: int) -> tuple[str, ...]:
-    """Return a cycle of runs that wait for each other, searching only the ``newest`` waiting runs."""
-    if not health.get("waiting", {}).get(MarkKind.RESULT):
-        return ()
-    found = await engine.read(engine.store.find(RunFilter(RunState.WAITING, limit=newest)))
-    left = {run.row.id: run.awaited for run in found if run.awaited}
-    while ends := [run_id for run_id, awaited in left.items() if left.keys().isdisjoint(awaited)]:
-        for run_id in ends:
-            del left[run_id]
-    for run_id, awaited in left.items():  # Each remaining run is in a cycle or waits for a run in a cycle.
-        if ring := await engine.read(ring_of(engine.store, run_id, awaited)):
-            return (run_id, *ring)
-    return ()

@@ -1,9 +1,9 @@
-"""Begins an undo at a person's request, and reports how far an undo is."""
+"""Begins an undo at a person's request, and finds a run's undo."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, NoReturn
 
 from msgspec.structs import replace
 
@@ -15,28 +15,20 @@ from effectlog._core.context import attempt_or_none
 from effectlog._core.features.children.tree import aftermath
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.runs.send import not_found
-from effectlog.errors import ActionRefused, ConfigurationError, DecodingError
+from effectlog.errors import ActionRefused, ConfigurationError
 from effectlog.store import commands as c
 from effectlog.store.from_url import store_flag
 from effectlog.store.protocol import RunFilter
-from effectlog.store.rules.effects import WITHOUT_OUTCOME
-from effectlog.store.rules.late_outcomes import is_late_outcome
 from effectlog.store.rules.undo import (
-    PREFIX,
-    applied_after_all,
-    arguments_id,
-    begun_mark,
     child_key,
-    happened,
     is_child,
 )
-from effectlog.store.working_set import mark_id
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Sequence
 
     from effectlog._core.runs.service import RunService
-    from effectlog.store.rows import EffectRow, RunRow, StoredRun, StoredSummary
+    from effectlog.store.rows import StoredSummary
 
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 1.0
 """Seconds between checks whether a cancelled attempt has ended."""
@@ -53,7 +45,7 @@ async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
     """Return the id of the run that undoes this run, and whether this call created it; see ``Run.undo``."""
     run = await log.stored(run_id)
     if is_child(run.parent_id, run.idempotency_key):
-        _refuse(run_id, f"it is the undo of run {run.parent_id}; retry it to continue")
+        refuse_undo(run_id, f"it is the undo of run {run.parent_id}; retry it to continue")
     command = c.UndoRun(run_id, undo_run(run), by)
     with telemetry.deciding(command, run) as decider:
         child = replace(command.child, trace=decider.carried_by(command.child.trace, "undo"))
@@ -64,7 +56,7 @@ async def begin_undo(log: RunService, run_id: str, by: str) -> tuple[str, bool]:
         return child.id, True
     earlier = await undo_of(log, run_id)
     if earlier is None:
-        _refuse(run_id, "an undo was begun before, and its run has been purged")
+        refuse_undo(run_id, "an undo was begun before, and its run has been purged")
     return earlier.row.id, False
 
 
@@ -73,26 +65,20 @@ async def _raise_refused(log: RunService, run_id: str, outcome: c.Outcome) -> No
         raise not_found(run_id)
     if outcome.reason is c.Refusal.WRONG_STATE:
         cancel = "" if outcome.state is RunState.SUCCEEDED else "; cancel it with --undo or undo=True"
-        _refuse(run_id, f"it is {outcome.state}, and only failed and cancelled runs are undone{cancel}")
+        refuse_undo(run_id, f"it is {outcome.state}, and only failed and cancelled runs are undone{cancel}")
     keys = [effect.key for effect in (await log.summary(run_id)).unsettled]
     if not keys:
-        _refuse(run_id, "an effect was in doubt until a moment ago; ask again")
+        refuse_undo(run_id, "an effect was in doubt until a moment ago; ask again")
     options = f"--applied JSON|--not-applied --by YOU{store_flag(log.engine.store.name)}"
-    _refuse(
+    refuse_undo(
         run_id,
-        f"effect {_listed(keys)} is in doubt, and only what happened is undone; decide with "
+        f"effect {quoted_list(keys)} is in doubt, and only what happened is undone; decide with "
         f"'{effect_command('resolve', run_id, keys[0], options)}', then ask for the undo again",
     )
 
 
-def _refuse(run_id: str, reason: str) -> NoReturn:
+def refuse_undo(run_id: str, reason: str) -> NoReturn:
     raise ActionRefused(f"run {run_id} is not undone: {reason}", run_id=run_id, reason=reason)
-
-
-async def check_undoable(log: RunService, run_id: str) -> None:
-    """Refuse a run that has no effect with an undo, which would only lose its chance of a retry."""
-    if not _with_undo(await log.stored(run_id)):
-        _refuse(run_id, "none of its effects was made with undo=; name the run to undo it all the same")
 
 
 def check_not_own(run_id: str) -> None:
@@ -124,29 +110,10 @@ async def handled_before(log: RunService, run_id: str) -> str | None:
     )
 
 
-# --- How far an undo is -------------------------------------------------------------------------------------
-
-
-class Progress(NamedTuple):
-    """An undo's state in words, and the id of its run unless that was purged."""
-
-    text: str
-    run_id: str | None
-
-
 async def undo_of(log: RunService, run_id: str) -> StoredSummary | None:
     """Return the run that undoes this run, if there is one."""
     found = await log.find(RunFilter(limit=1, parent_id=run_id, idempotency_key=child_key(run_id)))
     return found[0] if found else None
-
-
-async def undos_of(log: RunService, runs: Iterable[RunRow]) -> dict[str, StoredSummary]:
-    """Map each of these runs that has an undo to that undo's run."""
-    ended = [run for run in runs if run.state in (RunState.FAILED, RunState.CANCELLED)]
-    tasks = await log.engine.read(log.engine.reads.task_names()) if ended else ()
-    ids = [run.id for run in ended if PREFIX + run.task in tasks]
-    found = await asyncio.gather(*(undo_of(log, run_id) for run_id in ids))
-    return {run_id: undo for run_id, undo in zip(ids, found, strict=True) if undo is not None}
 
 
 def state_in_words(undo: RunState) -> str:
@@ -155,47 +122,5 @@ def state_in_words(undo: RunState) -> str:
     return f"undo needs a person: its run is {undo}" if undo.settled else "being undone"
 
 
-async def progress_of(log: RunService, run: StoredRun) -> Progress | None:
-    """Describe how far the run's undo is. Return None if none has begun."""
-    begun = begun_mark(run.marks)
-    if begun is None:
-        return None
-    child = await undo_of(log, run.row.id)
-    if child is None:
-        return Progress(f"undo begun by {begun.by}; its run has been purged", None)
-    if child.row.state is RunState.SUCCEEDED:
-        return Progress(_outcome(log, run, await log.stored(child.row.id)), child.row.id)
-    return Progress(state_in_words(child.row.state), child.row.id)
-
-
-def _outcome(log: RunService, run: StoredRun, child: StoredRun) -> str:
-    try:
-        result: dict[str, Any] = log.codec.decode(child.result or b"")
-    except DecodingError:  # The workers use another codec.
-        return "undone"
-    effects, seen = _with_undo(run), {*result["undone"], *result["failed"]}
-    # Only a late report can have escaped the undo. Other effects are missing only if the lists are cut off.
-    late = [one.key for one in effects if one.key not in seen and happened(one) and _is_late(one)]
-    if late:
-        return f"undo needs a person: effect {_listed(late)} was reported as applied after the undo had ended"
-    unknown = [one.key for one in effects if not happened(one) and WITHOUT_OUTCOME in (one.evidence or "")]
-    stay = {
-        "but its undo failed for": result["failed"],
-        "a request before the final error may have applied": unknown,
-        "no undo for": result["kept"],
-        "left run": result["runs"],
-    }
-    return "; ".join(["undone", *(f"{what} {_listed(names)}" for what, names in stay.items() if names)])
-
-
-def _with_undo(run: StoredRun) -> list[EffectRow]:
-    marks = set(map(mark_id, run.marks))
-    return [effect for effect in run.effects if arguments_id(run.row.id, effect.key) in marks]
-
-
-def _is_late(effect: EffectRow) -> bool:
-    return applied_after_all(effect) or is_late_outcome(effect.resolved_by or "")
-
-
-def _listed(names: Sequence[str]) -> str:
+def quoted_list(names: Sequence[str]) -> str:
     return listed([repr(name) for name in names], _NAMED)

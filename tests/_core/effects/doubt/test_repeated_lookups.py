@@ -9,7 +9,8 @@ import pytest
 from support.terminal import Terminal
 
 from effectlog import Applied, EffectLog, Retry, Unknown, durable_task, effect
-from effectlog._core.runs.doubts import DoubtFilter, ask
+from effectlog._core.runs.doubts import DoubtFilter
+from effectlog._tools.operator.doubts import ask
 
 answer: list[Any] = []
 asked: list[int] = []

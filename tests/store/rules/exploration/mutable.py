@@ -18,10 +18,10 @@ from effectlog._core.effects import waits as waits_module
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals import ask as ask_module
 from effectlog._core.features.limits import slots as rate_limits_module
-from effectlog._core.features.undo import request as undo_request
 from effectlog._core.features.undo import task as undo_task
 from effectlog._core.worker import outcome as outcome_module
 from effectlog._core.worker.takeover import expire
+from effectlog._tools.operator import undo_progress
 from effectlog.store.rules import approvals as approval_rules
 from effectlog.store.rules import effects as effect_rules
 from effectlog.store.rules import holds_and_waits as waiting_rules
@@ -101,7 +101,7 @@ MUTABLE: list[Any] = [
     undo_task._last_first,
     undo_task._undo_one,
     undo_task._call_for,
-    undo_request._is_late,
+    undo_progress._is_late,
     replay_module.next_step,
     replay_module._check_same,
     policy_module.decide,

@@ -70,7 +70,7 @@ AGAINST_UNDO = {
     "holds_and_waits.rest: drop operand 1": ("a limit", "needs a person, though its run would go on"),
     "replay._check_same: skip if 3": ("undo, other arguments", "other arguments than its undo would get"),
     "outcome.dead_letter_run: skip if 1": (_ON_FAILURE, "has failed, and its undo has not begun"),
-    "request._is_late: drop operand 2": (_ON_FAILURE, "recorded after the undo is not shown"),
+    "undo_progress._is_late: drop operand 2": (_ON_FAILURE, "recorded after the undo is not shown"),
     "runs.retry: skip if 2": (_ON_FAILURE, "a run goes on or has succeeded, though its undo has begun"),
     "task._call_for: turn comparison 6": (_ON_FAILURE, "another result or argument than was recorded"),
     "task._undo_all: turn comparison 4": (_ON_FAILURE, "does not say what it has sent"),

@@ -25,10 +25,10 @@ from effectlog._core.effects.dispatch import perform
 from effectlog._core.effects.recorded import Recorded
 from effectlog._core.effects.sync_or_async import Commit, Invoke
 from effectlog._core.engine.engine import Runtime
-from effectlog._core.features.undo import request as request_module
 from effectlog._core.features.undo import task as task_module
 from effectlog._core.features.undo.task import undo_run, undo_task
 from effectlog._core.keys import Seals
+from effectlog._tools.operator import undo_progress
 from effectlog.codec import JsonCodec
 from effectlog.errors import EffectLogControl
 from effectlog.store import commands as c
@@ -148,7 +148,7 @@ class UndoRuns:
         row = RunRow(UNDO, undo.task, RunState.SUCCEEDED, 0.0)
         child = StoredRun(row, undo.args, 0.0, result=undo.result)
         log: Any = SimpleNamespace(codec=JsonCodec())
-        return "needs a person" in request_module._outcome(log, rows.whole(), child)
+        return "needs a person" in undo_progress._outcome(log, rows.whole(), child)
 
 
 def _record(engine: FakeEngine, own: WorkingSet) -> None:

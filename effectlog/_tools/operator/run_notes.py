@@ -6,12 +6,15 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
-from effectlog._base.printable import ago, awaited, counted, error_text, moment
-from effectlog._core.features.undo.request import state_in_words, undos_of
-from effectlog._core.runs.records import doubts, run_summary
+from effectlog._base.printable import counted, moment
+from effectlog._core.features.undo.request import state_in_words
+from effectlog._core.runs.records import run_summary
 from effectlog._core.worker.report import worker_of
 from effectlog._tools.doctor.examination import known_tasks, pauses, slot_usage, unserved_queues, workers_of
+from effectlog._tools.operator.formats import ago, awaited, error_text
+from effectlog._tools.operator.undo_progress import undos_of
 from effectlog.clock import utc
+from effectlog.store.rules.late_outcomes import executing_now
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -79,7 +82,7 @@ class Notes:
     def about(self, run: StoredSummary, worded: Callable[[ErrorInfo | None], str] = error_text) -> str:
         """Return the status note for a run. ``worded`` formats its error."""
         owner_gone = run.row.id in self.gone
-        if in_doubt := doubts(run, owner_gone=owner_gone):
+        if in_doubt := _keys_in_doubt(run, owner_gone=owner_gone):
             at_work = run.row.state is RunState.RUNNING and not owner_gone
             return f"in doubt: {self.at_work(run, in_doubt) if at_work else ', '.join(in_doubt)}"
         if run.row.state is RunState.RUNNING:
@@ -134,3 +137,8 @@ def _running(run: StoredSummary) -> str:
     effects = ", ".join(effect.key for effect in run.unsettled)
     cancelling = "; asked to cancel" if run.row.cancel_requested else ""
     return f"{since}on {run.worker}" + (f", in {effects}" if effects else "") + cancelling
+
+
+def _keys_in_doubt(run: StoredSummary, *, owner_gone: bool) -> list[str]:
+    """Return the keys of the run's effects in doubt. See ``run_record`` for ``owner_gone``."""
+    return [effect.key for effect in run.unsettled if owner_gone or not executing_now(run.row, effect)]

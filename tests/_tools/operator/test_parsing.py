@@ -10,7 +10,7 @@ import pydantic
 import pytest
 
 from effectlog import ConfigurationError
-from effectlog._base.inputs import read_duration, read_json, read_moment
+from effectlog._tools.operator.parsing import read_duration, read_json, read_moment
 from effectlog.codec.convert import convert_written
 
 NOW = datetime(2026, 11, 2, 12, 10, tzinfo=UTC)
