@@ -39,7 +39,7 @@ TODAY = {
     "effectlog.runs.create.within": "effectlog._core.runs.within",
     "effectlog.runs.find": "effectlog._core.runs.find",
     "effectlog.runs.join": "effectlog._core.runs.run",
-    "effectlog.runs.patience": "effectlog._core.runs.patience",
+    "effectlog.runs.patience": "effectlog._core.runs.request_deadline",
     "effectlog.runs.records": "effectlog._core.runs.records",
     "effectlog.runs.run": "effectlog._core.runs.run",
     "effectlog.runs.within": "effectlog._core.runs.within",

@@ -11,7 +11,7 @@ from starlette.exceptions import HTTPException
 from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo, RunState, error_path
 from effectlog._core.runs.records import folded
-from effectlog._core.worker.report import worker_of
+from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.doctor.examination import (
     about_unreadable,
     known_tasks,

@@ -1,6 +1,6 @@
 """The ``Idempotency-Key`` header for FastAPI and Starlette. Requires the ``web`` extra."""
 
-from effectlog._core.runs.patience import RunUnderWay
+from effectlog._core.runs.request_deadline import RunUnderWay
 
 try:
     from effectlog.web.key import IdempotencyKey

@@ -14,7 +14,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 
 from effectlog import errors
-from effectlog._core.runs.patience import REQUEST_MARK
+from effectlog._core.runs.request_deadline import REQUEST_MARK
 
 try:
     from fastapi.params import Depends, Header

@@ -20,7 +20,7 @@ from effectlog._base.caused_by import CausedBy
 from effectlog._base.error_info import as_run_failed
 from effectlog._base.printable import one_line
 from effectlog._base.user_warnings import without_keys
-from effectlog._core.runs.patience import RunUnderWay, request_runs
+from effectlog._core.runs.request_deadline import RunUnderWay, request_runs
 from effectlog._core.runs.run import is_caused_by
 from effectlog.web.failed_runs import RequestRuns
 from effectlog.web.key import HEADER, KEYS, BadKeyError

@@ -29,7 +29,7 @@ from effectlog import (
     operation_id,
     sleep,
 )
-from effectlog._core.runs import patience
+from effectlog._core.runs import request_deadline
 from effectlog.web import IdempotencyKey, answer_errors
 
 __all__ = ["store"]
@@ -224,7 +224,7 @@ async def test_a_secret_scope_is_not_in_the_store(log: EffectLog, tmp_path: Path
 
 
 async def test_a_repeat_does_not_wait_for_a_live_attempt(log: EffectLog, monkeypatch) -> None:
-    monkeypatch.setattr(patience, "PATIENCE", 3600)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 3600)
     first = asyncio.create_task(post("slow"))
     await bank.entered.wait()
     for answer in await asyncio.gather(*(post("slow") for _ in range(5))):
@@ -237,7 +237,7 @@ async def test_a_repeat_does_not_wait_for_a_live_attempt(log: EffectLog, monkeyp
 
 @on_sqlite
 async def test_a_request_waits_for_its_own_slow_effect(log: EffectLog, monkeypatch) -> None:
-    monkeypatch.setattr(patience, "PATIENCE", 0.01)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 0.01)
     first = asyncio.create_task(post("slow"))
     await bank.entered.wait()
     assert not (await asyncio.wait({first}, timeout=0.1))[0]
@@ -259,7 +259,7 @@ async def test_a_short_backoff_is_waited_for_and_a_long_one_is_not(log: EffectLo
 @on_sqlite
 @pytest.mark.paced
 async def test_an_effects_own_backoff_goes_on_after_the_409(log: EffectLog, monkeypatch) -> None:
-    monkeypatch.setattr(patience, "PATIENCE", 0.05)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 0.05)
     problem(await post("stubborn"), 409, "under_way", "1")
     assert len((await reached(await the_run(log), "succeeded")).attempts) == 1
     assert (await post("stubborn")).json() == {"payment": "second try"}
@@ -267,12 +267,12 @@ async def test_an_effects_own_backoff_goes_on_after_the_409(log: EffectLog, monk
 
 @on_sqlite
 async def test_a_request_behind_a_concurrency_limit_gives_up(log: EffectLog, monkeypatch) -> None:
-    monkeypatch.setattr(patience, "PATIENCE", 0.1)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 0.1)
     others = asyncio.gather(post("slow", key="a"), post("slow", key="b"))
     while bank.requests["slow"] < 2:
         await asyncio.sleep(0.01)
     problem(await post("visa"), 409, "under_way", "1")
-    monkeypatch.setattr(patience, "PATIENCE", 3600)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 3600)
     problem(await post("visa"), 409, "under_way", "1")
     waits = asyncio.create_task(post("visa", key="new"))
     assert not (await asyncio.wait({waits}, timeout=0.1))[0]
@@ -322,7 +322,7 @@ async def test_a_failure_is_the_same_in_each_repeat(
 
 @on_sqlite
 async def test_a_failure_is_answered_after_its_undo_whoever_executes_that(log, monkeypatch) -> None:
-    monkeypatch.setattr(patience, "PATIENCE", 3600)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 3600)
     problem(await post("expired", to="/trips"), 402, "refused")
     async with log.worker(tasks=[book]):
         problem(await post("expired", to="/trips", key="again"), 402, "refused")

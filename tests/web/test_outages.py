@@ -11,7 +11,7 @@ from fastapi import FastAPI, Request, Response
 from support.on_each_store import store
 
 from effectlog import EffectLog, EncodingError, NotApplied, Retry, durable_task, effect
-from effectlog._core.runs import patience
+from effectlog._core.runs import request_deadline
 from effectlog.web import IdempotencyKey, answer_errors
 from effectlog.web.failed_runs import RequestRuns
 
@@ -92,7 +92,7 @@ async def pay(task: str, key: Key, request: Request, second: bool = False, prefi
 
 @pytest.fixture
 async def log(store: str, monkeypatch) -> AsyncIterator[EffectLog]:
-    monkeypatch.setattr(patience, "PATIENCE", 3600)
+    monkeypatch.setattr(request_deadline, "LONGEST_WAIT", 3600)
     bank.clear()
     async with EffectLog(store) as app.state.log:
         yield app.state.log

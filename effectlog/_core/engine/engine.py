@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
     from effectlog._core.context import Request
     from effectlog._core.engine.batches import Resolve
-    from effectlog._core.engine.stand_back import StandBack
+    from effectlog._core.engine.codec_backoff import CodecBackoff
     from effectlog._core.keys import Seals
     from effectlog.codec import Codec
     from effectlog.store.commands import Chain, Command, CreateRuns, Outcome, Renew
@@ -557,7 +557,7 @@ class Runtime:
     """What this log has warned about. Each mistake in the user's code causes one warning."""
     failures: dict[str, Any] = field(default_factory=dict, compare=False)
     """The counts of ``features/limits/outages.py``, by the name of the rate limit."""
-    without_codec: dict[str, StandBack] = field(default_factory=dict, compare=False)
+    without_codec: dict[str, CodecBackoff] = field(default_factory=dict, compare=False)
     """The tasks whose runs this log has released because its codec was unavailable."""
     use: Use = field(default_factory=Use, compare=False)
     """Once this token is garbage-collected, no code can close the log any more."""

@@ -12,7 +12,7 @@ from effectlog._base.validation import CENTURY, MOST, is_storable
 from effectlog._compat.class_names import shown_in
 from effectlog._core.features.once.marks import fact_key
 from effectlog._core.runs.find import check_correlation
-from effectlog._core.runs.patience import REQUEST_MARK
+from effectlog._core.runs.request_deadline import REQUEST_MARK
 from effectlog._core.worker.maintenance import ENDED
 from effectlog.errors import StoreError
 from effectlog.store import commands as c

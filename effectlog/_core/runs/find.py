@@ -20,7 +20,7 @@ from effectlog._core.decorators.task import spec_of
 from effectlog._core.runs.purged import key_of_task
 from effectlog._core.runs.records import run_record, run_summary
 from effectlog._core.runs.send import not_found
-from effectlog._core.worker.report import order_of
+from effectlog._core.worker.worker_status import order_of
 from effectlog.clock import SystemClock, utc
 from effectlog.errors import ConfigurationError, RunNotFound
 from effectlog.store.protocol import RunFilter

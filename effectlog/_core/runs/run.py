@@ -42,7 +42,7 @@ from effectlog._core.runs.purged import NO_KEY, Key
 from effectlog._core.runs.send import not_found
 from effectlog._core.worker.maintenance import SILENT_AFTER
 from effectlog._core.worker.outcome import UNSTORED
-from effectlog._core.worker.report import order_of, queues_of, worker_of
+from effectlog._core.worker.worker_status import order_of, queues_of, worker_of
 from effectlog.codec import declared, misfit
 from effectlog.errors import (
     ConfigurationError,

@@ -29,10 +29,10 @@ from effectlog._core.features.once.marks import joined_runs, undone_runs
 from effectlog._core.features.undo.declared import undos
 from effectlog._core.features.undo.request import undo_of
 from effectlog._core.features.undo.task import undo_task
-from effectlog._core.runs import patience
+from effectlog._core.runs import request_deadline
 from effectlog._core.runs.callers_thread import on_callers_thread
 from effectlog._core.runs.run import note_replay, note_undo, results_of, why_held
-from effectlog._core.runs.watchers import Watcher
+from effectlog._core.runs.shared_polling import Poller
 from effectlog._core.worker.execute_attempt import STOP_GRACE, RunningAttempts
 from effectlog._core.worker.shutdown import finish_alone
 from effectlog._core.worker.takeover import dead_owners, end_abandoned, expire
@@ -77,7 +77,7 @@ class RunHere:
         self._executor = executor
         self._task = task
         self._spec = spec_of(task)
-        self._patience = patience.Patience(None)
+        self._deadline = request_deadline.RequestDeadline(None)
         self._joined: dict[tuple[str, int], dict[str, str]] = {}
         """For each attempt that parked a run: the runs that ``once`` may await, each with its joined run."""
         self._callers: tuple[CallersTransaction, ...] = ()
@@ -113,7 +113,7 @@ class RunHere:
     async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Run[Any]:
         with telemetry.producing("enqueue", self._spec.name, self._engine.store.name, None) as producer:
             (create,) = await self._enqueuer.commands([(self._task, args, kwargs)], None, producer.trace)
-            self._patience = patience.Patience(create.idempotency_key)
+            self._deadline = request_deadline.RequestDeadline(create.idempotency_key)
             await self._enqueuer.check_moved(self._spec, create)
             create = replace(create, wants_end=True)
             (created,), claimed, sent = await self._claim(_Next(create.runs[0].id, self._spec), create)
@@ -121,7 +121,7 @@ class RunHere:
             producer.made([run.id], created=run.created)
             if not run.created and telemetry.traces():
                 await trace_joined(self._service, run.id, producer)
-        self._patience.follow(run.id)
+        self._deadline.follow(run.id)
         try:
             self._end = found_success(created) or await self._see_through(run, claimed, sent)
         except RunNotFound as error:
@@ -137,8 +137,8 @@ class RunHere:
             restart = None if isinstance(moved, c.Refused) and moved.reason is c.Refusal.UNDONE else restart
         if claimed is not None:
             end = await self._execute(claimed, self._spec, sent)
-        elif run.created or restart or await self._patience.resume(self._service, run, self._spec):
-            self._patience.begin()
+        elif run.created or restart or await self._deadline.resume(self._service, run, self._spec):
+            self._deadline.begin()
         state = await self._finish(_Next(run.id, self._spec)) if end is None else end.state
         replayed = state is RunState.FAILED and not (claimed or restart or run.created or self._waited)
         may_be_undone = state in (RunState.FAILED, RunState.CANCELLED) and (self._spec.undoes or undos)
@@ -148,7 +148,7 @@ class RunHere:
         if replayed:  # Its undo or ``on_dead=`` run is its newest child, whatever the task declares today.
             newest = await self._service.find(RunFilter(parent_id=run.id, limit=1))
             note_replay(run, self._spec, acted_on=any(map(handles_failure, newest)))
-        await self._patience.conclude(self._service, run, self._spec, state)
+        await self._deadline.conclude(self._service, run, self._spec, state)
         if self._spec.by_caller and state is RunState.FAILED:
             await self._raise_failure(run, state)
             return None  # Another caller has restarted the run.
@@ -171,20 +171,20 @@ class RunHere:
     async def _claim_next(self, run: _Next) -> tuple[StoredRun, TaskSpec, float] | RunState:
         """Return a claimed run with its task and the claim's time, or this run's settled state."""
         check = partial(self._check_transaction, run.run_id)
-        with contextlib.closing(Watcher(self._engine, run.run_id, check)) as watcher:
-            while isinstance(found := await self._wait_until_claimable(run, watcher), _Next):
+        with contextlib.closing(Poller(self._engine, run.run_id, check)) as poller:
+            while isinstance(found := await self._wait_until_claimable(run, poller), _Next):
                 if self._executor.room(1):  # Otherwise the log is closing, and the next read will raise.
                     _, claimed, sent = await self._claim(found)
                     if claimed is not None:
                         return claimed, found.task, sent
                 # A task limit blocked the claim, or another worker claimed the run first.
-                if not await self._follow(watcher):
-                    await asyncio.sleep(min(LOOK_INTERVAL, self._patience.left()))
+                if not await self._follow(poller):
+                    await asyncio.sleep(min(LOOK_INTERVAL, self._deadline.left()))
             return found
 
-    async def _follow(self, watcher: Watcher) -> bool:
+    async def _follow(self, poller: Poller) -> bool:
         """Leave the polling to another caller, unless this one has a time limit."""
-        return not self._patience.limited and await watcher.follow_another()
+        return not self._deadline.limited and await poller.follow_another()
 
     async def _check_transaction(self, run_id: str) -> None:
         try:
@@ -220,22 +220,23 @@ class RunHere:
     async def _execute(self, claimed: StoredRun, task: TaskSpec, sent: float) -> RunEnd | None:
         execution = self._executor.start(claimed, task, sent, *self._callers)
         try:
-            while (self._patience.limited or self._callers) and not execution.done():
-                await asyncio.wait({execution}, timeout=LOOK_INTERVAL if self._callers else patience.PATIENCE)
+            while (self._deadline.limited or self._callers) and not execution.done():
+                pause = LOOK_INTERVAL if self._callers else request_deadline.LONGEST_WAIT
+                await asyncio.wait({execution}, timeout=pause)
                 await self._check_transaction(claimed.row.id)
-                impatient = self._patience.limited and time.monotonic() - sent >= patience.PATIENCE
-                if impatient and any(map(patience.backs_off, self._executor.attempts)):
-                    raise self._patience.under_way()  # The attempt goes on, until the log is closed.
+                overdue = self._deadline.limited and time.monotonic() - sent >= request_deadline.LONGEST_WAIT
+                if overdue and any(map(request_deadline.backs_off, self._executor.attempts)):
+                    raise self._deadline.under_way()  # The attempt goes on, until the log is closed.
             await asyncio.shield(execution)
         except asyncio.CancelledError:
             # Web servers cancel a handler on disconnect, but effect requests may already be in flight.
             self._finishing = asyncio.create_task(finish_alone(self._executor, self._executor.owner.lease))
             await asyncio.wait({self._finishing}, timeout=STOP_GRACE)
             raise
-        self._patience.begin()
+        self._deadline.begin()
         return execution.result()
 
-    async def _wait_until_claimable(self, run: _Next, watcher: Watcher) -> _Next | RunState:
+    async def _wait_until_claimable(self, run: _Next, poller: Poller) -> _Next | RunState:
         """Return a run that may be claimed, or this run's state once it has ended or is held."""
         news, loop = asyncio.Event(), asyncio.get_running_loop()
 
@@ -245,12 +246,12 @@ class RunHere:
 
         self._engine.changes.listen(on_change)
         try:
-            return await self._poll_until_claimable(run, watcher, news)
+            return await self._poll_until_claimable(run, poller, news)
         finally:
             self._engine.changes.unlisten(on_change)
 
     async def _poll_until_claimable(
-        self, run: _Next, watcher: Watcher, news: asyncio.Event
+        self, run: _Next, poller: Poller, news: asyncio.Event
     ) -> _Next | RunState:
         """Re-read the run after each change notification, and at least once a second."""
         shown = 0.0
@@ -267,9 +268,9 @@ class RunHere:
             if summary.awaited and (joined := await self._claimable_joined(summary)) is not None:
                 return joined
             await self._check_transaction(run.run_id)
-            if await self._follow(watcher):
+            if await self._follow(poller):
                 continue
-            pause = min(wait, _LONGEST_PAUSE, self._patience.left(wait))
+            pause = min(wait, _LONGEST_PAUSE, self._deadline.left(wait))
             await asyncio.sleep(min(pause, LOOK_INTERVAL))  # Throttle polling on a busy store.
             if row.state is RunState.RUNNING:
                 continue  # No notification tells that an owner has died.

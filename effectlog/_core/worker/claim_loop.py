@@ -391,7 +391,7 @@ class ClaimLoop:
         if limit <= 0 or self._stopping.is_set():
             return None
         if lacking := self._runtime.without_codec.copy():  # A plain call's thread may add to it.
-            left = {name for name, stand_back in lacking.items() if stand_back.applies(time.time())}
+            left = {name for name, backoff in lacking.items() if backoff.applies(time.time())}
             if not (tasks := {name: one for name, one in tasks.items() if one.name not in left}):
                 return None
         owner, suspects = self._executor.owner, not self._executor.has_suspect

@@ -21,8 +21,8 @@ from effectlog._core.decorators.registry import in_queues
 from effectlog._core.engine.store_outage import is_unavailable, log_level
 from effectlog._core.features.limits.upkeep import tidy_limits
 from effectlog._core.worker.claim_loop import is_set_within
-from effectlog._core.worker.report import report
 from effectlog._core.worker.takeover import forget_owners
+from effectlog._core.worker.worker_status import report
 from effectlog.errors import ConfigurationError, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.optional_reads import key_keeper

@@ -58,7 +58,7 @@ from effectlog._core.decorators.spec import TaskSpec
 from effectlog._core.effects.error_fields import stored_fields
 from effectlog._core.effects.replay import released
 from effectlog._core.effects.waits import store_now
-from effectlog._core.engine.stand_back import StandBack
+from effectlog._core.engine.codec_backoff import CodecBackoff
 from effectlog._core.features.undo.task import undo_run
 from effectlog._core.keys import new_run_id
 from effectlog.errors import (
@@ -214,8 +214,8 @@ def _released(
 def _without_codec(attempt: Attempt, why: object) -> c.EndAttempt:
     """Release the run, for longer each time, up to about half a minute."""
     pause = min(2 ** attempt.run.ended_in_a_row(UNREADABLE_HERE), 30)
-    stand_back = attempt.runtime.without_codec.setdefault(attempt.task.name, StandBack())
-    delay = stand_back.release(time.time(), max(pause, attempt.errors.not_before - time.monotonic()))
+    backoff = attempt.runtime.without_codec.setdefault(attempt.task.name, CodecBackoff())
+    delay = backoff.release(time.time(), max(pause, attempt.errors.not_before - time.monotonic()))
     message = f"the codec is unavailable: {why}; the run resumes in a worker whose codec works"
     error = ErrorInfo(UNREADABLE_HERE, storable(message[:MESSAGE_LIMIT]))
     return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING, error=error, delay=delay)

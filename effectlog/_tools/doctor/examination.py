@@ -16,7 +16,7 @@ from effectlog._core.features.children.wait import ring_of
 from effectlog._core.features.limits.upkeep import list_limits
 from effectlog._core.runs.records import run_summary
 from effectlog._core.worker.maintenance import SILENT_AFTER
-from effectlog._core.worker.report import Order, order_of, queues_of, worker_of
+from effectlog._core.worker.worker_status import Order, order_of, queues_of, worker_of
 from effectlog._tools.operator.formats import size, span
 from effectlog._tools.operator.undo_progress import undos_of
 from effectlog.clock import utc

@@ -9,7 +9,7 @@ from effectlog._base.model import UNREADABLE_HERE, MarkKind, RunState
 from effectlog._base.printable import counted, moment
 from effectlog._core.features.undo.request import state_in_words
 from effectlog._core.runs.records import run_summary
-from effectlog._core.worker.report import worker_of
+from effectlog._core.worker.worker_status import worker_of
 from effectlog._tools.doctor.examination import known_tasks, pauses, slot_usage, unserved_queues, workers_of
 from effectlog._tools.operator.formats import ago, awaited, error_text
 from effectlog._tools.operator.undo_progress import undos_of

@@ -32,7 +32,7 @@ from effectlog import (
     signal,
 )
 from effectlog._core import carried
-from effectlog._core.engine.stand_back import StandBack
+from effectlog._core.engine.codec_backoff import CodecBackoff
 from effectlog._core.worker import claim_loop, outcome
 from effectlog.web import answer_errors
 
@@ -68,7 +68,7 @@ class DeclinedError(Exception):
 def due_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     release = outcome._without_codec
     monkeypatch.setattr(outcome, "_without_codec", lambda *args: replace(release(*args), delay=0.0))
-    monkeypatch.setattr(StandBack, "applies", lambda *_: False)
+    monkeypatch.setattr(CodecBackoff, "applies", lambda *_: False)
 
 
 @pytest.mark.usefixtures("due_at_once")
@@ -266,13 +266,13 @@ async def test_a_worker_without_the_key_leaves_the_due_time_to_others(
 
 
 def test_a_worker_without_the_key_postpones_a_backlog_slowly() -> None:
-    stand_back, delays = StandBack(), []
+    backoff, delays = CodecBackoff(), []
     for now in (1000 + step / 1000 for step in range(10_000)):
-        if not stand_back.applies(now):
-            delays.append(stand_back.release(now, 1))
+        if not backoff.applies(now):
+            delays.append(backoff.release(now, 1))
     assert 100 < len(delays) < 250
     assert 1 <= min(delays) < max(delays) <= 6
-    assert not stand_back.applies(1100)
+    assert not backoff.applies(1100)
 
 
 async def test_stored_bytes_are_neither_compared_nor_taken_for_text(store: str) -> None:

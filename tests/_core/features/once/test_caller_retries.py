@@ -27,7 +27,7 @@ from effectlog import (
     operation_id,
     signal,
 )
-from effectlog._core.runs.patience import Patience
+from effectlog._core.runs.request_deadline import RequestDeadline
 from effectlog.store import commands as c
 from effectlog.testing import crash_matrix
 
@@ -152,10 +152,10 @@ async def test_of_concurrent_repeats_one_restarts(log: EffectLog, monkeypatch: p
 async def test_a_caller_takes_over_from_one_that_restarted_the_run_and_died(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def restart(_: Patience, service: Any, run: Any, *__: Any) -> None:
+    async def restart(_: RequestDeadline, service: Any, run: Any, *__: Any) -> None:
         await service.engine.commit(c.RetryRun(run.id, failed_in=1))
 
-    monkeypatch.setattr(Patience, "conclude", restart)  # Between seeing the failure and reading it.
+    monkeypatch.setattr(RequestDeadline, "conclude", restart)  # Between seeing the failure and reading it.
     errors.append(DOWN())
     assert await order() == "sent"
     assert sent == ["charge", "mail", "mail"]

@@ -15,7 +15,7 @@ _PER_RELEASE = 0.05
 
 
 @dataclass
-class StandBack:
+class CodecBackoff:
     """When a log's workers leave one task to others. Times are by the wall clock."""
 
     last_due: float = 0.0

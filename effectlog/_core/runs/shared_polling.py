@@ -12,12 +12,12 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
 _SILENT_AFTER = 2.0
-"""Seconds without a look after which another caller takes over, because a watcher's loop may be blocked."""
+"""Seconds without a look after which another caller takes over, because a poller's loop may be blocked."""
 
-_watchers: dict[tuple[int, object, str], Watcher] = {}
+_pollers: dict[tuple[int, object, str], Poller] = {}
 
 
-class Watcher:
+class Poller:
     """One caller's wait for a run, on any event loop. A race between two callers only costs a read."""
 
     def __init__(self, engine: object, run_id: str, meanwhile: Callable[[], Awaitable[None]]) -> None:
@@ -28,23 +28,23 @@ class Watcher:
         self.left.set_running_or_notify_cancel()  # A cancelled caller must not cancel the others.
 
     async def follow_another(self) -> bool:
-        """Wait while another caller watches. Return False at once if this caller is the watcher."""
+        """Wait while another caller polls. Return False at once if this caller is the poller."""
         self.looked_at = time.monotonic()
-        if (other := _watchers.setdefault(self._key, self)) is self:
+        if (other := _pollers.setdefault(self._key, self)) is self:
             return False
         left = asyncio.wrap_future(other.left)
         try:
             while not (await asyncio.wait({left}, timeout=_SILENT_AFTER))[0]:
                 await self._meanwhile()
                 if time.monotonic() - other.looked_at > _SILENT_AFTER:
-                    _watchers[self._key] = self
+                    _pollers[self._key] = self
                     break
         finally:
             left.cancel()
         return True
 
     def close(self) -> None:
-        """Have the other callers look for themselves. One of them becomes the watcher."""
-        if _watchers.get(self._key) is self:
-            _watchers.pop(self._key, None)
+        """Have the other callers look for themselves. One of them becomes the poller."""
+        if _pollers.get(self._key) is self:
+            _pollers.pop(self._key, None)
         self.left.set_result(None)

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from effectlog import EffectLog, durable_task
-from effectlog._core.runs import watchers
+from effectlog._core.runs import shared_polling
 
 events: dict[str, asyncio.Event] = {}
 
 
-@durable_task(name="watched", concurrency=1)
-async def watched() -> str:
+@durable_task(name="polled", concurrency=1)
+async def polled() -> str:
     events["begun"].set()
     await events["free"].wait()
     return "done"
@@ -24,7 +24,7 @@ async def watched() -> str:
 
 async def begin() -> asyncio.Task[str]:
     events.update(begun=asyncio.Event(), free=asyncio.Event())
-    first = asyncio.ensure_future(watched.once("first"))
+    first = asyncio.ensure_future(polled.once("first"))
     await events["begun"].wait()
     return first
 
@@ -36,45 +36,45 @@ def looks(log: EffectLog, monkeypatch: pytest.MonkeyPatch) -> asyncio.Queue[Any]
     monkeypatch.setattr(
         log.run_service, "summary", lambda one: seen.put_nowait(asyncio.current_task()) or real(one)
     )
-    monkeypatch.setattr(watchers, "_SILENT_AFTER", 600)
+    monkeypatch.setattr(shared_polling, "_SILENT_AFTER", 600)
     return seen
 
 
 @pytest.mark.parametrize("key", ["first", "behind the limit"])
 async def test_one_of_twenty_polls_and_another_when_it_leaves(looks: asyncio.Queue[Any], key: str) -> None:
     first = await begin()
-    callers = {asyncio.ensure_future(watched.once(key)) for _ in range(20)}
+    callers = {asyncio.ensure_future(polled.once(key)) for _ in range(20)}
     for arriving in (callers.copy(), set()):
         counts = Counter[Any]()
         while arriving - counts.keys() or max(counts.values(), default=0) < 5:
             counts[await looks.get()] += 1
-        (watcher,) = [caller for caller in callers if counts[caller] > 2]
-        callers.remove(watcher)
-        watcher.cancel()
+        (poller,) = [caller for caller in callers if counts[caller] > 2]
+        callers.remove(poller)
+        poller.cancel()
     events["free"].set()
     assert await asyncio.gather(first, *callers) == ["done"] * 19
-    assert not [key for key in watchers._watchers if key[1].state == "open"]
+    assert not [key for key in shared_polling._pollers if key[1].state == "open"]
 
 
-async def test_a_watcher_whose_loop_is_blocked_holds_no_other_caller_up(
+async def test_a_poller_whose_loop_is_blocked_holds_no_other_caller_up(
     log: EffectLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first, real = await begin(), watchers.Watcher.follow_another
-    watching, go_on, following = threading.Event(), threading.Event(), asyncio.Event()
+    first, real = await begin(), shared_polling.Poller.follow_another
+    polling, go_on, following = threading.Event(), threading.Event(), asyncio.Event()
 
-    async def follow(watcher: watchers.Watcher) -> bool:
-        if watching.is_set():
+    async def follow(poller: shared_polling.Poller) -> bool:
+        if polling.is_set():
             following.set()
-            return await real(watcher)
-        assert not await real(watcher)
-        watching.set()
+            return await real(poller)
+        assert not await real(poller)
+        polling.set()
         return go_on.wait(60)
 
-    monkeypatch.setattr(watchers.Watcher, "follow_another", follow)
-    monkeypatch.setattr(watchers, "_SILENT_AFTER", 0.05)
-    blocked = asyncio.ensure_future(asyncio.to_thread(asyncio.run, watched.once("first")))
-    await asyncio.to_thread(watching.wait, 60)
-    other = asyncio.ensure_future(watched.once("first"))
+    monkeypatch.setattr(shared_polling.Poller, "follow_another", follow)
+    monkeypatch.setattr(shared_polling, "_SILENT_AFTER", 0.05)
+    blocked = asyncio.ensure_future(asyncio.to_thread(asyncio.run, polled.once("first")))
+    await asyncio.to_thread(polling.wait, 60)
+    other = asyncio.ensure_future(polled.once("first"))
     await following.wait()
     events["free"].set()
     try:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 REQUEST_MARK = "effectlog:http:"
 """Part of every key that ``effectlog.web`` makes. Stored keys contain it, so it must never change."""
-PATIENCE = 2.0
+LONGEST_WAIT = 2.0
 """Seconds that a request waits for a run that it has created or executed. Covers the first default retry."""
 request_runs: ContextVar[Any] = ContextVar("effectlog_request_runs", default=None)
 """The ``RequestRuns`` of ``effectlog.web``, during a request of an application with ``answer_errors``."""
@@ -40,7 +40,7 @@ class RunUnderWay(EffectLogError):
     retry_after: float | None
 
 
-class Patience:
+class RequestDeadline:
     """The time that one caller may spend waiting. It is unlimited unless the key comes from a request.
 
     A request that only finds its run gets no time at all, so that repeats don't pile up in the server.
@@ -69,7 +69,7 @@ class Patience:
 
     def begin(self) -> None:
         """Start the time, unless it has already started."""
-        self._until = self._until or time.monotonic() + PATIENCE
+        self._until = self._until or time.monotonic() + LONGEST_WAIT
 
     def left(self, due_in: float = math.inf) -> float:
         """Return the seconds left. Raise RunUnderWay if there are none, or if the run is due only later."""
