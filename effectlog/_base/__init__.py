@@ -1,1 +1,1 @@
-"""Private. The types and helpers that every other layer uses. They know no store, attempt or worker."""
+"""The types and helpers that every other layer uses. They know no store, attempt or worker."""

@@ -1,1 +1,1 @@
-"""Private. Keeps the import paths and the stored names of earlier builds, wherever the code is today."""
+"""Keeps the import paths and the stored names of earlier builds, wherever the code is today."""

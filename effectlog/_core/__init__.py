@@ -1,1 +1,1 @@
-"""Private. Declares tasks and effects, and executes runs. Start with ``effects/call.py``."""
+"""Declares tasks and effects, and executes runs. Start with ``effects/call.py``."""

@@ -1,1 +1,1 @@
-"""Private. What the commands ``doctor``, ``reconcile`` and ``demo`` do. The core never needs them."""
+"""The tools behind the command line and the web page. The core never needs them."""
