@@ -26,12 +26,13 @@ TRACEBACK_LIMIT = 16_384
 """The maximum stored length of a traceback, in characters. A longer traceback loses its beginning."""
 
 _ORIGINAL = "The effect had failed with:"
-_OF_TASK = "The task had failed with:"
+TASK_HEADING = "The task had failed with:"
+"""``is_final`` looks for these two headings in stored tracebacks, so they must never change."""
 _HEADINGS = (
     "Traceback (most recent call last):",
     "The above exception was the direct cause of the following exception:",
     "During handling of the above exception, another exception occurred:",
-    _OF_TASK,
+    TASK_HEADING,
     _ORIGINAL,
 )
 """The headings that may start an unindented line in a traceback."""
@@ -137,7 +138,7 @@ def is_final(error: ErrorInfo | None) -> bool:
     if error is None or error.type == type_name(EffectFailed):  # A retry makes an undo skip such an effect.
         return False
     before, found, _ = error.traceback.partition(f"\n{_ORIGINAL}\n")
-    return bool(found) and (error.type == type_name(RunFailed) or _OF_TASK not in before)
+    return bool(found) and (error.type == type_name(RunFailed) or TASK_HEADING not in before)
 
 
 def declared_failure(

@@ -1,6 +1,7 @@
 """Danger: a guard in front of effectlog decides otherwise on replay, and a call is sent under a new key."""
 
 import pytest
+from support.hidden_keys import is_hidden
 from support.scripted_agents import held, resumed, scripted, twice
 
 from effectlog import EffectLogWarning, current_attempt, durable_task, effect
@@ -106,3 +107,4 @@ async def test_a_new_run_in_a_passed_step_causes_a_warning_and_a_replayed_one_do
     with pytest.warns(EffectLogWarning, match="/1.1/queues.* without approval") as caught:
         await log.run(twice, "help")
     assert [one.filename for one in caught] == [__file__]
+    assert is_hidden("/1.1/queues", caught[0].message)

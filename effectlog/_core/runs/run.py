@@ -11,7 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 from weakref import WeakKeyDictionary
 
-from effectlog._base.error_info import as_run_failed, is_final, type_name, with_original
+from effectlog._base.error_info import TASK_HEADING, as_run_failed, is_final, type_name, with_original
 from effectlog._base.internals.callers import waiting_line
 from effectlog._base.model import MAIL, RunRecord, RunState
 from effectlog._base.printable import ONLY_REPLAYED, effect_command, one_line
@@ -215,7 +215,7 @@ class Run(Generic[R_co]):
             undone=self._undo is RunState.SUCCEEDED,
         )
         if traceback:  # Python prints notes below the message, where users look for their own code.
-            failed.add_note(f"\nThe task had failed with:\n\n{traceback}")
+            failed.add_note(f"\n{TASK_HEADING}\n\n{traceback}")
         if self._replayed:
             _explain_replay(failed, curable=self._curable and retry == another_round)
         if end.error_fields is not None:
@@ -383,7 +383,7 @@ async def why_held(log: RunService, run: StoredRun) -> RunHeld:
 
 
 _ENDED = re.compile(rf"(?:\.\.\. )?run ({RUN_ID.pattern}) (?:was cancelled|failed with (\S+): )")
-"""Matches the start of a RunFailed or RunCancelled message."""
+"""Matches the start of a RunFailed or RunCancelled message. Stored errors have these words, so keep them."""
 _ENDED_WITH_ANOTHER = (type_name(RunFailed), type_name(RunCancelled))
 _MOST_LINKS = 40
 

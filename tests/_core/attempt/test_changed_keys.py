@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.hidden_keys import is_hidden
 from support.on_each_store import asked, log, reached, store
 
 from effectlog import EffectLog, RunFailed
@@ -176,6 +177,7 @@ async def test_a_loop_replays_each_call_and_sends_the_rest_with_one_warning(
     assert shop.sent == [1, 2, 3]
     (warning,) = shop.warnings
     assert "same arguments under 'old:1'" in str(warning.message)
+    assert is_hidden("old:1", warning.message)
     assert "pay(n)" in shop.file.read_text().splitlines()[warning.lineno - 1]
     record = await (await log.find_run(shop.name, "one")).record()
     assert sorted(effect.key for effect in record.effects) == ["new:3", "old:1", "old:2"]

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.hidden_keys import is_hidden
 
 from effectlog import EffectLog, EffectLogWarning, Retry, Run, RunFailed, RunState, durable_task, effect
 from effectlog._core.decorators.registry import _tasks
@@ -251,6 +252,7 @@ async def test_a_changed_key_of_a_shared_name_is_reported_as_a_duplicate(log: Ef
     assert "another effect has its name" in at_call
     assert "'changed:x'" in at_end
     assert "sent as 'template:x', which may be a duplicate" in at_end
+    assert is_hidden("template:x", at_end)
 
 
 class DeploysWhileClaiming:

@@ -246,3 +246,22 @@ async def test_the_horizon_is_looked_at_again_right_before_the_call(path: str, u
     assert len(sent) == 1, "the second request was announced and not made"
     stored = record.effects[0]
     assert (stored.requests, stored.state) == (1, "started")
+
+
+@pytest.mark.framework
+@pytest.mark.parametrize(
+    ("kind", "later", "expected"),
+    [(SqliteStore, DAY, "may have forgotten the key"), (SlowStore, 2.0, "the time for a safe repeat ended")],
+)
+async def test_the_page_rewords_the_horizon(
+    path: str, until: Any, kind: Any, later: float, expected: str
+) -> None:
+    from effectlog.ui.words import error_text  # The other tests run without the page's libraries.
+
+    clock = MovableClock()
+    run_id = await lost(path, clock)
+    clock.advance(later)
+    async with EffectLog(kind(path, clock=clock), check_store=False) as log, log.worker():
+        record = await until(await log.get_run(run_id), "held")
+    assert expected in error_text(record.error)
+    assert "send horizon" not in error_text(record.error)

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from support.hidden_keys import is_hidden
 
 from effectlog import (
     ActionRefused,
@@ -114,6 +115,7 @@ async def test_a_payment_waits_for_its_answer_and_is_then_made_once(log: EffectL
         with pytest.raises(RunHeld, match="payout:7 waits for an approval") as held:
             await run.result()
         assert held.value.effect_keys == ["payout:7"]
+        assert is_hidden("payout:7", held.value)
         assert await log.approve(run.id, "payout:7", by="ann", question=question.id) == "pending"
         assert await run.result(20) == "paid 7"
     record = await run.record()

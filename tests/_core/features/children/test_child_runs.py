@@ -24,6 +24,7 @@ from effectlog import (
     join,
     sleep,
 )
+from effectlog._core.runs.run import failed_runs
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -246,6 +247,7 @@ async def test_a_cancelled_child_is_told_of(log: EffectLog) -> None:
         await (await log.get_run(child.id)).cancel()
         with pytest.raises(RunFailed, match="was cancelled"):
             await run.result(5)
+        assert failed_runs((await run.record()).error) == [child.id]
 
 
 async def test_a_parent_is_cancelled_with_all_that_it_made(log: EffectLog) -> None:

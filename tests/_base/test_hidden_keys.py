@@ -1,0 +1,71 @@
+"""Danger: a message is reworded, and ``effect_keys=False`` no longer finds the key in it."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from support.hidden_keys import is_hidden
+
+from effectlog import EffectLog, Retry, RunFailed, SignalConflict, durable_task, effect, fact, signal, sleep
+from effectlog._base.printable import effect_command
+from effectlog.blocking import sleep as blocking_sleep
+
+KEY = "ann@example.org"
+
+
+@pytest.fixture
+async def log(tmp_path: Path) -> AsyncIterator[EffectLog]:
+    async with EffectLog(tmp_path / "runs.db", check_store=False) as opened:
+        yield opened
+
+
+@signal(key=KEY)
+async def reply() -> str: ...
+
+
+@effect(key="waits")
+async def waits_inside() -> None:
+    await reply()
+
+
+@effect(key=lambda: f"{KEY} {object()}")
+async def keyed_by_address() -> None: ...
+
+
+MISTAKES = {
+    "a memory address": keyed_by_address,
+    "its key must be": lambda: fact(f"{KEY}\0", int),
+    "was used before": lambda: [fact(KEY, int), fact(KEY, int)],
+    "inside an effect": waits_inside,
+    "would block": lambda: blocking_sleep(KEY, 1),
+    "beside the body": lambda: asyncio.gather(reply()),
+    "duration": lambda: sleep(KEY, -1),
+    "timeout": lambda: reply.within(KEY, -1),
+}
+
+
+@durable_task(retry=Retry(max_attempts=1))
+async def makes(mistake: str) -> None:
+    await MISTAKES[mistake]()
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+async def test_the_error_of_a_mistake_hides_its_key(log: EffectLog, mistake: str) -> None:
+    with pytest.raises(RunFailed) as failed:
+        await log.run(makes, mistake)
+    assert mistake in failed.value.message
+    assert is_hidden(KEY, failed.value.message)
+
+
+async def test_a_refused_signal_hides_its_key(log: EffectLog) -> None:
+    run = await log.enqueue(makes, "none")
+    await run.send(KEY, "no", by="bob")
+    with pytest.raises(SignalConflict) as refused:
+        await run.send(KEY, "yes", by="bob")
+    assert is_hidden(KEY, refused.value)
+
+
+@pytest.mark.parametrize("verb", ["resolve", "send", "approve", "reject"])
+def test_a_suggested_command_hides_its_key(verb: str) -> None:
+    assert is_hidden(KEY, effect_command(verb, "01a", KEY, "--by YOU"))
