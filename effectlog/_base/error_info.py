@@ -116,6 +116,15 @@ def _chain(
         left += zip(part.exceptions or (), getattr(cause, "exceptions", ()), strict=False)
 
 
+def leaves(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield the exception itself, or the members of a group and of the groups in it."""
+    if isinstance(error, BaseExceptionGroup):
+        for inner in error.exceptions:
+            yield from leaves(inner)
+    elif error is not None:
+        yield error
+
+
 def with_causes(error: BaseException) -> list[BaseException]:
     """Return the error, and all errors that it wraps or follows."""
     seen: dict[int, BaseException] = {}

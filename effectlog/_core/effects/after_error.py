@@ -22,9 +22,9 @@ from effectlog._core.clients.read_errors import may_be_5xx, retry_delay_of
 from effectlog._core.clients.stripe_refusals import follows_write, refusal_of
 from effectlog._core.effects import doubt_policy
 from effectlog._core.effects.codec_outage import patiently
-from effectlog._core.effects.doubt import park_for
 from effectlog._core.effects.error_fields import CAUSE, stored_fields
 from effectlog._core.effects.sent_keys import has_unbound_write
+from effectlog._core.effects.settle_doubt import park_for
 from effectlog._core.effects.sync_or_async import Sleep
 from effectlog._core.features.limits.outages import note_response
 from effectlog._core.features.limits.slots import is_honoured, note_slow_down

@@ -21,7 +21,10 @@ from effectlog._core.decorators.spec import check_task
 from effectlog._core.effects import doubt_policy, sent_keys
 from effectlog._core.effects.after_error import after_error
 from effectlog._core.effects.call_state import CallState
-from effectlog._core.effects.doubt import (
+from effectlog._core.effects.loaded_rows import loaded
+from effectlog._core.effects.recorded import Recorded, confirm
+from effectlog._core.effects.replay import NextStep, next_step, recorded_result
+from effectlog._core.effects.settle_doubt import (
     look_up,
     look_ups_requested,
     recall,
@@ -29,9 +32,6 @@ from effectlog._core.effects.doubt import (
     stay_in_doubt,
     take_back_unfit,
 )
-from effectlog._core.effects.loaded_rows import loaded
-from effectlog._core.effects.recorded import Recorded, confirm
-from effectlog._core.effects.replay import NextStep, next_step, recorded_result
 from effectlog._core.effects.sync_or_async import (
     Commit,
     Invoke,

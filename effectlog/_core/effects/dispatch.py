@@ -18,9 +18,9 @@ from effectlog._core.decorators.spec import EffectCall, WaitCall
 from effectlog._core.effects import waits
 from effectlog._core.effects.call import Call
 from effectlog._core.effects.call_state import NeedsDecision
-from effectlog._core.effects.doubt import leave, rest_in_doubt
 from effectlog._core.effects.fail_over import note_error
 from effectlog._core.effects.fallbacks import caller, check_fallback
+from effectlog._core.effects.settle_doubt import leave, rest_in_doubt
 from effectlog._core.effects.sync_or_async import Join, run_async, run_blocking
 
 if TYPE_CHECKING:

@@ -29,6 +29,8 @@ from effectlog._core.engine.store_outage import is_unavailable
 from effectlog._core.features.children.wait import break_ring
 from effectlog._core.features.undo.task import is_undo_task, limit_names
 from effectlog._core.worker import first_caller
+from effectlog._core.worker.attempt_log import report_end, report_late_error
+from effectlog._core.worker.crash_count import has_crashed_too_often
 from effectlog._core.worker.outcome import (
     BodyResult,
     broken,
@@ -37,20 +39,11 @@ from effectlog._core.worker.outcome import (
     end_of,
     failed_after_all,
     for_another_worker,
-    has_crashed_too_often,
     is_control,
-    report_caught_doubts,
-    report_caught_refusals,
-    report_end,
-    report_false,
-    report_late_error,
-    report_left_behind,
-    report_unclaimed,
-    report_unused_marks,
-    report_unused_signals,
     undone,
     unreadable_arguments,
 )
+from effectlog._core.worker.unused_work import report_unused_work
 from effectlog.codec.named import check_codec
 from effectlog.errors import CodecUnavailable, ConfigurationError, DecodingError, EffectLogError, StoreError
 from effectlog.store import commands as c
@@ -177,16 +170,7 @@ class AttemptExecutor:
         attempt.end(Over())
         await self._until_quiet()
         if body.error is None and attempt.body_is_over:
-            report_left_behind(attempt)
-            report_unclaimed(attempt)
-            report_caught_doubts(attempt)
-            if attempt.errors.refusals is not None:
-                report_caught_refusals(attempt)
-            if attempt.run.idempotency_key is not None:
-                report_false(attempt, body.value)
-            if attempt.marks.rows:
-                report_unused_marks(attempt)
-                report_unused_signals(attempt)
+            report_unused_work(attempt, body.value)
         return end_of(attempt, body)
 
     async def _execute(self, args: tuple[Any, ...], kwargs: dict[str, Any], values: Carried) -> BodyResult:

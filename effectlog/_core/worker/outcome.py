@@ -1,11 +1,10 @@
-"""Decides how an attempt ended, builds the command that records the end, and reports it.
+"""Decides how an attempt ended, and builds the command that records the end.
 
 The decision uses the attempt's own state too, because user code may swallow or wrap exceptions.
 """
 
 from __future__ import annotations
 
-import contextlib
 import gc
 import inspect
 import logging
@@ -17,10 +16,8 @@ from typing import TYPE_CHECKING, Any, TypeGuard, assert_never
 
 from msgspec import Struct, structs
 
-from effectlog._base.error_info import MESSAGE_LIMIT, describe, is_final, storable, with_causes
-from effectlog._base.internals.callers import without_our_frames
+from effectlog._base.error_info import MESSAGE_LIMIT, describe, leaves, storable, with_causes
 from effectlog._base.model import (
-    BODY_MARKS,
     DAMAGED,
     SHUT_OUT,
     TRANSACTION_LOST,
@@ -30,11 +27,9 @@ from effectlog._base.model import (
     AttemptOutcome,
     EffectState,
     ErrorInfo,
-    MarkKind,
     Policy,
     RunState,
 )
-from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
 from effectlog._base.user_warnings import warn
 from effectlog._core.attempt.stop import (
     Cancelled,
@@ -73,21 +68,17 @@ from effectlog.errors import (
     StoreTrouble,
 )
 from effectlog.store import commands as c
-from effectlog.store.from_url import store_flag
 from effectlog.store.rows import NewRun
 from effectlog.store.rules.effects import is_decided
-from effectlog.store.rules.holds_and_waits import doubts_that_hold
-from effectlog.store.rules.undo import NO_WAY_BACK, is_child
+from effectlog.store.rules.undo import NO_WAY_BACK
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
-    from types import TracebackType
+    from collections.abc import Sequence
 
-    from effectlog._base.retry import Retry
     from effectlog._core.attempt.attempt import Attempt
     from effectlog._core.decorators.spec import ErrorTypes, TaskSpec
     from effectlog.codec import Codec
-    from effectlog.store.rows import EffectRow, StoredRun
+    from effectlog.store.rows import StoredRun
 
 logger = logging.getLogger("effectlog")
 
@@ -96,8 +87,6 @@ UNSTORED = "effectlog: the result was not stored"
 """The only key of the dict that is stored in place of such a result. Its value is the reason."""
 MAX_DEPTH = 100
 """The maximum length of a chain of runs in which each run creates the next."""
-_MOST_NAMED = 5
-"""The maximum number of effects named in one warning."""
 GIVE_BACK_DELAY = 5.0
 """Seconds until a run that this process couldn't continue becomes due again."""
 LONGEST_DEPLOY = 3600.0
@@ -243,9 +232,9 @@ def _end_by_body(attempt: Attempt, body: BodyResult) -> c.EndAttempt:
 
 
 def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
-    if all(isinstance(leaf, CodecUnavailable) for leaf in _leaves(error)):
+    if all(isinstance(leaf, CodecUnavailable) for leaf in leaves(error)):
         return _without_codec(attempt, error)  # An effect's function used the log.
-    if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in _leaves(error)):
+    if all(isinstance(leaf, StoreError) and attempt.engine.owns_error(leaf) for leaf in leaves(error)):
         return _after_store_trouble(attempt, error)
     if attempt.errors.slowed and (pause := slow_down_delay_of(error)) and not _waits_for_a_person(attempt):
         # The next attempt waits for the destination's rate limit like any other caller.
@@ -268,7 +257,7 @@ def _end_by_error(attempt: Attempt, error: BaseException) -> c.EndAttempt:
 
 def _gives_up(attempt: Attempt, error: BaseException) -> bool:
     pointless: ErrorTypes = (*NEVER_RETRIED, *attempt.task.retry.give_up_on)
-    return any(isinstance(leaf, pointless) or _would_recur(leaf) for leaf in (error, *_leaves(error)))
+    return any(isinstance(leaf, pointless) or _would_recur(leaf) for leaf in (error, *leaves(error)))
 
 
 def _only_probed(attempt: Attempt, error: BaseException) -> bool:
@@ -289,7 +278,7 @@ def _after_store_trouble(attempt: Attempt, error: BaseException) -> c.EndAttempt
     If consecutive transactions lose their connection, the effect is the likely cause and the attempt counts.
     """
     info = describe(error)
-    if any(getattr(leaf, "reason", None) is StoreTrouble.TRANSACTION_LOST for leaf in _leaves(error)):
+    if any(getattr(leaf, "reason", None) is StoreTrouble.TRANSACTION_LOST for leaf in leaves(error)):
         info = ErrorInfo(TRANSACTION_LOST, info.message, info.traceback)
         if attempt.run.ended_in_a_row(TRANSACTION_LOST) >= LOSSES_OF_THE_STORE:
             return _after_error(attempt, info, AttemptOutcome.ERROR, give_up=False)
@@ -471,15 +460,7 @@ def dead_letter_run(task: TaskSpec, run: StoredRun, error: ErrorInfo, codec: Cod
 
 def is_control(error: BaseException | None) -> bool:
     """Whether the exception is an ``EffectLogControl``, or is a group that contains one."""
-    return any(isinstance(leaf, EffectLogControl) for leaf in _leaves(error))
-
-
-def _leaves(error: BaseException | None) -> Iterator[BaseException]:
-    if isinstance(error, BaseExceptionGroup):
-        for inner in error.exceptions:
-            yield from _leaves(inner)
-    elif error is not None:
-        yield error
+    return any(isinstance(leaf, EffectLogControl) for leaf in leaves(error))
 
 
 # --- Lockout by the body's transaction ----------------------------------------------------------------------
@@ -489,11 +470,11 @@ def _leaves(error: BaseException | None) -> Iterator[BaseException]:
 
 def _shut_out_by(attempt: Attempt, body: BodyResult) -> StoreError | None:
     """Return the error of a call that a transaction in this process has blocked."""
-    return attempt.errors.shut_out or next(filter(_is_shut_out, _leaves(body.error)), None)
+    return attempt.errors.shut_out or next(filter(_is_shut_out, leaves(body.error)), None)
 
 
 def _after_shut_out(attempt: Attempt, shut_out: StoreError, body: BodyResult) -> c.EndAttempt:
-    if not _lock_ends_with_body(attempt, [shut_out, *_leaves(body.error)]):
+    if not _lock_ends_with_body(attempt, [shut_out, *leaves(body.error)]):
         return _end(attempt, AttemptOutcome.RELEASED, RunState.PENDING)
     blocked = replace(describe(shut_out), type=SHUT_OUT)
     if attempt.run.ended_in_a_row(SHUT_OUT):
@@ -517,366 +498,3 @@ def _lock_ends_with_body(attempt: Attempt, errors: Sequence[BaseException]) -> b
         return True
     attempt.engine.shut_out_next()
     return False
-
-
-# --- Crashes without progress -------------------------------------------------------------------------------
-# A script may be killed and restarted any number of times as long as its run makes progress. Progress is a
-# record that no later attempt has to write again:
-# - An effect that completed or failed permanently. A request that only started is not progress. Nor is an
-#   effect that an earlier attempt completed with the same arguments under another key. Otherwise a task
-#   whose keys change with each attempt would repeat the same request forever.
-# - A timer, a passed deadline, a fact, or the end of an awaited run. External signals and answers are not
-#   progress, and neither are the marks written for each look-up or question.
-
-_OWN_MARKS = (*BODY_MARKS, MarkKind.OVER)
-
-
-def has_crashed_too_often(retry: Retry, claimed: StoredRun) -> bool:
-    """Whether the run's earlier attempts have reached the task's crash limit.
-
-    The takeover can't always check this, because that worker may not know the task or its limit.
-    """
-    row = claimed.row
-    return retry.ends_after_crash(row.crashes) and retry.ends_after_crash(
-        crashes_without_progress(claimed, row.attempt - 1)
-    )
-
-
-def crashes_without_progress(run: StoredRun, last: int) -> int:
-    """Count the crashes from the latest attempt that made progress through attempt ``last``, inclusive.
-
-    An attempt without an outcome counts as crashed, because the caller is about to record the crash.
-    """
-    got_on = max(_attempts_with_progress(run), default=0)
-    return sum(
-        got_on <= attempt.number <= last and attempt.outcome in (None, AttemptOutcome.EXPIRED)
-        for attempt in run.attempts
-    )
-
-
-def _attempts_with_progress(run: StoredRun) -> Iterator[int]:
-    first: dict[tuple[str, frozenset[tuple[str, str]]], int] = {}
-    for effect in run.effects:
-        if effect.settled_for_good:
-            operation = effect.name, frozenset(effect.fingerprints.items())
-            number = _settled_in(run, effect)
-            first[operation] = min(number, first.get(operation, number))
-    yield from first.values()
-    for mark in run.marks:
-        if mark.kind in _OWN_MARKS:
-            yield _under_way_at(run, mark.at)
-
-
-def _settled_in(run: StoredRun, effect: EffectRow) -> int:
-    """Return the attempt that sent the request, or the later attempt that looked up its outcome."""
-    if effect.resolved_by is None or effect.finished_at is None:
-        return effect.attempt
-    return max(effect.attempt, _under_way_at(run, effect.finished_at))
-
-
-def _under_way_at(run: StoredRun, moment: float) -> int:
-    """Return the number of the attempt that was running at this time, or 0 if none was.
-
-    If the clock was set back and several match, the first wins, so old records don't count as new progress.
-    """
-    for attempt in run.attempts:
-        if attempt.started_at < moment and (attempt.ended_at is None or moment <= attempt.ended_at):
-            return attempt.number
-    return 0
-
-
-# --- Warnings about unused work -----------------------------------------------------------------------------
-
-
-def report_left_behind(attempt: Attempt) -> None:
-    """Warn about effects that were never sent because the body ended without waiting for them."""
-    if attempt.body.cut_off:
-        warn(
-            f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) ended before "
-            f"effect {', '.join(sorted(attempt.body.cut_off))} could begin, so nothing was sent; wait for or "
-            "cancel the task or thread that calls the effect",
-            attempt.task.function,
-            **attempt.extra,
-        )
-
-
-def report_caught_doubts(attempt: Attempt) -> None:
-    """Warn if the run is about to succeed with a doubt, to which no later attempt will apply its policy."""
-    caught = [effect for effect in attempt.journal.values() if effect.unsettled and effect.error is not None]
-    if not caught or doubts_that_hold(attempt.journal.values(), asked=False):
-        return
-    if attempt.runtime.is_first("caught doubt", attempt.task.name):
-        warn(
-            f"run {attempt.run_id} of task {attempt.task.name} returned while effect {caught[0].key!r} is in "
-            f"doubt after an error, so it is not tried again; 'effectlog doubts{store_flag(attempt.store_name)}' "
-            "lists such effects. Catch the error outside the task, or declare it in final= or not_applied=",
-            attempt.task.function,
-            **attempt.extra,
-        )
-
-
-def report_caught_refusals(attempt: Attempt) -> None:
-    """Log each effect that a successful run leaves unsent. Warn if that uses up a run key for nothing."""
-    followed, keyed = False, attempt.run.idempotency_key is not None
-    for effect in reversed(list(attempt.journal.values())):
-        followed |= effect.state is EffectState.COMPLETED
-        unsent = effect.state is EffectState.FAILED and not effect.final and effect.requests
-        if not unsent or effect.key not in attempt.calls.called:
-            continue
-        problem = (
-            f"run {attempt.run_id} of task {attempt.task.name} returned although effect {effect.key!r} was not "
-            f"applied, so {'its run key is used up, and ' if keyed else ''}the effect stays unsent"
-        )
-        replaced = "; a later effect may have replaced it" if followed else ""
-        logger.warning("effectlog: %s%s", problem, replaced, extra=attempt.extra | {"effect_key": effect.key})
-        if (
-            keyed
-            and not followed
-            and attempt.runtime.is_first("caught refusal", attempt.task.name, effect.name)
-        ):
-            cure = "Catch the error outside the task, or declare it in final= if the effect may be skipped"
-            warn(f"{problem}. {cure}", attempt.task.function, **attempt.extra)
-
-
-def report_false(attempt: Attempt, value: object) -> None:
-    """Warn if a plain call passes on its last effect's False, as when that function catches its errors."""
-    task, last = attempt.task, None
-    if value is not False or task.key is None or not attempt.journal:
-        return
-    with contextlib.suppress(Exception):  # The effect may have no result that this process can read.
-        last = attempt.runtime.codec.decode(list(attempt.journal.values())[-1].result or b"")
-    if last is False and attempt.runtime.is_first("returned False", task.name):
-        warn(
-            f"run {attempt.run_id} of task {task.name} returned False, as its effect did. That is a "
-            "success, so every later call with its key gets False and sends nothing. If False reports a "
-            "failure, raise the error, and catch it outside the task",
-            task.function,
-            **attempt.extra,
-        )
-
-
-def report_unused_marks(attempt: Attempt) -> None:
-    """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
-    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.marks.not_reached(MarkKind.TIMER, MarkKind.FACT)]
-    if left:
-        warn(
-            f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not ask "
-            f"for what an earlier attempt recorded: {', '.join(left)}; a renamed key is a new wait, and "
-            "starts from the beginning",
-            attempt.task.function,
-            **attempt.extra,
-        )
-
-
-def report_unused_signals(attempt: Attempt) -> None:
-    """Warn about signals that the run never waited for, so that a mistyped key is noticed."""
-    for mark in attempt.marks.not_reached(MarkKind.SIGNAL):
-        logger.warning(
-            "effectlog: run %s of %s has ended and never asked for signal %r, which %s sent",
-            attempt.run_id,
-            attempt.task.name,
-            mark.key,
-            mark.by,
-            extra=attempt.extra,
-        )
-
-
-def report_unclaimed(attempt: Attempt) -> None:
-    """Warn of recorded effects that this attempt did not call: the code may have changed."""
-    left = [
-        effect
-        for key, effect in attempt.journal.items()
-        # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
-        if key not in attempt.calls.called and (effect.final or effect.state is not EffectState.FAILED)
-    ]
-    if not left:
-        return
-    new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]
-    parts = []
-    for effect in left[:_MOST_NAMED]:
-        part = f"{effect.key!r} ({effect.name})"
-        for other in new:
-            # Different arguments mean a different operation, not a changed key.
-            same = (other.name, other.fingerprints) == (effect.name, effect.fingerprints)
-            if same and effect.state is not EffectState.FAILED:
-                part += f", while the same call was sent as {other.key!r}, which may be a duplicate"
-                break
-        parts.append(part)
-    if len(left) > _MOST_NAMED:
-        parts.append(f"and {len(left) - _MOST_NAMED:,} more")
-    warn(
-        f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not call "
-        f"effects that an earlier attempt recorded: {'; '.join(parts)}. If their keys were changed, check "
-        "the destination for duplicates, and restore the keys for the runs that exist",
-        attempt.task.function,
-        **attempt.extra,
-    )
-
-
-# --- Logging an unsuccessful attempt ------------------------------------------------------------------------
-# The line names keys and errors, never values or arguments. For error trackers, the exception is attached on
-# the first try, for a dead letter, and whenever the error type is new for the run.
-
-_ENDLESS = 1_000_000
-"""A ``max_attempts`` this high is effectively unlimited, so log lines omit it."""
-
-
-def report_end(
-    attempt: Attempt, command: c.EndAttempt, moved: c.RunMoved, error: BaseException | None
-) -> None:
-    """Log how the attempt ended. ``error`` is the exception that the task body raised, if any."""
-    if not moved.changed:
-        return  # Another process already ended the attempt and logged it.
-    if command.outcome in (AttemptOutcome.HELD, AttemptOutcome.WAITED):
-        report_late_error(attempt, error)
-    if moved.state is RunState.HELD:
-        logger.warning(
-            # Omit the reasons for the hold, because they may contain a destination's response.
-            "effectlog: %s %s",
-            _named(attempt),
-            _held_message(attempt, command),
-            exc_info=_raised(error) if command.outcome is AttemptOutcome.ERROR else None,
-            extra=attempt.extra,
-        )
-    elif moved.state is RunState.FAILED:
-        has_caller = attempt.task.by_caller and not attempt.host.is_worker  # A worker's run may have none.
-        logger.log(
-            logging.WARNING if has_caller else logging.ERROR,
-            "effectlog: %s failed (%s), and the run is a dead letter%s; %s%s",
-            _named(attempt),
-            _try(attempt, command),
-            " until it is called again" if attempt.task.by_caller and not is_final(command.error) else "",
-            ONLY_REPLAYED
-            if is_final(command.error) and not attempt.task.undoes
-            else retry_advice(attempt.run_id, attempt.journal.values(), attempt.store_name, command.on_dead),
-            _why(attempt, command, ". The cause"),
-            exc_info=None if has_caller else _raised(error),
-            extra=_about_error(attempt, command),
-        )
-    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.HELD:
-        logger.info(
-            "effectlog: %s was answered while the run was being held, so the run resumes at once",
-            _named(attempt),
-            extra=attempt.extra,
-        )
-    elif moved.state is RunState.PENDING and command.outcome is AttemptOutcome.RELEASED and command.error:
-        logger.warning(  # Nothing is wrong with the task.
-            "effectlog: %s was released, and the run is tried again in %.1f s%s",
-            _named(attempt),
-            command.delay,
-            _why(attempt, command),
-            extra=_about_error(attempt, command),
-        )
-    elif moved.state is RunState.PENDING and command.outcome is not AttemptOutcome.WAITED and command.error:
-        logger.warning(
-            "effectlog: %s failed (%s), and the run is tried again in %.1f s%s",
-            _named(attempt),
-            _try(attempt, command),
-            command.delay,
-            _why(attempt, command),
-            exc_info=_raised(error) if _is_new_error(attempt, command) else None,
-            extra=_about_error(attempt, command),
-        )
-
-
-def report_late_error(attempt: Attempt, error: BaseException | None) -> None:
-    """Log an error that the body raised after its attempt had ended, because no record shows it."""
-    for leaf in _leaves(error):
-        # A control signal or a cancellation among its causes means that the end itself provoked it.
-        if all(isinstance(cause, Exception) for cause in with_causes(leaf)):
-            info = describe(leaf)
-            logger.warning(
-                "effectlog: %s had already ended when its body raised an error, which uses up no try; check "
-                "whether the next attempt would raise it too. The error: %s: %s",
-                _named(attempt),
-                info.type,
-                info.message,
-                exc_info=_raised(leaf),
-                extra=attempt.extra,
-            )
-            return
-
-
-def retry_advice(run_id: str, effects: Iterable[EffectRow], store_name: str, child: NewRun | None) -> str:
-    """Return advice with the command that retries a dead letter and the requests that it would send.
-
-    ``child`` is the run that the failure created, which may reverse effects that a retry would replay.
-    """
-    if child is not None and is_child(run_id, child.idempotency_key):
-        return f"run {child.id} undoes its effects"
-    store, in_doubt = store_flag(store_name), sum(effect.unsettled for effect in effects)
-    first = "" if child is None else f"; see first what run {child.id} of {child.task} does about it"
-    return f"'effectlog retry {run_id}{store}' tries it again: {sent_by_retry(in_doubt, store)}{first}"
-
-
-def _named(attempt: Attempt) -> str:
-    key = attempt.run.idempotency_key
-    order = "" if key is None else f" for {key!r}"
-    return f"attempt {attempt.fence.attempt} of run {attempt.run_id} ({attempt.task.name}){order}"
-
-
-def _try(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Describe which try this was. Attempts that end in a release, wait or crash don't count as tries."""
-    retry = attempt.task.retry
-    made = min(attempt.run.row.errors + 1, retry.max_attempts)
-    if command.error is not None and command.error.type == WORKER_LOST:
-        return f"crash {attempt.run.row.crashes} of {retry.max_crashes}"
-    if attempt.task.by_caller and command.state is RunState.FAILED:
-        return "retry='caller'"
-    text = f"try {made}" if retry.max_attempts >= _ENDLESS else f"try {made} of {retry.max_attempts}"
-    in_vain = command.state is RunState.FAILED and not retry.ends_after_error(made)
-    return f"{text}, and another would fail the same" if in_vain else text
-
-
-def _is_new_error(attempt: Attempt, command: c.EndAttempt) -> bool:
-    """Whether this is the first try, or the error type is new for this run."""
-    before = {earlier.error.type for earlier in attempt.run.attempts if earlier.error is not None}
-    return attempt.run.row.errors == 0 or command.error is None or command.error.type not in before
-
-
-def _raised(
-    error: BaseException | None,
-) -> tuple[type[BaseException], BaseException, TracebackType | None] | None:
-    return None if error is None else (type(error), error, without_our_frames(error))
-
-
-def _why(attempt: Attempt, command: c.EndAttempt, before: str = "") -> str:
-    if command.error is None:
-        return ""
-    failed = _failed_effect(attempt, command)
-    where = "" if failed is None else f"effect {failed!r} raised "
-    return f"{before}: {where}{command.error.type}: {command.error.message}"
-
-
-def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
-    """Return the key of the effect whose error ended the attempt."""
-    ended_with, mine = command.error, attempt.fence.attempt
-    for effect in attempt.journal.values():
-        error = effect.error if effect.attempt == mine else None
-        if error is not None and ended_with is not None and _is_same(error, ended_with):
-            return effect.key
-    return None
-
-
-def _is_same(of_effect: ErrorInfo, of_attempt: ErrorInfo) -> bool:
-    """Whether the texts are equal, apart from advice that a doubt's error may have."""
-    return of_effect.message.partition(" (final= ")[0] == of_attempt.message
-
-
-def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:
-    failed = _failed_effect(attempt, command)
-    return attempt.extra if failed is None else {**attempt.extra, "effect_key": failed}
-
-
-def _held_message(attempt: Attempt, command: c.EndAttempt) -> str:
-    """Describe the decision that the run needs, and the command that shows the details."""
-    show, asked = f"'effectlog show {attempt.run_id}{store_flag(attempt.store_name)}'", command.asks
-    asks = (
-        f"asks whether effect {', '.join(map(repr, asked))} may be sent, and the run waits for the answer; {show} "
-        "prints the question, and the commands that approve and reject it"
-    )
-    doubts = command.holds or doubts_that_hold(attempt.journal.values(), asked=bool(asked))
-    if not doubts:
-        return asks
-    held = f"left effect {', '.join(map(repr, doubts))} in doubt, and the run is held for a decision; {show} shows why"
-    return f"{held}. It also {asks}" if asked else held

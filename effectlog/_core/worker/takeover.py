@@ -16,8 +16,10 @@ from effectlog._core import telemetry
 from effectlog._core.context import hooks
 from effectlog._core.engine.batches import is_busy
 from effectlog._core.engine.store_outage import log_level
+from effectlog._core.worker.attempt_log import retry_advice
+from effectlog._core.worker.crash_count import crashes_without_progress
 from effectlog._core.worker.lease_renewal import why_lapsed
-from effectlog._core.worker.outcome import crashes_without_progress, dead_letter_run, retry_advice
+from effectlog._core.worker.outcome import dead_letter_run
 from effectlog.errors import CodecUnavailable, EffectLogError, StoreClosed, StoreError, StoreTrouble
 from effectlog.store import commands as c
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 from effectlog._base.model import MarkKind
 from effectlog._core.attempt.stop import Unable
 from effectlog._core.attempt.writes import stopped_by
-from effectlog._core.effects.doubt import rest
 from effectlog._core.effects.doubt_policy import named
+from effectlog._core.effects.settle_doubt import rest
 from effectlog._core.effects.sync_or_async import ShieldedCommit
 from effectlog._core.effects.waits import store_now
 from effectlog._core.features.approvals.declared import Asked

@@ -145,7 +145,7 @@ async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(
         return NotApplied()
 
     monkeypatch.setattr(
-        "effectlog._core.effects.doubt._SHORTEST_LOOK_UP", 30.0
+        "effectlog._core.effects.settle_doubt._SHORTEST_LOOK_UP", 30.0
     )  # The slow one must not time out.
     story.loses = 2
     story.answers = [slow_miss, Unknown(retry_after=0.05), Applied("found")]
@@ -159,7 +159,7 @@ async def test_the_budget_begins_with_the_first_answer_that_knows_nothing(
 async def test_an_exception_is_no_answer(
     log: EffectLog, until: Any, trouble: Exception, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.effects.doubt.LONGEST_OUTAGE", 0.6)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.LONGEST_OUTAGE", 0.6)
     story.answers = [trouble]
     async with log.worker():
         run = await log.enqueue(looks_up, "prompt")
@@ -181,7 +181,7 @@ async def test_an_exception_is_overcome_by_a_later_answer(log: EffectLog) -> Non
 async def test_one_that_never_answers_is_held_after_the_longest_outage(
     log: EffectLog, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("effectlog._core.effects.doubt.LONGEST_OUTAGE", 0.5)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.LONGEST_OUTAGE", 0.5)
     async with log.worker():
         run = await log.enqueue(looks_up, "hanging")
         await until(run, "held")
@@ -328,7 +328,7 @@ async def test_a_paused_owner_that_sends_while_the_run_is_parked_has_as_long_to_
     log: EffectLog, path: str, until: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It wakes up between two attempts and sends, and its client gives up: nobody executes it any more."""
-    monkeypatch.setattr("effectlog._core.effects.doubt.PARK_AFTER", 0.05)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.PARK_AFTER", 0.05)
     await liveness_beside(path).hold(GHOST)
     sent: list[float] = []
 

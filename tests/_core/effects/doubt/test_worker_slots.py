@@ -33,7 +33,7 @@ class BusyError(Exception):
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
     """What parks after a second in production parks at once here."""
-    monkeypatch.setattr("effectlog._core.effects.doubt.PARK_AFTER", 0.05)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.PARK_AFTER", 0.05)
     for story in (answers, asked, sent):
         story.clear()
 
@@ -124,7 +124,7 @@ async def test_a_provider_that_is_down_uses_no_budget_up(
     each_store: str, until: Until, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The last error is shown meanwhile; it ends only after the longest outage."""
-    monkeypatch.setattr("effectlog._core.effects.doubt.LONGEST_OUTAGE", 2.5)
+    monkeypatch.setattr("effectlog._core.effects.settle_doubt.LONGEST_OUTAGE", 2.5)
     answers[:] = [OSError("the bank is down")]
     async with EffectLog(each_store, check_store=False) as log, log.worker():
         run = await log.enqueue(pay, "brief")
@@ -161,7 +161,7 @@ async def test_an_answer_while_it_is_being_parked_is_not_slept_over(
     """Decided between the last look and the commit that parks it: it goes on at once."""
     answers[:] = [Unknown(retry_after=3600)]
     async with EffectLog(path, check_store=False) as log:
-        from effectlog._core.effects import doubt as waits_in_doubt
+        from effectlog._core.effects import settle_doubt as waits_in_doubt
 
         park = waits_in_doubt.park
 

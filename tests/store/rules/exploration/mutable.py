@@ -9,11 +9,11 @@ from effectlog._core.attempt import writes as writes_module
 from effectlog._core.attempt.attempt import Attempt
 from effectlog._core.attempt.journal import Journal
 from effectlog._core.effects import call as call_module
-from effectlog._core.effects import doubt as doubt_module
 from effectlog._core.effects import doubt_policy as policy_module
 from effectlog._core.effects import parking as parking_module
 from effectlog._core.effects import recorded as recorded_module
 from effectlog._core.effects import replay as replay_module
+from effectlog._core.effects import settle_doubt as doubt_module
 from effectlog._core.effects import waits as waits_module
 from effectlog._core.effects.call_state import CallState
 from effectlog._core.features.approvals import ask as ask_module

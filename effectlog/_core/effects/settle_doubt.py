@@ -1,4 +1,7 @@
-"""How a call in doubt proceeds: it waits, looks the operation up, or rests until a person decides."""
+"""Settles an effect in doubt: waits, looks the operation up, or rests until a person decides.
+
+``doubt_policy.py`` chooses among these.
+"""
 
 from __future__ import annotations
 

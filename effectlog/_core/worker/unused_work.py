@@ -1,0 +1,162 @@
+"""Warns when a body returns although an effect is unsent or in doubt, or a record was never used."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import TYPE_CHECKING
+
+from effectlog._base.model import (
+    EffectState,
+    MarkKind,
+)
+from effectlog._base.user_warnings import warn
+from effectlog.store.from_url import store_flag
+from effectlog.store.rules.holds_and_waits import doubts_that_hold
+
+if TYPE_CHECKING:
+    from effectlog._core.attempt.attempt import Attempt
+
+logger = logging.getLogger("effectlog")
+
+_MOST_NAMED = 5
+"""The maximum number of effects named in one warning."""
+
+
+def report_unused_work(attempt: Attempt, value: object) -> None:
+    """Check an attempt whose body has returned ``value``, and whose calls have all ended."""
+    _report_left_behind(attempt)
+    _report_unclaimed(attempt)
+    _report_caught_doubts(attempt)
+    if attempt.errors.refusals is not None:
+        _report_caught_refusals(attempt)
+    if attempt.run.idempotency_key is not None:
+        _report_false(attempt, value)
+    if attempt.marks.rows:
+        _report_unused_marks(attempt)
+        _report_unused_signals(attempt)
+
+
+def _report_left_behind(attempt: Attempt) -> None:
+    """Warn about effects that were never sent because the body ended without waiting for them."""
+    if attempt.body.cut_off:
+        warn(
+            f"task {attempt.task.name} (run {attempt.run_id}, attempt {attempt.fence.attempt}) ended before "
+            f"effect {', '.join(sorted(attempt.body.cut_off))} could begin, so nothing was sent; wait for or "
+            "cancel the task or thread that calls the effect",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def _report_caught_doubts(attempt: Attempt) -> None:
+    """Warn if the run is about to succeed with a doubt, to which no later attempt will apply its policy."""
+    caught = [effect for effect in attempt.journal.values() if effect.unsettled and effect.error is not None]
+    if not caught or doubts_that_hold(attempt.journal.values(), asked=False):
+        return
+    if attempt.runtime.is_first("caught doubt", attempt.task.name):
+        warn(
+            f"run {attempt.run_id} of task {attempt.task.name} returned while effect {caught[0].key!r} is in "
+            f"doubt after an error, so it is not tried again; 'effectlog doubts{store_flag(attempt.store_name)}' "
+            "lists such effects. Catch the error outside the task, or declare it in final= or not_applied=",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def _report_caught_refusals(attempt: Attempt) -> None:
+    """Log each effect that a successful run leaves unsent. Warn if that uses up a run key for nothing."""
+    followed, keyed = False, attempt.run.idempotency_key is not None
+    for effect in reversed(list(attempt.journal.values())):
+        followed |= effect.state is EffectState.COMPLETED
+        unsent = effect.state is EffectState.FAILED and not effect.final and effect.requests
+        if not unsent or effect.key not in attempt.calls.called:
+            continue
+        problem = (
+            f"run {attempt.run_id} of task {attempt.task.name} returned although effect {effect.key!r} was not "
+            f"applied, so {'its run key is used up, and ' if keyed else ''}the effect stays unsent"
+        )
+        replaced = "; a later effect may have replaced it" if followed else ""
+        logger.warning("effectlog: %s%s", problem, replaced, extra=attempt.extra | {"effect_key": effect.key})
+        if (
+            keyed
+            and not followed
+            and attempt.runtime.is_first("caught refusal", attempt.task.name, effect.name)
+        ):
+            cure = "Catch the error outside the task, or declare it in final= if the effect may be skipped"
+            warn(f"{problem}. {cure}", attempt.task.function, **attempt.extra)
+
+
+def _report_false(attempt: Attempt, value: object) -> None:
+    """Warn if a plain call passes on its last effect's False, as when that function catches its errors."""
+    task, last = attempt.task, None
+    if value is not False or task.key is None or not attempt.journal:
+        return
+    with contextlib.suppress(Exception):  # The effect may have no result that this process can read.
+        last = attempt.runtime.codec.decode(list(attempt.journal.values())[-1].result or b"")
+    if last is False and attempt.runtime.is_first("returned False", task.name):
+        warn(
+            f"run {attempt.run_id} of task {task.name} returned False, as its effect did. That is a "
+            "success, so every later call with its key gets False and sends nothing. If False reports a "
+            "failure, raise the error, and catch it outside the task",
+            task.function,
+            **attempt.extra,
+        )
+
+
+def _report_unused_marks(attempt: Attempt) -> None:
+    """Warn about recorded timers and facts that this attempt didn't use, which suggests a renamed key."""
+    left = [f"{mark.kind} {mark.key!r}" for mark in attempt.marks.not_reached(MarkKind.TIMER, MarkKind.FACT)]
+    if left:
+        warn(
+            f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not ask "
+            f"for what an earlier attempt recorded: {', '.join(left)}; a renamed key is a new wait, and "
+            "starts from the beginning",
+            attempt.task.function,
+            **attempt.extra,
+        )
+
+
+def _report_unused_signals(attempt: Attempt) -> None:
+    """Warn about signals that the run never waited for, so that a mistyped key is noticed."""
+    for mark in attempt.marks.not_reached(MarkKind.SIGNAL):
+        logger.warning(
+            "effectlog: run %s of %s has ended and never asked for signal %r, which %s sent",
+            attempt.run_id,
+            attempt.task.name,
+            mark.key,
+            mark.by,
+            extra=attempt.extra,
+        )
+
+
+def _report_unclaimed(attempt: Attempt) -> None:
+    """Warn of recorded effects that this attempt did not call: the code may have changed."""
+    left = [
+        effect
+        for key, effect in attempt.journal.items()
+        # An unsent effect has no duplicate. It may be a fallback that this attempt didn't need.
+        if key not in attempt.calls.called and (effect.final or effect.state is not EffectState.FAILED)
+    ]
+    if not left:
+        return
+    new = [effect for effect in attempt.journal.values() if effect.attempt == attempt.fence.attempt]
+    parts = []
+    for effect in left[:_MOST_NAMED]:
+        part = f"{effect.key!r} ({effect.name})"
+        for other in new:
+            # Different arguments mean a different operation, not a changed key.
+            same = (other.name, other.fingerprints) == (effect.name, effect.fingerprints)
+            if same and effect.state is not EffectState.FAILED:
+                part += f", while the same call was sent as {other.key!r}, which may be a duplicate"
+                break
+        parts.append(part)
+    if len(left) > _MOST_NAMED:
+        parts.append(f"and {len(left) - _MOST_NAMED:,} more")
+    warn(
+        f"run {attempt.run_id}, attempt {attempt.fence.attempt} of task {attempt.task.name} did not call "
+        f"effects that an earlier attempt recorded: {'; '.join(parts)}. If their keys were changed, check "
+        "the destination for duplicates, and restore the keys for the runs that exist",
+        attempt.task.function,
+        **attempt.extra,
+    )
