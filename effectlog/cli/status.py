@@ -22,7 +22,8 @@ from effectlog.codec import JsonCodec
 
 if TYPE_CHECKING:
     from effectlog._base.model import LimitRecord
-    from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts
+    from effectlog._tools.doctor.examination import Health, PendingFacts
+    from effectlog._tools.operator.workers import WorkerFacts
 
 
 _COMMAND = re.compile(

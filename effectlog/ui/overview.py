@@ -12,14 +12,8 @@ from effectlog._base.error_info import is_final, type_name
 from effectlog._base.model import ErrorInfo, RunState, error_path
 from effectlog._core.runs.records import folded
 from effectlog._core.worker.worker_status import worker_of
-from effectlog._tools.doctor.examination import (
-    about_unreadable,
-    known_tasks,
-    pauses,
-    unreadable,
-    unserved_queues,
-    workers_of,
-)
+from effectlog._tools.doctor.examination import about_unreadable, unreadable
+from effectlog._tools.operator.workers import known_tasks, pauses, unserved_queues, workers_of
 from effectlog.clock import utc
 from effectlog.errors import EffectRejected
 from effectlog.store.protocol import FailureRow, RunFilter

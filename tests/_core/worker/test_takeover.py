@@ -25,8 +25,9 @@ from worker_app import once, quick, slow, stays_once, two
 from effectlog import AttemptOutcome, EffectLog, RunState
 from effectlog._core.worker import maintenance, takeover
 from effectlog._core.worker.claim_loop import ClaimLoop
-from effectlog._tools.doctor.examination import examine, workers_of
+from effectlog._tools.doctor.examination import examine
 from effectlog._tools.operator.run_notes import notes_about
+from effectlog._tools.operator.workers import workers_of
 from effectlog.store.protocol import RunFilter
 
 if TYPE_CHECKING:

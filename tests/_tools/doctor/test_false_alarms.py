@@ -7,7 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from effectlog._tools.doctor.examination import Health, PendingFacts, WorkerFacts, problems
+from effectlog._tools.doctor.examination import Health, PendingFacts, problems
+from effectlog._tools.operator.workers import WorkerFacts
 from effectlog.clock import utc
 
 NOW = 1_800_000_000.0

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from effectlog import EffectLog, durable_task
-from effectlog._tools.doctor.examination import SlotUsage
 from effectlog._tools.operator.run_notes import notes_about
+from effectlog._tools.operator.workers import SlotUsage
 from effectlog.store import commands as c
 from effectlog.store.protocol import WorkerRow, reported_tasks
 from effectlog.store.sqlite import SqliteStore

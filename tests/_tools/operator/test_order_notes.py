@@ -19,8 +19,9 @@ from effectlog import EffectLog, EffectLogWarning, durable_task, sleep
 from effectlog._core.runs import run as handles
 from effectlog._core.runs.records import jsonable
 from effectlog._core.worker.worker_status import report
-from effectlog._tools.doctor.examination import examine, problems, workers_of
+from effectlog._tools.doctor.examination import examine, problems
 from effectlog._tools.operator.run_notes import notes_about, wait_of
+from effectlog._tools.operator.workers import workers_of
 from effectlog.store.sqlite import SqliteStore
 from effectlog.testing import MovableClock
 

@@ -20,7 +20,8 @@ from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task
 from effectlog._base.model import AttemptOutcome, RunState
-from effectlog._tools.doctor.examination import examine, workers_of
+from effectlog._tools.doctor.examination import examine
+from effectlog._tools.operator.workers import workers_of
 from effectlog.errors import StoreError
 from effectlog.store import commands as c
 from effectlog.store.postgres.schema import claim_lock_key

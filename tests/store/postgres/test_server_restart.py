@@ -15,7 +15,8 @@ from support.postgres_commands import create, do, finish, new_run, psql, running
 from support.postgres_server import Server
 
 from effectlog import EffectLog, durable_task, effect
-from effectlog._tools.doctor.examination import examine, workers_of
+from effectlog._tools.doctor.examination import examine
+from effectlog._tools.operator.workers import workers_of
 from effectlog.store import commands as c
 from effectlog.store.postgres import liveness as postgres_session
 from effectlog.store.postgres.store import PostgresStore
