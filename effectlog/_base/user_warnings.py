@@ -159,6 +159,24 @@ About: TypeAlias = "Callable[..., Any] | tuple[str, int] | None"
 """The source location of a warning: a user's function, or a file and a line."""
 
 
+class FirstTime:
+    """Lets each mistake cause one warning: ``if is_first("kind", name): warn(...)``. Thread-safe.
+
+    Its holder decides how long it remembers. Prefer the log's, ``Runtime.is_first``.
+    """
+
+    def __init__(self) -> None:
+        self._seen: dict[object, object] = {}
+
+    def __call__(self, *mistake: object) -> bool:
+        """Whether the mistake is new. From now on it counts as reported."""
+        mine = object()
+        return self._seen.setdefault(mistake, mine) is mine
+
+
+is_first_in_process = FirstTime()
+
+
 def warn(message: str, about: About = None, **extra: Any) -> None:
     """Warn when no caller could handle an exception. If a filter makes the warning an error, log it."""
     try:

@@ -17,7 +17,7 @@ from msgspec import structs
 from effectlog import CodecUnavailable, durable_task
 from effectlog._base.error_info import describe
 from effectlog._base.model import WORKER_LOST, ErrorInfo, RunRecord
-from effectlog._base.user_warnings import logger, warn
+from effectlog._base.user_warnings import is_first_in_process, logger, warn
 from effectlog._base.validation import is_storable
 from effectlog._core.context import attempt_or_none, hooks
 from effectlog._core.decorators.registry import DEFAULT_QUEUE
@@ -44,7 +44,6 @@ _LABEL = "effectlog:backend:"
 _FIXED = {"concurrency", "concurrency_key", "concurrency_per_key", "fair_key", "priority", "queue"}
 """The options that can't differ between a task's runs, because a claim knows only the task's name."""
 _declared: dict[str, tuple[Any, Any]] = {}
-_warned_of_queue: set[str] = set()
 
 
 class TaskBackend(_backends.BaseTaskBackend):  # type: ignore[misc,name-defined]
@@ -125,8 +124,7 @@ def _check_order(task: Any) -> None:
             f"pass {priority}, or declare a second function with @task(priority={task.priority}) that calls "
             f"{task.name}.call(...)"
         )
-    if task.queue_name not in (declared.queue_name, queue) and path not in _warned_of_queue:
-        _warned_of_queue.add(path)
+    if task.queue_name not in (declared.queue_name, queue) and is_first_in_process("queue", path):
         warn(
             f"using(queue_name=) is ignored: all runs of task {path} are in the queue {queue!r}; declare a "
             f"task with @task(queue_name={task.queue_name!r}) for that queue's workers"

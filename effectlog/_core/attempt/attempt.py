@@ -80,6 +80,7 @@ class Attempt:
         self.began = time.monotonic()
         self.view = CurrentAttempt(run.row.id, run.row.attempt, task.name, lease.owner.name, self._deadline())
         self.observer: Observer = SILENT
+        self._is_first = user_warnings.FirstTime()
         self._make_call = make_call
         self.host = host
         """The ``RunningAttempts`` that execute this attempt. A higher layer defines the class."""
@@ -93,7 +94,6 @@ class Attempt:
         """Why the attempt accepts no new work, or None while it does."""
         self._stop_signal: threading.Event | None = None
         self._lock = threading.RLock()
-        self._warned: set[str] = set()
 
         # Its parts.
         self.lease = lease
@@ -153,11 +153,8 @@ class Attempt:
 
     def warn(self, about: str, message: str) -> None:
         """Issue a warning, at most once per attempt for each value of ``about``."""
-        with self._lock:
-            if about in self._warned:
-                return
-            self._warned.add(about)
-        user_warnings.warn_caller(message, self.extra)
+        if self._is_first(about):
+            user_warnings.warn_caller(message, self.extra)
 
     def timer(self, seconds: float, callback: Callable[[], object]) -> PauseAwareTimer:
         """Call ``callback`` after this many seconds, not counting suspensions and paused destinations."""

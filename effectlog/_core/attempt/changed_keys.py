@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from effectlog._base.model import EffectState
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import FirstTime, warn
 from effectlog._core.decorators.registry import effects_named
 from effectlog._core.keys import SEALED_BY, OtherSecretError
 from effectlog.errors import EncodingError
@@ -42,7 +42,7 @@ class EarlierRecords:
         """The records that have a call. ``Calls.called`` lacks async calls until they are awaited."""
         self._indexes: dict[str, _Index] = {}
         self._named = cache(effects_named)
-        self._warned: set[tuple[str, str]] = set()
+        self._is_first = FirstTime()
 
     def as_recorded(self, call: EffectCall, journal: Mapping[str, EffectRow]) -> EffectCall:
         """Return the call under the key of its record in ``journal``, or unchanged if it has none."""
@@ -95,9 +95,8 @@ class EarlierRecords:
             return None
 
     def _warn(self, effect: EffectRow, obstacle: str) -> None:
-        if (effect.name, obstacle) in self._warned:
+        if not self._is_first(effect.name, obstacle):
             return
-        self._warned.add((effect.name, obstacle))
         outcome = (
             f"The call counts as a new operation, because {obstacle}. If the key was changed, the call is a "
             "duplicate: restore the key for the runs that exist"

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from effectlog._base.internals.callers import users_level
 from effectlog._base.model import Policy
 from effectlog._base.retry import Retry
-from effectlog._base.user_warnings import warn, warn_caller
+from effectlog._base.user_warnings import FirstTime, warn, warn_caller
 from effectlog._base.validation import OF_EFFECTS, answers, error_types, refuse_bare, seconds
 from effectlog._core import context
 from effectlog._core.child_processes import SentByValue, started_by
@@ -223,7 +223,7 @@ class _Caller:
         self._attached = None if self.is_method else _as_attached(spec, key, function)
         self._declared_in_attempt = place.get() is not None or context.running_attempts > 0
         self._defaults: dict[str, str] | None = None
-        self._warned = False
+        self._is_first = FirstTime()
 
     def described(self) -> str:
         key = self._key if isinstance(self._key, str) else short_name(self._key)
@@ -237,8 +237,7 @@ class _Caller:
         if here is None:
             return self._outside(wrapped, args, kwargs)
         if isinstance(here, Request):
-            if here.spec is not None and here.spec.advice_for_nested and not self._warned:
-                self._warned = True
+            if here.spec is not None and here.spec.advice_for_nested and self._is_first():
                 message = f"effect {self.spec.name} has no key and no record inside {here.spec.name}"
                 warn_caller(f"{message}; {here.spec.advice_for_nested}", {})
             elif here.attempt is not None and here.spec is not None and not here.spec.advice_for_nested:
@@ -322,8 +321,8 @@ class _Caller:
                 "If the call belongs to that task, have the process return what it computed, and call the "
                 "effect in the task"
             )
-        elif not (has_tasks() or self._warned) and context.open_logs:
-            self._warned = True  # With a task, the program knows the rule, and its direct calls are meant.
+        elif not has_tasks() and context.open_logs and self._is_first():
+            # With a task, the program knows the rule, and its direct calls are meant.
             warn(
                 f"effect {self.spec.name} was called outside a task, so nothing is recorded, and a repeat sends "
                 "it again. Put both decorators on the function: @durable_task(key=...) above its @effect"
@@ -337,8 +336,7 @@ class _Caller:
             place.reset(token)
 
     def _warn_unjournaled(self, advice: str) -> None:
-        if not self._warned:
-            self._warned = True
+        if self._is_first():
             message = f"effect {self.spec.name} was called outside any attempt {advice}"
             warnings.warn(message, EffectLogWarning, stacklevel=users_level())
 

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from effectlog._base.inputs import stray_character
 from effectlog._base.printable import shown
 from effectlog._base.retry import Retry
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._base.validation import (
     OF_CALLS,
     OF_TASKS,
@@ -676,8 +676,7 @@ def _watched(body: Any, notice: Callable[[str], None]) -> Any:
 
 
 def _warn_unrecorded(task: TaskSpec, effect: str) -> None:
-    if task.name not in _warned:
-        _warned.add(task.name)
+    if is_first_in_process("plain function", task.name):
         warn(
             f"task {task.name} was called as a plain function, so its effect {effect} is not recorded, and a "
             "repeat sends it again. Declare key= in its @durable_task to make such calls durable, or use "
@@ -686,7 +685,6 @@ def _warn_unrecorded(task: TaskSpec, effect: str) -> None:
 
 
 _NO_OPTIONS = CallOptions()
-_warned: set[str] = set()
 
 
 def _unbound(task: Any) -> Any:

@@ -48,7 +48,9 @@ _NOT_TAKEN = {401, 408, 409, 425, 429}
 """HTTP statuses that don't prove failure: the request wasn't executed, or another request was."""
 _AFTER_REFUSAL = (Exception, EffectHeld, BaseExceptionGroup)
 """What a function may raise because a client has refused its request."""
-_AFTER_WRITE = "final= doesn't name this error, and an earlier write to Stripe may have been applied"
+_ADVICE = "final= "
+"""How each piece of advice begins that follows the text of a doubt's error, in brackets."""
+_AFTER_WRITE = f"{_ADVICE}doesn't name this error, and an earlier write to Stripe may have been applied"
 
 
 async def after_error(
@@ -127,13 +129,18 @@ def _with_cure(state: CallState, error: BaseException, *, after_write: bool) -> 
         return replace(info, message=f"{info.message} ({_AFTER_WRITE})") if after_write else info
     name = type(cause).__qualname__
     cure = (
-        f"final= doesn't follow causes: if {name} proves that the destination refused the request, add "
+        f"{_ADVICE}doesn't follow causes: if {name} proves that the destination refused the request, add "
         f"effectlog.caused_by({name}) to final="
     )
     if state.attempt.runtime.is_first("wrapped", spec.name, name):
         message = f"effect {spec.name} of run {state.attempt.run_id} is in doubt after {info.type}; {cure}"
         warn(message, state.call.function, **state.extra)
     return replace(info, message=f"{info.message} ({cure})")
+
+
+def without_advice(error: ErrorInfo) -> str:
+    """Return the message of an effect's error as its exception had it. The record has no field for advice."""
+    return error.message.partition(f" ({_ADVICE}")[0]
 
 
 def _judge(state: CallState, error: BaseException) -> Verdict:

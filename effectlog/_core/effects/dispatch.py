@@ -10,7 +10,7 @@ import time
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.attempt.body import running_loop
 from effectlog._core.attempt.calls import InFlight, Unanswered
 from effectlog._core.attempt.concurrent_work import take_cancellation
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
 
 _WARN_AFTER = 0.1
 """Seconds that a sync effect must block other attempts on the event loop to cause a warning."""
-_warned: set[str] = set()
 
 
 def make(attempt: Attempt, call: EffectCall | WaitCall) -> Any:
@@ -137,13 +136,12 @@ def _warn_if_blocking(attempt: Attempt, effect: str, began: float, credit: float
     """Warn once if a sync effect blocked other runs' event loop. Retry delays and look-ups count too."""
     took = time.monotonic() - began
     # The worker's loop monitor already reports blocks of a third of the lease or more, and names the run.
-    if not _WARN_AFTER <= took < attempt.runtime.lease / 3 or effect in _warned or running_loop() is None:
+    if not _WARN_AFTER <= took < attempt.runtime.lease / 3 or running_loop() is None:
         return
     others = len(attempt.host) - 1
     took -= attempt.lease.pause_credit_blocking() - credit  # Don't blame user code for a suspended process.
-    if not others or took < _WARN_AFTER:
+    if not others or took < _WARN_AFTER or not is_first_in_process("blocks its loop", effect):
         return
-    _warned.add(effect)
     warn(
         f"sync effect {effect} was called in async task {attempt.task.name} and blocked the worker's event "
         f"loop for {took:.2f} s, so {others} other {'run' if others == 1 else 'runs'} of this worker had to "

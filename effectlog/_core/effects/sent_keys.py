@@ -10,7 +10,7 @@ import threading
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from effectlog._base.user_warnings import warn
+from effectlog._base.user_warnings import is_first_in_process, warn
 from effectlog._core.clients.stripe_sdk import is_stripe, patch_on_import, patch_sdk, unbound_writer
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ _ONE_COUNT_NOTE = "keys_supplied_in"
 _OWN_KEY = "If it sends a stable key of its own, declare own_key=True"
 _ever_keyed: dict[str, bool] = {}
 """Whether an effect's function has used a key in any call that has ended in this process, by name."""
-_warned: set[str] = set()
 
 
 def keys_were_supplied(effect: EffectRow) -> bool:
@@ -135,6 +134,5 @@ def _warn_of_duplicate(state: CallState) -> None:
 
 def _warn_once(state: CallState, what: str) -> None:
     spec, function = state.spec, state.call.function
-    if not spec.own_key and spec.name not in _warned:
-        _warned.add(spec.name)
+    if not spec.own_key and is_first_in_process("no key", spec.name):
         warn(f"effect {spec.name} {what}", getattr(function, "__func__", function), **state.extra)

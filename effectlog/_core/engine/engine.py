@@ -28,7 +28,7 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from effectlog._base.internals.callers import users_line
-from effectlog._base.user_warnings import guard_logger
+from effectlog._base.user_warnings import FirstTime, guard_logger
 from effectlog._base.validation import encoded_within
 from effectlog._core import telemetry
 from effectlog._core.engine.batches import (
@@ -553,8 +553,8 @@ class Runtime:
     patience: float = 1.0
     """Scales the time after which waiting calls treat their attempt as stalled. Tests lower it."""
 
-    warned: set[object] = field(default_factory=set, compare=False)
-    """What this log has warned about. Each mistake in the user's code causes one warning."""
+    is_first: FirstTime = field(default_factory=FirstTime, compare=False)
+    """Whether this log has yet to warn about a mistake in the user's code."""
     failures: dict[str, Any] = field(default_factory=dict, compare=False)
     """The counts of ``features/limits/outages.py``, by the name of the rate limit."""
     without_codec: dict[str, CodecBackoff] = field(default_factory=dict, compare=False)
@@ -565,12 +565,6 @@ class Runtime:
     @property
     def store(self) -> Store:
         return self.engine.store
-
-    def is_first(self, *mistake: object) -> bool:
-        """Whether this log has yet to warn about the mistake. From now on it counts as reported."""
-        first = mistake not in self.warned
-        self.warned.add(mistake)
-        return first
 
     def stored(self, value: Any, what: str, *, path: str) -> bytes:
         """Encode a value. Raises EncodingError if it can't be stored, or takes more than ``max_value_bytes``.

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar
 
 from effectlog._base import user_warnings
+from effectlog._base.user_warnings import is_first_in_process
 from effectlog.store.working_set import DECIDED
 
 if TYPE_CHECKING:
@@ -264,8 +265,6 @@ SILENT = Observer()
 
 # --- Containing telemetry errors ----------------------------------------------------------------------------
 
-_logged: set[tuple[str, type[Exception]]] = set()
-
 
 def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
     """Decorate a function to return ``instead`` if it raises. Each error type is logged once."""
@@ -285,10 +284,8 @@ def harmless(instead: D) -> Callable[[Callable[P, R]], Callable[P, R | D]]:
 
 
 def _log_once(where: str, error: Exception) -> None:
-    about = (where, type(error))
-    if about in _logged:
+    if not is_first_in_process("telemetry", where, type(error)):
         return
-    _logged.add(about)
     logger.warning(
         "effectlog: telemetry failed in %s; no run is affected, and this error is logged only once: %s: %s",
         where,

@@ -14,10 +14,10 @@ from effectlog._base.internals.callers import without_our_frames
 from effectlog._base.model import (
     WORKER_LOST,
     AttemptOutcome,
-    ErrorInfo,
     RunState,
 )
 from effectlog._base.printable import ONLY_REPLAYED, sent_by_retry
+from effectlog._core.effects.after_error import without_advice
 from effectlog.store.from_url import store_flag
 from effectlog.store.rules.holds_and_waits import doubts_that_hold
 from effectlog.store.rules.undo import is_child
@@ -168,14 +168,9 @@ def _failed_effect(attempt: Attempt, command: c.EndAttempt) -> str | None:
     ended_with, mine = command.error, attempt.fence.attempt
     for effect in attempt.journal.values():
         error = effect.error if effect.attempt == mine else None
-        if error is not None and ended_with is not None and _is_same(error, ended_with):
+        if error is not None and ended_with is not None and without_advice(error) == ended_with.message:
             return effect.key
     return None
-
-
-def _is_same(of_effect: ErrorInfo, of_attempt: ErrorInfo) -> bool:
-    """Whether the texts are equal, apart from advice that a doubt's error may have."""
-    return of_effect.message.partition(" (final= ")[0] == of_attempt.message
 
 
 def _about_error(attempt: Attempt, command: c.EndAttempt) -> dict[str, Any]:

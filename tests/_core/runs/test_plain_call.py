@@ -28,6 +28,7 @@ from effectlog import (
     durable_task,
     effect,
 )
+from effectlog._base.user_warnings import FirstTime
 from effectlog._core.decorators import task as declaring
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ QUICK = Retry(delay=0)
 def _afresh(monkeypatch: pytest.MonkeyPatch) -> None:
     SENT.clear()
     monkeypatch.delenv("EFFECTLOG_STORE", raising=False)
-    monkeypatch.setattr(declaring, "_warned", set())
+    monkeypatch.setattr(declaring, "is_first_in_process", FirstTime())
 
 
 @pytest.fixture

@@ -19,6 +19,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor, SpanExporter, Sp
 from opentelemetry.trace import INVALID_SPAN_CONTEXT, NonRecordingSpan, NoOpTracer, NoOpTracerProvider
 
 from effectlog import EffectLog, EffectLogWarning, Retry, durable_task, effect, telemetry
+from effectlog._base.user_warnings import FirstTime
 from effectlog._core.telemetry import settings
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ async def result_traced_by(store: str, provider: ApiTracerProvider) -> int:
 async def test_a_tracer_that_raises(
     store: str, where: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(settings, "_logged", set())
+    monkeypatch.setattr(settings, "is_first_in_process", FirstTime())
     assert await result_traced_by(store, Broken(where)) == 3
     told = [r for r in caplog.records if "telemetry failed" in r.getMessage()]
     assert told

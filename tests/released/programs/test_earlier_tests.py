@@ -73,6 +73,10 @@ STEADIED = {
 REWORDED = {
     "effectlog.engine.queue.": "effectlog.engine.batches.",
     **{
+        f'"effectlog.effects.doubt.{inner}': '"effectlog._core.effects.settle_doubt.'
+        for inner in ("look_up.", "waits_in_doubt.", "")
+    },
+    **{
         f'setattr("effectlog.{room}.': f'setattr("effectlog._core.{room}.'
         for room in ("attempt", "effects", "engine", "features", "worker")
     },
@@ -83,7 +87,7 @@ REWORDED = {
     "telemetry.serves(": "serves(",
     "effectlog.telemetry.meters": "effectlog._core.telemetry.meters",
     "effectlog.telemetry.prometheus": "effectlog._core.telemetry.prometheus",
-    'guard, "_told"': 'guard, "_logged"',
+    'guard, "_told", set()': 'guard.is_first_in_process, "_seen", {}',
     " are: billing": " tasks: billing",
     "'~' stands for nothing here": "'~' is not expanded automatically",
     "What made it, and what it made": "Parent and child runs",
