@@ -22,7 +22,7 @@ async def lacks_migrations(address: str, name: str) -> bool:
         except sqlite3.Error as error:
             raise StoreRefused(f"{name} can't be read as a store: {error}") from error
     else:
-        from effectlog.store.postgres import connection, earlier_stores, schema  # noqa: PLC0415 - an extra
+        from effectlog.store.postgres import driver_errors, earlier_stores, schema  # noqa: PLC0415 - an extra
 
         url, sql = parse_url(address), schema.statements_for("effectlog")
         try:
@@ -30,6 +30,6 @@ async def lacks_migrations(address: str, name: str) -> bool:
                 exists = await server.fetchval(sql["tables_exist"])
                 rows = await server.fetch(sql["applied_migrations"]) if exists else []
         except Exception as error:
-            raise connection.refused(error, url) from error
+            raise driver_errors.refused(error, url) from error
     dialect = "postgres" if path is None else "sqlite"
     return bool(missing_migrations(dialect, {number: file for file, number in rows}, name))

@@ -25,14 +25,11 @@ from effectlog.errors import StoreClosed
 from effectlog.store.caller_transactions import transaction_control_error
 from effectlog.store.postgres.address import CONNECT_TIMEOUT
 from effectlog.store.postgres.commits import STANDBY_WAIT, WaitCancelledError
-from effectlog.store.postgres.connection import (
-    EFFECT_APPLICATION,
-    IDLE_LIFETIME,
-    exhausted,
-    is_crowded,
-)
+from effectlog.store.postgres.connection import EFFECT_APPLICATION, IDLE_LIFETIME
+from effectlog.store.postgres.driver_errors import is_crowded
 from effectlog.store.postgres.effect_transactions import LONGEST
 from effectlog.store.postgres.pipeline import is_alive, libpq_options
+from effectlog.store.postgres.pool import exhausted
 
 if TYPE_CHECKING:
     import asyncio

@@ -16,15 +16,8 @@ from effectlog.errors import ConfigurationError, EffectLogError, StoreError
 from effectlog.store import commands as c
 from effectlog.store.caller_transactions import driver_connection, is_stale, no_connection, no_transaction
 from effectlog.store.postgres.commits import has_standby
-from effectlog.store.postgres.connection import (
-    TRANSACTION_ABORTED,
-    Database,
-    LostRaceError,
-    Querying,
-    sqlstate,
-    translated,
-    which_database,
-)
+from effectlog.store.postgres.database_identity import Database, which_database
+from effectlog.store.postgres.driver_errors import TRANSACTION_ABORTED, LostRaceError, sqlstate, translated
 from effectlog.store.postgres.transaction import Batch, BlockedError, SetAside, apply_batch
 from effectlog.store.rules.execute import execute, needs
 from effectlog.store.sql.row_mapping import COLUMNS, key_from
@@ -35,6 +28,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from effectlog.store.postgres.after_commit import AfterCommit
+    from effectlog.store.postgres.connection import Querying
     from effectlog.store.postgres_url import PostgresUrl
 
 _TRIES = 20

@@ -17,15 +17,11 @@ import asyncpg  # type: ignore[import-untyped]
 
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
-from effectlog.store.postgres.connection import (
-    APPLICATION,
+from effectlog.store.postgres.connection import APPLICATION, EFFECT_APPLICATION, Connection, abandon, filled
+from effectlog.store.postgres.driver_errors import (
     DIVISION_BY_ZERO,
-    EFFECT_APPLICATION,
     LOCK_TIMEOUT,
-    Connection,
     LostRaceError,
-    abandon,
-    filled,
     is_conflict,
     is_lost,
     sqlstate,
@@ -34,7 +30,8 @@ from effectlog.store.postgres.connection import (
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from effectlog.store.postgres.connection import Pool, Querying
+    from effectlog.store.postgres.connection import Querying
+    from effectlog.store.postgres.pool import Pool
 
 T = TypeVar("T")
 logger = logging.getLogger("effectlog")

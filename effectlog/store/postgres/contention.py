@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store import commands as c
 from effectlog.store.postgres.commits import Stalled, has_standby, reports_stored_state
-from effectlog.store.postgres.connection import LOCK_TIMEOUT, is_unstorable, sqlstate
+from effectlog.store.postgres.driver_errors import LOCK_TIMEOUT, is_unstorable, sqlstate
 from effectlog.store.postgres.news import ANYTHING, Announcer, News
 from effectlog.store.postgres.optimistic_commit import Decided, KnownRuns
 from effectlog.store.postgres.transaction import (
@@ -30,8 +30,10 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from effectlog.store.postgres.commits import Transactions, TransactionState
-    from effectlog.store.postgres.connection import Connection, Pool, ServerClock
+    from effectlog.store.postgres.connection import Connection
     from effectlog.store.postgres.liveness import PostgresLiveness
+    from effectlog.store.postgres.pool import Pool
+    from effectlog.store.postgres.server_clock import ServerClock
     from effectlog.store.working_set import WorkingSet
 
 _ROWS_PER_SECOND = 1000.0

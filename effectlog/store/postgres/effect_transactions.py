@@ -16,13 +16,14 @@ from effectlog.errors import StoreError, StoreTrouble
 from effectlog.store.caller_transactions import EndedByItselfError, without_waiting
 from effectlog.store.postgres.caller_transactions import borrow
 from effectlog.store.postgres.commits import noticed
-from effectlog.store.postgres.connection import abandon, is_lost, time_limit, translated
+from effectlog.store.postgres.connection import abandon, time_limit
+from effectlog.store.postgres.driver_errors import is_lost, translated
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Iterator, Mapping
     from contextlib import AbstractAsyncContextManager, AbstractContextManager
 
-    from effectlog.store.postgres.connection import Pool
+    from effectlog.store.postgres.pool import Pool
     from effectlog.store.postgres_url import PostgresUrl
 
 LONGEST = 600.0

@@ -13,7 +13,7 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any
 
-from effectlog.store.postgres.liveness import this_host
+from effectlog.store.postgres.host_processes import this_host
 from effectlog.store.postgres.news import ANYTHING, Hint, digest
 from effectlog.store.protocol import TO_WAKE, Due
 from effectlog.store.rules.claims import limited_names

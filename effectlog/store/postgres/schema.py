@@ -13,7 +13,8 @@ import warnings
 from typing import TYPE_CHECKING, Any
 
 from effectlog.errors import EffectLogWarning, StoreRefused
-from effectlog.store.postgres.connection import NO_PRIVILEGE, apart, is_lost, sqlstate
+from effectlog.store.postgres.connection import apart
+from effectlog.store.postgres.driver_errors import NO_PRIVILEGE, is_lost, sqlstate
 from effectlog.store.postgres_url import parse_url
 from effectlog.store.sql.statements import in_use, is_early, missing_migrations, statements
 

@@ -24,24 +24,24 @@ from effectlog.store.postgres.commits import Confirmation, Transactions, Transac
 from effectlog.store.postgres.connection import (
     SESSION_APPLICATION,
     Connection,
-    Pool,
-    ServerClock,
     Shield,
     TimeoutCounter,
     abandon,
     apart,
     connect,
-    refused,
-    translated,
-    which_database,
 )
 from effectlog.store.postgres.contention import Applier
+from effectlog.store.postgres.database_identity import which_database
+from effectlog.store.postgres.driver_errors import refused, translated
 from effectlog.store.postgres.earlier_stores import first_connection, refuse_moved
 from effectlog.store.postgres.effect_transactions import EffectTransactions, LoopPools
-from effectlog.store.postgres.liveness import PostgresLiveness, Session
+from effectlog.store.postgres.liveness import PostgresLiveness
 from effectlog.store.postgres.lookout import PostgresLookout
 from effectlog.store.postgres.news import Announcer, News
+from effectlog.store.postgres.pool import Pool
 from effectlog.store.postgres.schema import check_rights, claim_lock_key
+from effectlog.store.postgres.server_clock import ServerClock
+from effectlog.store.postgres.session import Session
 from effectlog.store.postgres.transaction import LEASE_CLOCK, Batch, SetAside, apply_batch
 from effectlog.store.postgres_url import checked_schema, parse_url
 from effectlog.store.probe import DryRunStore
@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from effectlog.store import commands as c
     from effectlog.store.postgres.blocking_pool import BlockingPool
     from effectlog.store.postgres.commit_thread import CommitThread
-    from effectlog.store.postgres.connection import Database
+    from effectlog.store.postgres.database_identity import Database
     from effectlog.store.postgres.effect_transactions import BlockingTransaction, OpenTransaction
     from effectlog.store.probe import DryRunTarget
     from effectlog.store.protocol import Apply

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from effectlog._base.model import RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.connection import LostRaceError, is_unstorable
+from effectlog.store.postgres.driver_errors import LostRaceError, is_unstorable
 from effectlog.store.postgres.news import ANYTHING, Hint, News, hints, merged
 from effectlog.store.postgres.schema import claim_lock_key, lock_key
 from effectlog.store.rules import claims, key_turns

@@ -12,7 +12,7 @@ from support.postgres_commands import claim, create, do, new_run, psql, running
 
 from effectlog._base.model import AttemptOutcome, RunState
 from effectlog.store import commands as c
-from effectlog.store.postgres.connection import ServerClock
+from effectlog.store.postgres.server_clock import ServerClock
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

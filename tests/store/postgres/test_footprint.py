@@ -16,7 +16,7 @@ from support.ways import OnThread
 
 from effectlog import EffectLog, durable_task, effect
 from effectlog.store import commands as c
-from effectlog.store.postgres import commit_thread, commits, connection, liveness
+from effectlog.store.postgres import commit_thread, commits, database_identity, pool, session
 from effectlog.store.postgres.pipeline import Pipeline
 from effectlog.store.postgres.store import PostgresStore
 
@@ -54,10 +54,10 @@ async def pay(order: str) -> str:
 @pytest.fixture
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow machine causes no ping and no further connection."""
-    monkeypatch.setattr(liveness, "PING", 60.0)
+    monkeypatch.setattr(session, "PING", 60.0)
     monkeypatch.setattr(commit_thread, "SHORT_WAIT", 60.0)
-    monkeypatch.setattr(connection, "SHORT_WAIT", 60.0)
-    monkeypatch.setattr(connection, "_FIRST_WAIT", 60.0)
+    monkeypatch.setattr(pool, "SHORT_WAIT", 60.0)
+    monkeypatch.setattr(pool, "_FIRST_WAIT", 60.0)
 
 
 @pytest.mark.usefixtures("unhurried")
@@ -84,7 +84,7 @@ async def test_a_cold_start_and_a_process_that_only_enqueues(postgres_database: 
 async def test_a_worker_gives_up_the_connections_of_a_burst(
     postgres_database: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(connection, "TRIM_INTERVAL", 0.2)
+    monkeypatch.setattr(pool, "TRIM_INTERVAL", 0.2)
     wires = Wires(postgres_database)
 
     async def burst() -> int:
@@ -105,7 +105,7 @@ async def test_short_reads_share_a_connection_but_pass_a_slow_one(
 ) -> None:
     await store.states(["none"])
     with monkeypatch.context() as patient:
-        patient.setattr(connection, "SHORT_WAIT", 60.0)
+        patient.setattr(pool, "SHORT_WAIT", 60.0)
         await asyncio.gather(*(store.states(["none"]) for _ in range(3)))
     assert store._users.idle == 1
     async with store._users.lend(limit=60.0), asyncio.timeout(30):
@@ -168,7 +168,7 @@ async def test_the_checks_and_written_out_arguments_lose_nothing(postgres_databa
     await store.open()
     await store.liveness.hold(owner)
     async with psql(postgres_database) as server:
-        assert store._database == await connection.which_database(server, store._sql)
+        assert store._database == await database_identity.which_database(server, store._sql)
         assert await server.fetchval("SELECT owner FROM effectlog.owners") == owner
     await store.close()
 

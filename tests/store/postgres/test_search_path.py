@@ -20,9 +20,7 @@ import shop
 from support.postgres_commands import psql
 
 from effectlog import EffectLog, current_transaction, durable_task, effect
-from effectlog.store.postgres import caller_transactions as postgres_effects
-from effectlog.store.postgres import caller_transactions as postgres_within
-from effectlog.store.postgres import connection as postgres_database_check
+from effectlog.store.postgres import caller_transactions, database_identity
 from effectlog.store.postgres.schema import statements_for
 from effectlog.store.sql.statements import early_migrations, migrations, statements
 
@@ -257,7 +255,7 @@ def test_the_list_of_callers_statements_is_whole() -> None:
 
     The rest of the list is what creating runs and finishing an effect needs.
     """
-    for module in (postgres_within, postgres_effects, postgres_database_check):
+    for module in (caller_transactions, database_identity):
         assert module.__file__ is not None
         with open(module.__file__, encoding="utf-8") as file:  # noqa: PTH123
             assert set(re.findall(r'sql\["(\w+)"\]', file.read())) <= set(CALLERS)

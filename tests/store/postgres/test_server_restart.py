@@ -18,7 +18,7 @@ from effectlog import EffectLog, durable_task, effect
 from effectlog._tools.doctor.examination import examine
 from effectlog._tools.operator.workers import workers_of
 from effectlog.store import commands as c
-from effectlog.store.postgres import liveness as postgres_session
+from effectlog.store.postgres import session as postgres_session
 from effectlog.store.postgres.store import PostgresStore
 
 if TYPE_CHECKING:

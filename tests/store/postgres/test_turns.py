@@ -15,7 +15,7 @@ from support.postgres_commands import claim, create, do, new_run, psql, running,
 from effectlog import EffectLog, durable_task
 from effectlog._core.worker import claim_loop
 from effectlog.store import commands as c
-from effectlog.store.postgres import liveness, lookout
+from effectlog.store.postgres import host_processes, liveness, lookout, session
 from effectlog.store.postgres.store import PostgresStore
 
 NEVER = 3600.0
@@ -149,7 +149,7 @@ async def test_a_new_neighbours_exit_needs_no_poll(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch, pidfd: bool
 ) -> None:
     if not pidfd:
-        monkeypatch.setattr(liveness, "_pidfd", lambda _: None)
+        monkeypatch.setattr(host_processes, "_pidfd", lambda _: None)
     its = await fleet.worker()
     owns = f"""if True:
         import asyncio
@@ -176,7 +176,7 @@ async def test_only_a_task_without_a_limit_skips_old_runs(store: PostgresStore) 
 
 
 async def test_a_session_ends_when_nothing_needs_it(store: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(liveness, "IDLE_LIFETIME", 0.0)
+    monkeypatch.setattr(session, "IDLE_LIFETIME", 0.0)
     await running(store)
     assert store._session.attempts == 0
     await store.liveness.hold("owner")
@@ -189,7 +189,7 @@ async def test_a_session_ends_when_nothing_needs_it(store: Any, monkeypatch: pyt
 async def test_a_failed_notification_keeps_the_session(
     store: Any, fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(liveness, "_greeting", lambda: "too long for the server" * 1000)
+    monkeypatch.setattr(liveness, "greeting", lambda: "too long for the server" * 1000)
     await store.liveness.hold("owner")
     async with psql(fleet.url) as server:
         await server.execute(f"BEGIN; LOCK {fleet.schema}.workers")
